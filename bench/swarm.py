@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from app.swarm.simulation import Choices, Outcome, flash_crowd, rolling
-from app.swarm.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S
 from bench.picture import BLUE, GREY, RED, Axis, Line, Panel, draw
 from bench.side_by_side import processes
+from bench.simulation import Choices, Outcome, flash_crowd, rolling
+from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S
 
 SIZES = (100, 300, 1000, 3000)
 SLOWEST_MAX, UPSTREAM_MAX, ZONE_MAX = 1.3, 1.05, 1.2

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from app.swarm.simulation import Choices, flash_crowd, rolling
+from bench.simulation import Choices, flash_crowd, rolling
 
 SEEDS = [int(seed) for seed in os.environ.get("PEERD_SWARM_SEEDS", "1 2").split()]
 

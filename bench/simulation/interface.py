@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Protocol
 
-from app.swarm.simulation.events import Events
-from app.swarm.simulation.network import SimulatedContent, Upstream
+from bench.simulation.events import Events
+from bench.simulation.network import SimulatedContent, Upstream
 from peerd_gossip import Member
 
 if TYPE_CHECKING:
-    from app.swarm.simulation.node import Node
+    from bench.simulation.node import Node
 
 
 class ClusterInterface(Protocol):

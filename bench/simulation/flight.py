@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 from app.swarm.asking import Answer, Question, Role
 from app.swarm.hedging import Watch
-from app.swarm.simulation.network import SimulatedContent, Transfer
+from bench.simulation.network import SimulatedContent, Transfer
 
 if TYPE_CHECKING:
-    from app.swarm.simulation.node import Node
+    from bench.simulation.node import Node
 
 
 NodeStatus = tuple[int | None, int]

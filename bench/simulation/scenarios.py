@@ -5,9 +5,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import median
 
-from app.swarm.simulation.choices import Choices
-from app.swarm.simulation.cluster import AS_SHIPPED, Cluster, Pull
-from app.swarm.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S, SimulatedContent
+from bench.simulation.choices import Choices
+from bench.simulation.cluster import AS_SHIPPED, Cluster, Pull
+from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S, SimulatedContent
 
 START_WITHIN_SECONDS = 0.1
 CHUNKS = 512

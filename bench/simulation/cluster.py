@@ -7,16 +7,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from app.swarm.home import Rendezvous, Roster, chunk_hash
-from app.swarm.simulation.choices import Choices
-from app.swarm.simulation.events import Events
-from app.swarm.simulation.network import (
+from bench.simulation.choices import Choices
+from bench.simulation.events import Events
+from bench.simulation.network import (
     CHUNK_SIZE_BYTES,
     NODE_BYTES_PER_S,
     UPSTREAM_BYTES_PER_S,
     SimulatedContent,
     Upstream,
 )
-from app.swarm.simulation.node import Node
+from bench.simulation.node import Node
 from peerd_gossip import Member
 
 FAILURE_NOTICED_SECONDS = 7.0

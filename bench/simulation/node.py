@@ -1,7 +1,7 @@
 """A simulated node: the decision code of a real node, with events and simulated links instead of threads and sockets.
 
-`Question`, `Knowledge`, `Conduct`, `Watch` and `home` are the real code. This module replaces the parts of `content/flight.py`,
-`content/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions. `listener` is the answering side.
+`Question`, `Knowledge`, `Conduct`, `Watch` and `home` are the real code. This module replaces the parts of `fetching/flights.py`,
+`fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions. `listener` is the answering side.
 """
 
 import random
@@ -17,12 +17,12 @@ from app.swarm.hedging import HEDGES_MAX, LOOK_SECONDS, Verdict, Watch
 from app.swarm.home import Rendezvous, Roster
 from app.swarm.knowledge import Knowledge
 from app.swarm.ranking import Conduct
-from app.swarm.simulation.choices import Choices
-from app.swarm.simulation.flight import Flight, Holding, NodeStatus, Request
-from app.swarm.simulation.interface import ClusterInterface
-from app.swarm.simulation.listener import Listener
-from app.swarm.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, Downlink, SimulatedContent
 from app.swarm.window import Window
+from bench.simulation.choices import Choices
+from bench.simulation.flight import Flight, Holding, NodeStatus, Request
+from bench.simulation.interface import ClusterInterface
+from bench.simulation.listener import Listener
+from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, Downlink, SimulatedContent
 from peerd_gossip import Member
 
 CHUNKS_PER_STRETCH = STRETCH_SIZE_BYTES // CHUNK_SIZE_BYTES

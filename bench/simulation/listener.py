@@ -8,10 +8,10 @@ from app.swarm.admission import SENDING_AT_ONCE, Admission
 from app.swarm.asking import Answer, Role
 from app.swarm.leases import Granted, HeldBy, Leases
 from app.swarm.peer_listener import TAKE_SECONDS
-from app.swarm.simulation.choices import Choices
-from app.swarm.simulation.events import Events
-from app.swarm.simulation.flight import Holding, NodeStatus, Request
-from app.swarm.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, SimulatedContent, Transfer, Uplink
+from bench.simulation.choices import Choices
+from bench.simulation.events import Events
+from bench.simulation.flight import Holding, NodeStatus, Request
+from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, SimulatedContent, Transfer, Uplink
 from peerd_gossip import Member
 
 

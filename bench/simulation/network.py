@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from app.swarm.simulation.events import Events
+from bench.simulation.events import Events
 
 CHUNK_SIZE_BYTES = 1 << 20
 PIECES = 4

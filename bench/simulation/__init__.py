@@ -4,9 +4,9 @@ One seed determines everything random. `bench/swarm.py` runs large simulations a
 each step. docs/swarm.md explains the results.
 """
 
-from app.swarm.simulation.choices import Choices
-from app.swarm.simulation.cluster import Cluster, Pull
-from app.swarm.simulation.network import SimulatedContent
-from app.swarm.simulation.scenarios import Outcome, flash_crowd, rolling
+from bench.simulation.choices import Choices
+from bench.simulation.cluster import Cluster, Pull
+from bench.simulation.network import SimulatedContent
+from bench.simulation.scenarios import Outcome, flash_crowd, rolling
 
 __all__ = ["Choices", "Cluster", "Outcome", "Pull", "SimulatedContent", "flash_crowd", "rolling"]
