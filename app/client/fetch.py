@@ -5,7 +5,6 @@ whatever the size of the download.
 """
 
 import http.client
-import re
 import time
 import uuid
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from app.client.node import Node, NodeRefused, NodeUnreachable
+from app.content.content_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
 
@@ -24,7 +24,6 @@ _IDLE_ATTEMPTS_MAX: Final = 5
 """Number of consecutive attempts without any new byte before giving up."""
 _PAUSE_SECONDS_MAX: Final = 10.0
 _RESUMABLE: Final = frozenset({429, 502, 503, 504})
-_CONTENT_RANGE: Final = re.compile(r"bytes (\d+)-(\d+)/(\d+|\*)")
 CORRELATION_HEADER: Final = "X-MS-Peerd-CorrelationId"
 
 
@@ -177,11 +176,12 @@ class _Download:
     def _check_start(self, answer: http.client.HTTPResponse) -> None:
         """Check where the response begins. If it is complete instead of partial, the download starts again."""
         if answer.status == 206:
-            match = _CONTENT_RANGE.fullmatch(answer.headers.get("Content-Range", ""))
+            sent = ContentRange.parse(answer.headers.get("Content-Range"))
             if (
-                not match
-                or int(match[1]) != self.offset
-                or (match[3] != "*" and self._size not in (None, int(match[3])))
+                sent is None
+                or sent.span is None
+                or sent.span.start != self.offset
+                or (sent.size is not None and self._size not in (None, sent.size))
             ):
                 raise http.client.HTTPException(
                     f"requested bytes from {self.offset}, but received {answer.headers.get('Content-Range')!r}"

@@ -5,7 +5,6 @@ each blob, and the demo verifies all bytes itself.
 """
 
 import random
-import re
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +15,7 @@ from typing import Final
 from app.client.pull import pull_image
 from app.client.reference import ImageReference
 from app.client.tally import Tally
+from app.content.content_range import ContentRange
 from app.content.platform import Platform
 from app.demo.image import Document, Image
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
@@ -26,7 +26,6 @@ PEER_SHARE_MIN: Final = 0.95
 _PROBE_BYTES: Final = 1
 _RANGES_PER_NODE: Final = 48
 _RANGE_BYTES_MAX: Final = 512 * 1024
-_CONTENT_RANGE: Final = re.compile(r"bytes (\d+)-(\d+)/(\d+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,12 +164,17 @@ def _read_range(node: RunningNode, file: Document, url: str, start: int, stop: i
     range_ = f"bytes={start}-{stop - 1}"
     with node.client.request("GET", f"/blobs/{url}", headers={"Range": range_}) as answer:
         data = answer.read()
-        match = _CONTENT_RANGE.fullmatch(answer.headers.get("Content-Range", ""))
-    if answer.status != 206 or not match or int(match[1]) != start or data != file.data[start:stop]:
+        sent = ContentRange.parse(answer.headers.get("Content-Range"))
+    if (
+        answer.status != 206
+        or not (sent and sent.span and sent.size)
+        or sent.span.start != start
+        or data != file.data[start:stop]
+    ):
         raise NodeFailed(
             f"{node.name} answered a request for {range_} with status {answer.status} and {len(data)} wrong bytes"
         )
-    return int(match[3])
+    return sent.size
 
 
 def _sent(registry: Registry, documents: tuple[Document, ...]) -> tuple[SentBlob, ...]:

@@ -15,6 +15,7 @@ from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse, Response
 
+from app.content.content_range import ContentRange
 from app.errors import (
     BadRequest,
     ContentChanged,
@@ -28,7 +29,6 @@ from app.errors import (
 )
 from app.observability.request import correlation_id, shown_target
 from app.routes.clients import logs_in
-from app.routes.http_range import unsatisfied
 from app.routes.node import node_of
 from app.upstream import challenges
 
@@ -114,7 +114,7 @@ def _answer(request: Request, error: PeerdError) -> Response:
     row = next(row for kind, row in _TABLE if isinstance(error, kind))
     headers: dict[str, str] = {}
     if isinstance(error, RangeNotSatisfiable):
-        headers["Content-Range"] = unsatisfied(error.size)
+        headers["Content-Range"] = str(ContentRange(None, error.size))
     if is_mirror(request):
         if isinstance(error, UpstreamRefused) and error.challenge and logs_in(request.scope["headers"]):
             refusal = oci_error(401, "UNAUTHORIZED", str(error), advice=row.advice, headers=headers)

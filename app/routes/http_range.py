@@ -1,4 +1,4 @@
-"""Parses `Range` headers and writes `Content-Range` (RFC 9110, section 14).
+"""Parses `Range` headers (RFC 9110, section 14).
 
 The last position of an HTTP range is inclusive, the `stop` of a `ByteRange` is not. This module converts between them.
 
@@ -103,13 +103,3 @@ def _overlap(ranges: Sequence[ByteRange]) -> bool:
     """Whether any byte would be sent twice (section 14.2, on overlapping ranges)."""
     in_order = sorted(ranges)
     return any(after.start < before.stop for before, after in itertools.pairwise(in_order))
-
-
-def content_range(part: ByteRange, size: int | None) -> str:
-    """The value of `Content-Range` for `part` (section 14.4)."""
-    return f"bytes {part.start}-{part.stop - 1}/{'*' if size is None else size}"
-
-
-def unsatisfied(size: int) -> str:
-    """The value of `Content-Range` in a 416."""
-    return f"bytes */{size}"

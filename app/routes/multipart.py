@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from app.content.byte_range import ByteRange
-from app.routes.http_range import content_range
+from app.content.content_range import ContentRange
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ class ByteRanges:
         yield self._end
 
     def _before(self, one: ByteRange) -> bytes:
-        text = f"{self._start}{content_range(one, self._size)}\r\n\r\n"
+        text = f"{self._start}{ContentRange(one, self._size)}\r\n\r\n"
         if one is self._ranges[0]:
             text = text.removeprefix("\r\n")
         return text.encode("latin-1")  # The encoding of the response's head.

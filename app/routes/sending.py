@@ -15,6 +15,7 @@ from starlette.responses import Response
 
 from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
 from app.errors import PeerdError, Unobtainable
@@ -23,7 +24,7 @@ from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
 from app.reading.library import Found, Readable
 from app.routes.clients import falls_back
-from app.routes.http_range import RequestedRange, content_range, resolve
+from app.routes.http_range import RequestedRange, resolve
 from app.routes.multipart import ByteRanges
 from app.server.messages import BodyBrokenOff, Send, send_slice
 
@@ -254,7 +255,7 @@ async def _answer(
     else:
         headers["Content-Type"] = media_type
         if ranges is not None:
-            headers["Content-Range"] = content_range(ranges[0], size)
+            headers["Content-Range"] = str(ContentRange(ranges[0], size))
             headers["Content-Length"] = str(len(ranges[0]))
         elif size is not None:
             headers["Content-Length"] = str(size)

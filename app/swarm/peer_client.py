@@ -17,6 +17,7 @@ from typing import Protocol
 
 from app.concurrency.thread_buffer import ThreadBuffer
 from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
 from app.content.key import ContentKey
 from app.content.source import Sink
 from app.errors import SourceLied, SourceUnavailable
@@ -160,9 +161,9 @@ class PeerClient:
             response,
             sock,
         ):
-            content_range = response.headers.get("Content-Range", "")
-            if response.status != 206 or not content_range.startswith(f"bytes {chunk.start}-{chunk.stop - 1}/"):
-                raise SourceLied(f"sent status {response.status} and range {content_range!r} for {headers['Range']}")
+            sent = ContentRange.parse(response.headers.get("Content-Range"))
+            if response.status != 206 or sent is None or sent.span != chunk:
+                raise SourceLied(f"sent status {response.status} and {sent or 'no valid range'} for {headers['Range']}")
             checksum = protocol.parse_checksum(response.headers.get(protocol.CHECKSUM_HEADER))
             if checksum is None:
                 raise SourceLied("sent no checksum for the chunk")

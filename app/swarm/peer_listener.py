@@ -20,6 +20,7 @@ from app.cache.hashing import hash_of
 from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
 from app.content.json_text import parsed
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
@@ -240,7 +241,7 @@ class PeerListener:
         headers = {
             "Content-Type": "application/octet-stream",
             "Content-Length": str(len(span)),
-            "Content-Range": f"bytes {span.start}-{span.stop - 1}/{entry.meta.size}",
+            "Content-Range": str(ContentRange(span, entry.meta.size)),
             protocol.CHECKSUM_HEADER: checksum.hex(),
             protocol.CHUNKS_HEADER: write_bits(entry.bits, entry.meta.chunks, chunks.start),
             protocol.UPLOADS_HEADER: str(self._admission.under_way),

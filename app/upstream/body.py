@@ -4,11 +4,11 @@ A response to a range request must say which bytes it has, the total size, and t
 receive these bytes directly, and a misplaced byte would be a corrupt disk in a container.
 """
 
-import re
 from collections.abc import Callable, Mapping
 
 from app.concurrency.thread_buffer import ThreadBuffer
 from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
 from app.content.source import Sink, Stat
 from app.content.validator import Validator
 from app.errors import ContentChanged, PeerdError, RangesUnsupported, SourceLied, SourceUnavailable
@@ -21,10 +21,6 @@ _buffer = ThreadBuffer(512 * 1024)
 # On a slow line, received bytes are passed on after this time: clients wait for the first byte, and `--mirror-timeout` requires progress.
 _READ_SECONDS_MAX = 0.5
 
-# RFC 9110, section 14.4: Content-Range = "bytes" SP first "-" last "/" ( complete-length / "*" ), or "bytes */" length.
-# Sizes have at most 18 digits, because files and Python's ranges end at 2**63.
-_CONTENT_RANGE = re.compile(r"bytes +(?:([0-9]{1,18})-([0-9]{1,18})|\*)/([0-9]{1,18}|\*)", re.IGNORECASE)
-
 REFUSES_RANGES = frozenset({400, 405, 501})
 """Statuses of servers that cannot handle a `Range` header, but do not ignore it as they should (RFC 9110, section 14.2)."""
 
@@ -34,15 +30,10 @@ Accepts = Callable[[Stat], bool]
 
 def content_range(headers: Mapping[str, str]) -> tuple[ByteRange | None, int | None]:
     """The range and the total size in `Content-Range`; None for a missing one. Raises SourceLied."""
-    match = _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip())
-    if match is None:
+    sent = ContentRange.parse(headers.get("Content-Range"))
+    if sent is None:
         raise SourceLied("upstream sends a part of the file without a valid Content-Range")
-    first, last, total = match.groups()
-    try:
-        span = None if first is None else ByteRange(int(first), int(last) + 1)
-    except ValueError as error:
-        raise SourceLied(f"upstream sends an invalid Content-Range: bytes {first}-{last}") from error
-    return span, None if total == "*" else int(total)
+    return sent.span, sent.size
 
 
 def content_length(headers: Mapping[str, str]) -> int | None:
@@ -105,11 +96,7 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
     if answer.status == 200:
         _check_version(answer.headers, content_length(answer.headers), stat, accepts)
         raise RangesUnsupported(f"upstream sends the whole file instead of bytes {span.start} to {span.stop}")
-    # Parse the header only if it differs from the expected text, which is rare.
-    received: ByteRange | None = span
-    total = stat.size
-    if answer.headers.get("Content-Range") != f"bytes {span.start}-{span.stop - 1}/{stat.size}":
-        received, total = content_range(answer.headers)
+    received, total = content_range(answer.headers)
     _check_version(answer.headers, total, stat, accepts)
     length = content_length(answer.headers)
     is_shortened = (
@@ -218,7 +205,7 @@ def _check_version(headers: Mapping[str, str], size: int | None, stat: Stat, acc
 
 def _has_range(headers: Mapping[str, str]) -> bool:
     """Whether there is a valid `Content-Range`."""
-    return _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip()) is not None
+    return ContentRange.parse(headers.get("Content-Range")) is not None
 
 
 def _range_text(span: ByteRange | None) -> str:

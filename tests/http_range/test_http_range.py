@@ -5,8 +5,9 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
 from app.errors import BadRequest, RangeNotSatisfiable
-from app.routes.http_range import RANGES_MAX, content_range, parse_range, resolve, unsatisfied
+from app.routes.http_range import RANGES_MAX, parse_range, resolve
 
 SIZES = st.integers(0, 300)
 POSITIONS = st.integers(0, 400)
@@ -70,7 +71,7 @@ def test_range_header_selects_bytes(header: str, size: int, want: list[tuple[int
 def test_unsatisfiable_range_error_has_the_size(header: str, size: int) -> None:
     with pytest.raises(RangeNotSatisfiable) as refused:
         resolved_ranges(header, size)
-    assert unsatisfied(refused.value.size) == f"bytes */{size}"
+    assert str(ContentRange(None, refused.value.size)) == f"bytes */{size}"
 
 
 def test_more_than_1024_ranges_are_refused() -> None:
@@ -150,4 +151,12 @@ def test_single_satisfiable_range_is_never_ignored(spec: str, size: int) -> None
     ],
 )
 def test_content_range(part: ByteRange, size: int | None, want: str) -> None:
-    assert content_range(part, size) == want
+    assert str(ContentRange(part, size)) == want
+    assert ContentRange.parse(want) == ContentRange.parse(f" {want.upper()} ") == ContentRange(part, size)
+
+
+@pytest.mark.parametrize(
+    "header", [None, "", "bytes 5-4/9", "bytes 0-4", "items 0-4/9", "bytes ٠-٤/٩", f"bytes 0-4/{10**18}"]
+)
+def test_invalid_content_range(header: str | None) -> None:
+    assert ContentRange.parse(header) is None
