@@ -11,6 +11,7 @@ import re
 from dataclasses import dataclass
 from typing import Final, Self
 
+from app import docker_hub
 from app.content.digest import Digest
 from app.errors import BadRequest
 
@@ -20,7 +21,6 @@ _DOMAIN: Final = re.compile(r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-
 _TAG: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 # Tools print digests with 12 digits or more. Docker would parse one as a tag of the image `sha256`.
 _DIGEST_ALONE: Final = re.compile(r"sha256:[0-9a-f]{12,}")
-_DOCKER_HUB: Final = "docker.io"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +70,9 @@ def _split_domain(name: str) -> tuple[str, str]:
     """Split a name into registry and repository. Without a domain it belongs to Docker Hub, where official images are in `library/`."""
     first, slash, rest = name.partition("/")
     if not slash or not (is_registry(first) or first != first.lower()):
-        first, rest = _DOCKER_HUB, name
-    if first == "index.docker.io":
-        first = _DOCKER_HUB
-    if first == _DOCKER_HUB and "/" not in rest:
-        rest = f"library/{rest}"
+        first, rest = docker_hub.NAME, name
+    if first in docker_hub.IN_REFERENCES:
+        return docker_hub.NAME, docker_hub.full_repository(rest)
     return first, rest
 
 

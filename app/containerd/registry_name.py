@@ -8,14 +8,13 @@ import re
 from dataclasses import dataclass
 from typing import Self
 
+from app import docker_hub
 from app.settings.values import JoinTarget, parse_registry_name
 
 DEFAULT = "_default"
 """The name for all registries without their own folder."""
 
 _PORT_IN_FOLDER = re.compile(r"(?P<host>.+)_(?P<port>[0-9]{1,5})_")
-_DOCKER_HUB = "docker.io"
-_DOCKER_HUB_SERVER = "https://registry-1.docker.io"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +57,7 @@ class RegistryName:
         """
         if self.text == DEFAULT or JoinTarget.parse(self.text).at(443).is_loopback:
             return None
-        return _DOCKER_HUB_SERVER if self.text == _DOCKER_HUB else f"https://{self.text}"
+        return docker_hub.URL if self.text == docker_hub.NAME else f"https://{self.text}"
 
     def __str__(self) -> str:
         return self.text

@@ -14,6 +14,7 @@ from fastapi import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from app import docker_hub
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.errors import ContentUnknown, Unobtainable
@@ -26,7 +27,6 @@ from app.routes.error_responses import API_VERSION, oci_error
 from app.routes.http_range import parse_range
 from app.routes.node import Node, node_of
 from app.routes.sending import CACHE_STATUS, FoundContent
-from app.upstream import DOCKER_HUB
 
 _BLOB_TYPE = "application/octet-stream"
 
@@ -169,7 +169,7 @@ def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str
             raise ContentUnknown(
                 f"the request does not name a registry: set the client's mirror location to {request.url.netloc}/REGISTRY, or --default-registry"
             )
-        registry = DOCKER_HUB
+        registry = docker_hub.NAME
     mirrored = {one.name for one in settings.hosts}
     if mirrored and "_default" not in mirrored and registry not in mirrored:
         raise ContentUnknown(f"{registry} is not mirrored by this node (--hosts)")

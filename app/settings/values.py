@@ -14,6 +14,8 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, BeforeValidator
 
+from app import docker_hub
+
 
 @dataclass(frozen=True, slots=True)
 class Notation:
@@ -163,7 +165,7 @@ def parse_registry_name(text: str) -> str:
     """A registry's name as in image references and in `ns`: `host` or `host:port`, lower case."""
     host, port = _split_host_port(text.strip())
     name = str(JoinTarget(host.lower().removesuffix("."), port))
-    return "docker.io" if name == "index.docker.io" else name  # As containerd and Docker do.
+    return docker_hub.NAME if name in docker_hub.IN_REFERENCES else name
 
 
 def _checked_url(url: str, about_credentials: str) -> str:

@@ -5,13 +5,12 @@ use httpcore on the event loop; file contents are transferred in threads, over b
 """
 
 from app.upstream.challenge import challenges
-from app.upstream.config import DOCKER_HUB, RegistryNames, UpstreamConfig, normal_registry, normal_repository
+from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry, normal_repository
 from app.upstream.patience import Patience
 from app.upstream.settings import upstream_config
 from app.upstream.source import UpstreamSource
 
 __all__ = [
-    "DOCKER_HUB",
     "Patience",
     "RegistryNames",
     "UpstreamConfig",

@@ -7,15 +7,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from app import docker_hub
 from app.errors import BadRequest, PeerdError, UpstreamForbidden
 from app.upstream.guard import HostPattern, Policy
 from app.upstream.proxies import Proxies
 from app.upstream.url import UpstreamUrl, literal
 
 # Docker Hub's name and its real address (distribution/reference, normalize.go; containerd, RegistryHost defaults).
-DOCKER_HUB = "docker.io"
-_DOCKER_HUB_URL = "https://registry-1.docker.io"
-_DOCKER_HUB_ALIASES = frozenset({"index.docker.io", "registry-1.docker.io"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +72,8 @@ class RegistryNames:
             raise UpstreamForbidden(f"{name[:128]} is not one of the registries that --hosts names", reason="host")
         if name in self._bases:
             return self._bases[name]
-        if name == DOCKER_HUB:
-            return UpstreamUrl.parse(_DOCKER_HUB_URL)
+        if name == docker_hub.NAME:
+            return UpstreamUrl.parse(docker_hub.URL)
         url = UpstreamUrl.parse(f"https://{name}")
         if url.target != "/" or url.netloc != name:
             raise BadRequest(f"{name[:128]!r} is not a registry's name; expected e.g. ghcr.io or localhost:5000")
@@ -104,8 +102,8 @@ class RegistryNames:
                 continue
             url = _option_url(host if "://" in host else f"https://{host}", "--hosts")
             yield url.origin.host, url.origin.port
-            if normal_registry(_without_scheme(host)) == DOCKER_HUB:
-                url = UpstreamUrl.parse(_DOCKER_HUB_URL)
+            if normal_registry(_without_scheme(host)) == docker_hub.NAME:
+                url = UpstreamUrl.parse(docker_hub.URL)
                 yield url.origin.host, url.origin.port
 
 
@@ -121,14 +119,12 @@ def policy(config: UpstreamConfig, names: RegistryNames) -> Policy:
 def normal_registry(name: str) -> str:
     """The canonical name of a registry: lower case, without the port of https, and `docker.io` for Docker Hub's aliases."""
     lower = name.lower().removesuffix(":443")
-    return DOCKER_HUB if lower in _DOCKER_HUB_ALIASES else lower
+    return docker_hub.NAME if lower in docker_hub.IN_REQUESTS else lower
 
 
 def normal_repository(registry: str, repository: str) -> str:
     """The full name of a repository: Docker Hub's official images are below `library/`, which users omit (distribution/reference)."""
-    if normal_registry(registry) == DOCKER_HUB and "/" not in repository:
-        return f"library/{repository}"
-    return repository
+    return docker_hub.full_repository(repository) if normal_registry(registry) == docker_hub.NAME else repository
 
 
 def is_host_of(registry: str, host: str) -> bool:
@@ -139,7 +135,7 @@ def is_host_of(registry: str, host: str) -> bool:
     name = normal_registry(registry)
     if normal_registry(host) == UpstreamUrl.parse(f"https://{name}").origin.host:
         return True
-    return name != DOCKER_HUB and literal(host) is not None
+    return name != docker_hub.NAME and literal(host) is not None
 
 
 def _without_scheme(host: str) -> str:

@@ -13,14 +13,13 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Self
 
+from app import docker_hub
 from app.upstream.credential_helpers import CredentialHelpers, is_installed, program
 from app.upstream.docker_config import DockerConfig, read_docker_config
 
 _log = logging.getLogger(__name__)
 
 # Names of Docker Hub in credential files; `docker login` writes the first.
-_DOCKER_HUB = frozenset({"index.docker.io", "docker.io", "registry-1.docker.io", "registry.hub.docker.com"})
-_DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +87,7 @@ class CredentialFile:
         helper = next((name for key, name in config.helpers.items() if _Scope.of_key(key).covers(host)), config.store)
         if helper is None:
             return {}
-        entry = self._helpers.get(helper, _DOCKER_HUB_KEY if host.host == "docker.io" else str(host))
+        entry = self._helpers.get(helper, docker_hub.HELPER_KEY if host.host == docker_hub.NAME else str(host))
         return {} if entry is None else {str(host): entry}
 
     def _credential(self, scope: "_Scope", entry: object) -> Credential | None:
@@ -115,7 +114,9 @@ class _Scope:
         if path and path[0] in ("v1", "v2"):
             del path[0]
         return cls(
-            "docker.io" if host in _DOCKER_HUB else host, "" if port == "443" else port, tuple(filter(None, path))
+            docker_hub.NAME if host in docker_hub.IN_CREDENTIALS else host,
+            "" if port == "443" else port,
+            tuple(filter(None, path)),
         )
 
     def covers(self, other: "_Scope") -> bool:

@@ -2,8 +2,9 @@
 
 from collections.abc import Mapping
 
+from app import docker_hub
 from app.settings import Settings
-from app.upstream.config import DOCKER_HUB, UpstreamConfig
+from app.upstream.config import UpstreamConfig
 from app.upstream.proxies import Proxies
 
 
@@ -18,6 +19,6 @@ def upstream_config(settings: Settings, environ: Mapping[str, str]) -> UpstreamC
         deny_unlisted=settings.upstream_deny_unlisted,
         ca=settings.upstream_ca,
         hosts=tuple(str(one) for one in settings.hosts),
-        default_registry=settings.default_registry or DOCKER_HUB,
+        default_registry=settings.default_registry or docker_hub.NAME,
         proxies=Proxies.from_environment(environ),
     )
