@@ -30,7 +30,7 @@ from app.containerd.inventory import Change, SharedBlob
 from app.containerd.store import ContainerdStore
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.key import ContentKey
+from app.content.key import ContentKey, common_name
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.source import Content, Offer, Sink, SourceKind, WrappedOffer
@@ -221,7 +221,7 @@ class SharedBlobs:
     def _blob_of(self, key: str) -> SharedBlob | None:
         """The blob that containerd shares under a key. Other sources that the key names are ignored."""
         try:
-            return self._store.shared(Digest.parse(key.partition("@")[0]))
+            return self._store.shared(Digest.parse(common_name(key)))
         except BadRequest:
             return None
 

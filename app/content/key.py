@@ -58,3 +58,8 @@ class ContentKey:
 
     def __str__(self) -> str:
         return self.text
+
+
+def common_name(key: str) -> str:
+    """The text of a key without its host, which is the same before and after verification. Bit fields, homes and leases use it."""
+    return key.partition("@")[0]

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Protocol
 
 from app.concurrency.thread_buffer import ThreadBuffer
+from app.content import manifest_document
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
 from app.content.key import ContentKey
@@ -44,7 +45,7 @@ QUESTION_SECONDS = 2.0
 WHOLE_SECONDS = 5.0
 """Time-out from the first to the last byte of a small response, in addition to the silence before it."""
 
-MANIFEST_SIZE_MAX = (4 << 20) + 256
+MANIFEST_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
 """Size limit in bytes for a manifest with its media type."""
 
 WAKE_BYTES = 512 << 10

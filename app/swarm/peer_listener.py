@@ -22,7 +22,7 @@ from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
 from app.content.json_text import parsed
-from app.content.key import ContentKey
+from app.content.key import ContentKey, common_name
 from app.content.names import Name, Resolution
 from app.content.source import SourceKind
 from app.fetching.flights import Flights
@@ -121,7 +121,7 @@ class PeerListener:
         """Return the cached entry for a key. A verified blob also serves requests for its unverified variant."""
         entry = self._cache.get(ContentKey(key))
         if entry is None and "@" in key:
-            entry = self._cache.get(ContentKey(key.partition("@")[0]))
+            entry = self._cache.get(ContentKey(common_name(key)))
         return entry
 
     async def _get_stat(self, request: Request) -> Response:
@@ -187,7 +187,7 @@ class PeerListener:
             if self._is_fetching(entry, span):
                 return self._decline(202, entry, span.start)
         match self._leases.ask(
-            protocol.common_name(key),
+            common_name(key),
             span.start,
             asker,
             same_zone=self._zone_of(asker) == self._zone,
@@ -214,7 +214,7 @@ class PeerListener:
         return answer
 
     async def _promise(self, asker: str, entry: Entry, span: ByteRange, chunks: range) -> "Response | _ChunkAnswer":
-        name = protocol.common_name(entry.meta.key.text)
+        name = common_name(entry.meta.key.text)
         try:
             async with asyncio.timeout(COMING_SECONDS):
                 for index in chunks:
@@ -268,7 +268,7 @@ class PeerListener:
     async def send(self, answer: "_ChunkAnswer", send: Any) -> None:
         """Send an admitted chunk once it is its turn."""
         entry, chunks, part = answer.entry, answer.chunks, answer.part
-        name = protocol.common_name(entry.meta.key.text)
+        name = common_name(entry.meta.key.text)
         try:
             async with self._sending, asyncio.timeout(TAKE_SECONDS) as limit:
                 await send({"type": "http.response.start", "status": 206, "headers": answer.headers})

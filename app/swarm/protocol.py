@@ -85,11 +85,6 @@ def lease_path(key: ContentKey) -> str:
     return f"{content_path(key)}/lease"
 
 
-def common_name(key: str) -> str:
-    """Return the name of a blob between nodes, which is the same whether it is verified or not. Bit fields, homes and leases use it."""
-    return key.partition("@")[0]
-
-
 def stat_path(key: ContentKey) -> str:
     """Return the path for a blob's metadata."""
     return f"{content_path(key)}/stat"

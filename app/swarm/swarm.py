@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from app.cache import advertised
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
-from app.content.key import ContentKey
+from app.content.key import ContentKey, common_name
 from app.content.source import Content, Offer, Sink, Source, Want, WrappedOffer
 from app.errors import NotNow
 from app.observability.metrics import Metrics
@@ -18,7 +18,6 @@ from app.swarm.asking import Ask, Postpone, Question, Role
 from app.swarm.home import Roster, chunk_hash, roster_of
 from app.swarm.leases import Leases
 from app.swarm.peers import PeerOffer, Peers
-from app.swarm.protocol import common_name
 from app.swarm.race import ChunkRequest
 from app.swarm.turns import Turns
 from peerd_gossip import MemberState, key_hash

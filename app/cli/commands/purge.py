@@ -12,6 +12,7 @@ from app.client.identity import recognise
 from app.client.node import Node, NodeRefused
 from app.client.reference import ImageReference, is_url
 from app.content.digest import Digest
+from app.content.key import common_name
 from app.errors import BadRequest, Unobtainable
 
 
@@ -57,7 +58,7 @@ def _full_target(target: str) -> str:
     if is_url(target) or target.startswith("url:"):
         return target
     try:
-        Digest.parse(target.partition("@")[0])
+        Digest.parse(common_name(target))
     except BadRequest:
         return str(ImageReference.parse(target))
     return target
