@@ -25,6 +25,7 @@ from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
+from app.fetching.replaced import Replaced
 from app.hub.hub import Hub, open_hubs
 from app.observability.copies import Copies, host_of, name_of
 from app.observability.metrics import Metrics
@@ -100,6 +101,7 @@ async def running(
         _warn(settings, metrics)
 
         threads = await stack.enter_async_context(Threads())
+        advertiser = Advertiser()
         cache = await stack.enter_async_context(
             ChunkCache.open(
                 settings.cache_dir,
@@ -108,6 +110,7 @@ async def running(
                 threads=threads,
                 evicted=metrics.evicted.inc,
                 corrupt=metrics.corrupt.labels("cache").inc,
+                listener=advertiser.holder(),
             )
         )
         config, upstream = await stack.enter_async_context(
@@ -117,26 +120,26 @@ async def running(
         peer = listeners.get("peer")
         gossip = await membership.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
         tasks = await stack.enter_async_context(Tasks())
-        advertiser = Advertiser()
-        store = store_for(settings, threads.upstream)
-        shelf = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
-        store.on_change = shelf.changed
+        store = store_for(settings, threads.upstream, lambda change: shared.changed(change))  # noqa: PLW0108 -- each needs the other
+        shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = _peer_client(stack, settings, certificates)
         peers = _peers(gossip, client, threads, metrics) if gossip else None
         core = _core(
             settings,
             cache,
             store,
-            shelf,
+            shared,
             peers,
             upstream,
+            advertiser=advertiser,
             client=client,
             threads=threads,
             tasks=tasks,
             metrics=metrics,
             copies=copies,
         )
-        _advertise(advertiser, cache, core.resolver, gossip)
+        if gossip is not None:
+            advertiser.connect(gossip)
         await stack.enter_async_context(store.running())
 
         registry_hosts = (registries := RegistryNames(config)).netlocs()
@@ -192,7 +195,7 @@ async def running(
             node,
             core,
             threads,
-            shelf,
+            shared,
             OrderRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies)),
         )
         drained = partial(open_listener, drain_seconds=settings.drain_timeout)
@@ -243,10 +246,11 @@ def _core(
     settings: Settings,
     cache: ChunkCache,
     store: ContainerdStore,
-    shelf: SharedBlobs,
+    shared: SharedBlobs,
     peers: Peers | None,
     upstream: UpstreamSource,
     *,
+    advertiser: Advertiser,
     client: PeerClient,
     threads: Threads,
     tasks: Tasks,
@@ -254,26 +258,34 @@ def _core(
     copies: Copies,
 ) -> _Core:
     catalogues: list[Catalogue] = [store] if peers is None else [store, peers]
-    asker: Asker = InOrder([shelf, upstream])
+    asker: Asker = InOrder([shared, upstream])
     delegate: NameDelegate | Nobody = Nobody()
-    leases = Leases()
+    leases, announce = Leases(), None
     if peers is not None:
         asker = swarm = Swarm(
-            peers, [shelf], upstream, leases, chunk_size=settings.chunk_size, rng=_chance(), metrics=metrics
+            peers, [shared], upstream, leases, chunk_size=settings.chunk_size, rng=_chance(), metrics=metrics
         )
         delegate = NameDelegate(swarm.roster, client, threads.peers)
-    flights = Flights(cache, asker, tasks=tasks, tally=metrics, from_upstream=copies.came_in)
-    proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
-    flights.on_committed = proofs.follow
+        announce = ReplacedNotifier(peers.gossip, swarm.roster, client, threads.peers, tasks).tell
+    resolver = Resolver(
+        NameTable(cache.layout), catalogues, ttl_seconds=settings.tag_ttl, tasks=tasks, listener=advertiser.holder()
+    )
+    replaced = Replaced(cache.clock, resolver.disbelieve, announce)
+    flights = Flights(
+        cache,
+        asker,
+        tasks=tasks,
+        tally=metrics,
+        on_committed=lambda content, fill: proofs.follow(content, fill),  # noqa: PLW0108 -- each needs the other
+        on_changed=replaced.changed,
+        from_upstream=copies.came_in,
+    )
+    proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
     prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=settings.prefetch)
-    reader = Reader(cache, flights, proofs, prefetcher)
-    resolver = Resolver(NameTable(cache.layout), catalogues, ttl_seconds=settings.tag_ttl, tasks=tasks)
+    reader = Reader(cache, flights, proofs, prefetcher, replaced)
     parts = (cache, reader, resolver, catalogues, upstream)
     sizes, through = KnownSizes(), settings.pull_through
     library = Library(*parts, delegate=delegate, known_sizes=sizes, pull_through=through, came_in=metrics.came_in)
-    flights.on_changed = library.changed
-    if peers is not None:
-        library.on_replaced = ReplacedNotifier(peers.gossip, swarm.roster, client, threads.peers, tasks).tell
     hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, settings.consent_ttl)
     return _Core(
         flights,
@@ -346,7 +358,7 @@ def _peer_listener(
     names = []
     if isinstance(core.delegate, NameDelegate):
         names = NameRoutes(core.library, core.manifests, core.hubs.values(), core.delegate).routes
-        names.append(replaced_route(core.library.learn_replaced))
+        names.append(replaced_route(core.reader.replaced.add))
     listener = PeerListener(
         node.cache,
         core.flights,
@@ -363,12 +375,3 @@ def _peer_listener(
         more=[*names, *orders.routes],
     )
     return MembersOnly(listener, lambda name: zone_of(name) is not None)
-
-
-def _advertise(advertiser: Advertiser, cache: ChunkCache, resolver: Resolver, gossip: Gossip | None) -> None:
-    """Advertise this node's content to the other nodes, now and after each change."""
-    cache.listener, resolver.listener = advertiser.holder(), advertiser.holder()
-    cache.listener.held(cache.advertised())
-    resolver.listener.held(resolver.advertised())
-    if gossip is not None:
-        advertiser.connect(gossip)

@@ -26,7 +26,7 @@ class HeldListener(Protocol):
         """These keys cannot be served any more."""
 
 
-class NoListener:
+class _NoListener:
     """Ignores all changes."""
 
     def held(self, keys: Iterable[str]) -> None:
@@ -34,6 +34,9 @@ class NoListener:
 
     def gone(self, keys: Iterable[str]) -> None:
         """Do nothing."""
+
+
+NO_LISTENER = _NoListener()
 
 
 def whole(key: ContentKey) -> str:

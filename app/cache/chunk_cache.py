@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from app.cache import advertised
-from app.cache.advertised import HeldListener, NoListener
+from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.entry import Entry
 from app.cache.eviction import EVICT_AHEAD, beyond_share, victims
 from app.cache.hashing import hash_of
@@ -57,6 +57,7 @@ class ChunkCache:
         clock: Callable[[], float] = time.monotonic,
         evicted: Callable[[int], None] = lambda _count: None,
         corrupt: Callable[[], None] = lambda: None,
+        listener: HeldListener = NO_LISTENER,
     ) -> None:
         self.layout = layout
         self._ownership = ownership
@@ -64,7 +65,7 @@ class ChunkCache:
         self.chunk_size = chunk_size
         self.used_bytes = 0
         self.clock = clock
-        self.listener: HeldListener = NoListener()
+        self._listener = listener
         self._threads = threads
         self._evicted = evicted
         self._corrupt = corrupt
@@ -87,6 +88,7 @@ class ChunkCache:
         clock: Callable[[], float] = time.monotonic,
         evicted: Callable[[int], None] = lambda _count: None,
         corrupt: Callable[[], None] = lambda: None,
+        listener: HeldListener = NO_LISTENER,
     ) -> "AsyncIterator[ChunkCache]":
         """Open the cache in `root`, with everything that earlier runs left there.
 
@@ -105,9 +107,11 @@ class ChunkCache:
                 clock=clock,
                 evicted=evicted,
                 corrupt=corrupt,
+                listener=listener,
             )
             await threads.disk(cache._load)
             cache.make_room(0)
+            listener.held(cache.advertised())
             async with cache._tasks:
                 cache._tasks.create_task(cache._wait_for_former_owner(), name="former owner of the cache")
                 yield cache
@@ -139,8 +143,6 @@ class ChunkCache:
         self._ownership.hand_over()
         self._is_handed_over = True
 
-    # Looking
-
     def get(self, key: ContentKey) -> Entry | None:
         """The entry under `key`, if there is one; it may have no chunks yet."""
         return self._entries.get(key)
@@ -161,8 +163,6 @@ class ChunkCache:
         for entry in self._entries.values():
             yield from advertised.of(entry)
 
-    # Changing
-
     def create(self, meta: Meta) -> Entry:
         """Create an empty entry, or return the one with this key and size. Raises OSError if the disk refuses it."""
         if (known := self._entries.get(meta.key)) is not None:
@@ -179,7 +179,7 @@ class ChunkCache:
         self._entries[meta.key] = entry
         self._empty[entry] = None
         if entry.whole:  # An empty file is complete at once.
-            self.listener.held(list(advertised.of(entry)))
+            self._listener.held(list(advertised.of(entry)))
         if len(self._empty) > EMPTY_MAX:
             oldest = next(iter(self._empty))
             self._empty.move_to_end(oldest)
@@ -205,7 +205,7 @@ class ChunkCache:
             keys = [advertised.stretch(entry.meta.key, index * entry.meta.chunk_size)]
             if advertised.is_whole(entry):
                 keys.append(advertised.whole(entry.meta.key))
-            self.listener.held(keys)
+            self._listener.held(keys)
 
     def adopt(self, entry: Entry) -> None:
         """Serve a complete file of containerd's store; it does not count for the quota. Deletes our own copy."""
@@ -213,7 +213,7 @@ class ChunkCache:
         if (known := self._entries.get(key)) is not None:
             self._remove(known)
         self._entries[key] = entry
-        self.listener.held(list(advertised.of(entry)))
+        self._listener.held(list(advertised.of(entry)))
 
     def reserve(self, count: int) -> None:
         """Make room for `count` bytes that will be fetched. They count as used until `release`."""
@@ -273,7 +273,7 @@ class ChunkCache:
         gone = [advertised.whole(entry.meta.key)] if offered_whole else []
         gone += advertised.emptied(entry, starts)
         if gone:
-            self.listener.gone(gone)
+            self._listener.gone(gone)
 
     def promote(self, entry: Entry) -> Entry:
         """Mark an entry as verified, and share it under its digest unless its key is private.
@@ -296,12 +296,12 @@ class ChunkCache:
             return known
         if known is not None and known is not entry:
             self.forget(known)
-        self.listener.gone(list(advertised.of(entry)))
+        self._listener.gone(list(advertised.of(entry)))
         del self._entries[entry.meta.key]
         self._entries[key] = entry
         self._move(entry, meta)
         entry.meta = meta
-        self.listener.held(list(advertised.of(entry)))
+        self._listener.held(list(advertised.of(entry)))
         return entry
 
     def _move(self, entry: Entry, meta: Meta) -> None:
@@ -333,7 +333,7 @@ class ChunkCache:
     def _remove(self, entry: Entry) -> None:
         if self._entries.get(entry.meta.key) is not entry:
             return
-        self.listener.gone(list(advertised.of(entry)))
+        self._listener.gone(list(advertised.of(entry)))
         del self._entries[entry.meta.key]
         self._empty.pop(entry, None)
         if entry.owned:
@@ -345,8 +345,6 @@ class ChunkCache:
             with contextlib.suppress(OSError):
                 trash = self.layout.discard(folder)
                 self._tasks.create_task(self._threads.disk(shutil.rmtree, trash, True), name=f"delete {trash.name}")
-
-    # Reading
 
     def is_fresh(self, entry: Entry, index: int) -> bool:
         """Whether chunk `index` was hashed recently and was correct."""

@@ -71,8 +71,6 @@ class ContainerdStore:
             to read through containerd's API.
         executor: threads for reading files, hashing, and writing into sinks.
         timing: intervals and time limits.
-
-    Attributes:
         on_change: called on the event loop with each change of what is shared; must not block.
     """
 
@@ -85,13 +83,14 @@ class ContainerdStore:
         content_dir: Path | None,
         executor: Executor,
         timing: Timing | None = None,
+        on_change: Callable[[Change], None],
     ) -> None:
         self._socket = socket
         self._namespace = namespace
         self._rule = rule
         self._executor = executor
         self._reader = BlobReader(content_dir, executor)
-        self.on_change: Callable[[Change], None] = lambda _change: None
+        self._on_change = on_change
         self._timing = timing or Timing()
         self._events = Coalescer(self._timing.quiet_seconds, self._timing.max_seconds)
         self._api: ContainerdApi | None = None
@@ -332,7 +331,7 @@ class ContainerdStore:
         if change:
             self._names = resolutions(inventory)
             _log.debug("containerd: %d blobs more, %d fewer", len(change.added), len(change.removed))
-            self.on_change(change)
+            self._on_change(change)
 
     def _lose(self, digest: Digest, reason: str) -> None:
         """Withdraw a blob that containerd lists but does not have."""
@@ -351,7 +350,7 @@ class ContainerdStore:
         )
 
 
-def store_for(settings: Settings, executor: Executor) -> ContainerdStore:
+def store_for(settings: Settings, executor: Executor, on_change: Callable[[Change], None]) -> ContainerdStore:
     """The store that the options name. `executor` has threads for reading and hashing."""
     return ContainerdStore(
         socket=settings.containerd_socket,
@@ -359,6 +358,7 @@ def store_for(settings: Settings, executor: Executor) -> ContainerdStore:
         rule=ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter),
         content_dir=settings.containerd_content_dir,
         executor=executor,
+        on_change=on_change,
     )
 
 

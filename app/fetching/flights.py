@@ -72,7 +72,10 @@ class Tally(Protocol):
 
 
 class Flights:
-    """The chunks in flight, each with one fetch."""
+    """The chunks in flight, each with one fetch.
+
+    `on_committed` is called for each complete chunk, `on_changed` if upstream has another version of a file.
+    """
 
     def __init__(
         self,
@@ -81,6 +84,8 @@ class Flights:
         *,
         tasks: Tasks,
         tally: Tally,
+        on_committed: Callable[[Content, Fill], None],
+        on_changed: Callable[[Content], Awaitable[None]],
         from_upstream: Callable[[Content, ByteRange], None] = lambda _content, _span: None,
     ) -> None:
         self._cache = cache
@@ -93,8 +98,8 @@ class Flights:
         self._aside: OrderedDict[tuple[Entry, int], Fill] = OrderedDict()
         self._runs: dict[Entry, list[SequentialRun]] = {}
         self._suspects: dict[ContentKey, float] = {}
-        self.on_committed: Callable[[Content, Fill], None] = lambda _content, _fill: None
-        self.on_changed: Callable[[Content], Awaitable[None]] = _nobody_wants_to_know
+        self._on_committed = on_committed
+        self._on_changed = on_changed
 
     def __len__(self) -> int:
         return len(self._fills)
@@ -246,7 +251,7 @@ class Flights:
         """The error to report to clients that wait for a chunk. Calls `on_changed` if upstream has another version."""
         error = _most_telling(problems, content, index)
         if isinstance(error, ContentChanged):
-            await self.on_changed(content)
+            await self._on_changed(content)
         return error
 
     async def _attempt(self, offer: Offer, content: Content, fill: Fill) -> None:
@@ -298,7 +303,7 @@ class Flights:
                 self._aside.popitem(last=False)
         fill.finish()
         self._ended(fill)
-        self.on_committed(content, fill)
+        self._on_committed(content, fill)
 
     def _expire(self, aside: weakref.ref[Fill]) -> None:
         fill = aside()  # The timer must not keep the memory of a chunk that was displaced.
@@ -356,10 +361,6 @@ class Flights:
             self._land(content, fill, sink)
         finally:
             sink.close()
-
-
-async def _nobody_wants_to_know(_content: Content) -> None:
-    """Default of `on_changed`, until a library is connected."""
 
 
 def _most_telling(problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:

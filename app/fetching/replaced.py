@@ -5,10 +5,12 @@ not served until upstream itself reports it again.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from app.content.key import ContentKey
+from app.content.location import FileAtUrl
 from app.content.names import Name
+from app.content.source import Content
 
 REPLACED_MAX = 1000
 
@@ -17,19 +19,37 @@ RESTLESS_CHANGES, RESTLESS_SECONDS = 2, 60.0
 
 
 class Replaced:
-    """The most recently replaced versions, by content key."""
+    """The most recently replaced versions, by content key.
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    `expire` makes this node resolve a name again; `announce` informs the other nodes, if there are any.
+    """
+
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        expire: Callable[[Name], Awaitable[None]],
+        announce: Callable[[Name, ContentKey], Awaitable[None]] | None = None,
+    ) -> None:
+        self._expire = expire
+        self._announce = announce
         self._clock = clock
         self._versions: OrderedDict[ContentKey, tuple[Name, float]] = OrderedDict()
 
-    def add(self, name: Name, key: ContentKey) -> bool:
-        """Record a replaced version. Returns whether it was unknown."""
+    async def changed(self, content: Content) -> None:
+        """Upstream has another version, which the next clients must get, on this and other nodes."""
+        if isinstance(content.location, FileAtUrl):
+            name = Name.of_url(content.location.url)
+            if await self.add(name, content.key) and self._announce is not None:
+                await self._announce(name, content.key)
+
+    async def add(self, name: Name, key: ContentKey) -> bool:
+        """Record that upstream has replaced version `key` of the file `name`. Returns whether this was unknown."""
         is_news = key not in self._versions
         self._versions[key] = name, self._clock()
         self._versions.move_to_end(key)
         if len(self._versions) > REPLACED_MAX:
             self._versions.popitem(last=False)
+        await self._expire(name)
         return is_news
 
     def discard(self, key: ContentKey) -> None:

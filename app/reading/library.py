@@ -92,7 +92,6 @@ class Library:
         self._catalogues = catalogues
         self._upstream = upstream
         self._pull_through = pull_through
-        self.on_replaced: Callable[[Name, ContentKey], Awaitable[None]] = _tell_nobody
         self._asking: SingleFlight[tuple[object, ...], Stat] = SingleFlight()
         self._passings = asyncio.Semaphore(UNCACHED_MAX)
 
@@ -314,20 +313,3 @@ class Library:
                 raise problem
 
         return fetch
-
-    async def changed(self, content: Content) -> None:
-        """Upstream has another version, which the next clients must get, on this and other nodes."""
-        if isinstance(content.location, FileAtUrl):
-            name = Name.of_url(content.location.url)
-            if await self.learn_replaced(name, content.key):
-                await self.on_replaced(name, content.key)
-
-    async def learn_replaced(self, name: Name, key: ContentKey) -> bool:
-        """Record that upstream has replaced version `key` of the file `name`. Returns whether this was unknown."""
-        is_news = self._reader.replaced.add(name, key)
-        await self.resolver.disbelieve(name)
-        return is_news
-
-
-async def _tell_nobody(_name: Name, _key: ContentKey) -> None:
-    """Default of `on_replaced`, for a node without peers."""

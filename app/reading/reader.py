@@ -131,12 +131,14 @@ class Reading:
 class Reader:
     """Opens blobs and files for reading."""
 
-    def __init__(self, cache: ChunkCache, flights: Flights, proofs: Proofs, prefetcher: Prefetcher) -> None:
+    def __init__(
+        self, cache: ChunkCache, flights: Flights, proofs: Proofs, prefetcher: Prefetcher, replaced: Replaced
+    ) -> None:
         self.cache = cache
         self.flights = flights
         self.proofs = proofs
         self.prefetcher = prefetcher
-        self.replaced = Replaced(cache.clock)
+        self.replaced = replaced
 
     def reading(self, content: Content, entry: Entry) -> Reading:
         """Read content within a `with` block, which keeps its entry from being removed."""

@@ -7,7 +7,7 @@ request with credentials is cached for the same credentials only. These are not 
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
 
 from aiocache import SimpleMemoryCache
@@ -54,6 +54,7 @@ class Resolver:
         *,
         ttl_seconds: float,
         tasks: Tasks,
+        listener: HeldListener = advertised.NO_LISTENER,
     ) -> None:
         self._table = table
         self._catalogues = catalogues
@@ -65,11 +66,8 @@ class Resolver:
         self._hash = KeyedHash()
         self._asking: SingleFlight[tuple[Name, Hashable], Resolution] = SingleFlight()
         self._asking_upstream: SingleFlight[tuple[Name, Hashable], Resolution] = SingleFlight()
-        self.listener: HeldListener | None = None
-
-    def advertised(self) -> Iterable[str]:
-        """All names with a known resolution, for example after a start."""
-        return (advertised.name(name.identity) for name in self._table)
+        self._listener = listener
+        listener.held(advertised.name(name.identity) for name in table)
 
     def remembered(self, name: Name) -> Resolution | None:
         """The stored resolution, however old it is, for other nodes."""
@@ -198,16 +196,15 @@ class Resolver:
         forgotten = self._table.put(name, found)
         for old in forgotten:
             await self._believed.delete(self._for(None), namespace=old.identity)
-        if self.listener is not None:
-            self.listener.held([advertised.name(name.identity)])
-            if forgotten:
-                self.listener.gone([advertised.name(old.identity) for old in forgotten])
+        self._listener.held([advertised.name(name.identity)])
+        if forgotten:
+            self._listener.gone([advertised.name(old.identity) for old in forgotten])
 
     async def forget(self, name: Name) -> None:
         """Delete the resolution of a name that upstream does not know any more."""
         await self.disbelieve(name)
-        if self._table.forget(name) and self.listener is not None:
-            self.listener.gone([advertised.name(name.identity)])
+        if self._table.forget(name):
+            self._listener.gone([advertised.name(name.identity)])
 
     async def disbelieve(self, name: Name) -> None:
         """Ask upstream at the next request. The stored resolution is still used while upstream is unavailable."""

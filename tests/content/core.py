@@ -11,6 +11,7 @@ from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import Meta
@@ -22,10 +23,12 @@ from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location
 from app.content.source import Asker, Content, Offer, Sink, Source, SourceKind, Stat
 from app.errors import RangesUnsupported, SourceUnavailable
+from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
+from app.fetching.replaced import Replaced
 from app.reading.reader import Reader, Reading
 
 CHUNK = 1024
@@ -122,6 +125,10 @@ class Heart:
         assert self.cache.used_bytes <= self.cache.quota
 
 
+async def ignore(_event: object) -> None:
+    """A handler for events that a test does not need."""
+
+
 @asynccontextmanager
 async def heart(
     root: Path,
@@ -131,20 +138,31 @@ async def heart(
     chunk_size: int = CHUNK,
     prefetch: bool = False,
     clock: Clock | None = None,
+    listener: HeldListener = NO_LISTENER,
+    on_committed: Callable[[Content, Fill], None] | None = None,
 ) -> AsyncIterator[Heart]:
     clock = clock or Clock()
     asker: Asker = InOrder(sources) if isinstance(sources, Sequence) else sources
     counts = Counts()
     async with (
         Threads() as threads,
-        ChunkCache.open(root, quota=quota, chunk_size=chunk_size, threads=threads, clock=clock) as cache,
+        ChunkCache.open(
+            root, quota=quota, chunk_size=chunk_size, threads=threads, clock=clock, listener=listener
+        ) as cache,
         Tasks() as tasks,
     ):
-        flights = Flights(cache, asker, tasks=tasks, tally=counts, from_upstream=counts.came_from_upstream)
+        flights = Flights(
+            cache,
+            asker,
+            tasks=tasks,
+            tally=counts,
+            on_committed=on_committed or (lambda content, fill: proofs.follow(content, fill)),  # noqa: PLW0108
+            on_changed=ignore,
+            from_upstream=counts.came_from_upstream,
+        )
         proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
-        flights.on_committed = proofs.follow
         prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch)
-        reader = Reader(cache, flights, proofs, prefetcher)
+        reader = Reader(cache, flights, proofs, prefetcher, Replaced(clock, ignore))
         yield Heart(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
 
 

@@ -101,11 +101,11 @@ class CacheMachine(RuleBasedStateMachine):
 
     async def _open(self) -> None:
         threads = await self.stack.enter_async_context(Threads())
-        opened = ChunkCache.open(self.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock)
-        self.cache = await self.stack.enter_async_context(opened)
         self.listener = Listener()
-        self.cache.listener = self.listener
-        self.listener.held(self.cache.advertised())
+        opened = ChunkCache.open(
+            self.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock, listener=self.listener
+        )
+        self.cache = await self.stack.enter_async_context(opened)
         self.pinned = {}
 
     def _entries(self, text: str) -> list[Entry]:

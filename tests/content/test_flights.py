@@ -72,7 +72,8 @@ class BrokenListener:
     """A cache listener that raises an unexpected exception."""
 
     def held(self, keys: Iterable[str]) -> None:
-        raise LookupError("a bug")
+        if list(keys):
+            raise LookupError("a bug")
 
     def gone(self, keys: Iterable[str]) -> None:
         """Does nothing, because no chunk is removed in this test."""
@@ -84,9 +85,10 @@ async def test_failing_listener_does_not_lose_the_chunk(tmp_path: Path) -> None:
         sink.write(data)
 
     data, size = pattern(mmap.PAGESIZE), mmap.PAGESIZE  # The disk frees whole pages.
-    async with heart(tmp_path, [FakeSource(data, [Conduct(peer)], kind=SourceKind.PEER)], chunk_size=size) as core:
+    async with heart(
+        tmp_path, [FakeSource(data, [Conduct(peer)], kind=SourceKind.PEER)], chunk_size=size, listener=BrokenListener()
+    ) as core:
         content, entry = core.content(data)
-        core.cache.listener = BrokenListener()
         await core.flights.join(content, entry, 0).ended()
         assert entry.has(0)
         assert await core.read(content, entry) == data
@@ -341,8 +343,7 @@ async def test_full_disk_keeps_only_the_latest_chunks_in_memory(
 ) -> None:
     caplog.set_level("ERROR")  # Captured warnings refer to errors, and these to the chunks.
     data, in_memory = pattern(4 * ASIDE_CHUNKS * CHUNK), WeakSet[Fill]()
-    async with heart(tmp_path, [FakeSource(data)]) as core:
-        core.flights.on_committed = lambda _content, fill: in_memory.add(fill)
+    async with heart(tmp_path, [FakeSource(data)], on_committed=lambda _content, fill: in_memory.add(fill)) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         await core.settled()
