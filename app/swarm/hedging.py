@@ -1,23 +1,26 @@
 """Detects that a node sends a chunk too slowly, or not at all.
 
-There are two thresholds. If a request takes several times as long as usual, the node is *slow*: another node that has the chunk is asked
-for the rest in addition, and the first to finish wins (hedged requests: "The tail at scale", Dean and Barroso, 2013). If no byte arrives
-for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while. This limit is two seconds before the
-response begins, and one second after that. On slow links the second limit is up to four seconds: if many connections share a full link, one
-may lose several packets in a row and be silent for seconds.
+There are two thresholds. If a request takes several times as long as usual and its end is not near, the node is *slow*: another node that
+has the chunk is asked in addition, and the first to finish wins (hedged requests: "The tail at scale", Dean and Barroso, 2013). That node
+sends the whole chunk, and the loser's connection is closed, so a needless hedge takes time on this node's link and costs a TLS handshake.
 
-Time is measured in regular checks, which begin when a request can first be slow, because most requests are complete by then. Between two
-checks, at most twice their interval counts, even if this process was delayed for longer because its machine is overloaded. Otherwise many
-nodes on a busy machine would consider each other dead and ask upstream.
+If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while. This limit is two
+seconds before the response begins, and one second after that. On slow links the second limit is up to four seconds: if many connections share
+a full link, one may lose several packets in a row and be silent for seconds.
+
+Time is measured in checks, which are rare while a request makes progress and cannot be slow yet. Little more than the planned interval
+counts between two checks, even if this process was delayed for longer because its machine is overloaded. Otherwise many nodes on a busy
+machine would consider each other dead and ask upstream.
 """
 
+import math
 from enum import Enum
 
 LOOK_SECONDS = 0.1
-"""Interval of the checks."""
+"""Interval of the checks of a request that is late or silent."""
 
-FIRST_LOOK_SECONDS_MAX = 0.5
-"""Latest time of the first check. It must be much earlier than STALL_SECONDS: only later checks can see that no byte has arrived in between."""
+LOOK_SECONDS_MAX = 0.5
+"""Longest interval. It must be much shorter than STALL_SECONDS: only the next check can see that no byte has arrived in between."""
 
 STALL_SECONDS = 1.0
 """A node that sends no byte for this time, within a chunk, has stalled."""
@@ -35,7 +38,10 @@ TRICKLE_BYTES_PER_S = 64 << 10
 
 SLOW_SECONDS_MIN = 0.2
 SLOW_TIMES = 3
-"""A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is hedged."""
+"""A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is late."""
+
+REST_SHARE = 2 / 3
+"""A late request is hedged if its rest would take this share of the same limit, or if it has been silent for as long."""
 
 HEDGES_MAX = 6
 """How many other nodes are asked in addition to a slow one, one after the other, because each may be busy."""
@@ -51,7 +57,7 @@ class Verdict(Enum):
 
 def first_look_seconds(usual: float | None) -> float:
     """Return when to check a request for the first time. `usual` is the usual duration for its size, or None if it is unknown."""
-    return min(_slow_after(usual), FIRST_LOOK_SECONDS_MAX)
+    return min(_slow_after(usual), LOOK_SECONDS_MAX)
 
 
 def _slow_after(usual: float | None) -> float:
@@ -59,47 +65,55 @@ def _slow_after(usual: float | None) -> float:
 
 
 class Watch:
-    """Monitors a request that began at `now`. `usual` is the usual duration for its size, or None if it is unknown.
+    """Monitors a request for `size` bytes that began at `now`. `usual` is the usual duration for its size, or None if it is unknown.
 
     The response may take `answer_seconds` to begin. All times are in seconds, of the same clock.
+
+    Attributes:
+        interval: the time until the next check.
     """
 
     __slots__ = (
         "_answer_seconds",
-        "_interval",
         "_looked_at",
         "_received",
         "_sending",
         "_silent",
+        "_size",
         "_slow_after",
+        "interval",
         "waited",
     )
 
-    def __init__(self, usual: float | None, now: float, answer_seconds: float = ANSWER_SECONDS) -> None:
+    def __init__(self, size: int, usual: float | None, now: float, answer_seconds: float = ANSWER_SECONDS) -> None:
         self._answer_seconds = answer_seconds
+        self._size = size
         self.waited = 0.0
         self._slow_after = _slow_after(usual)
-        self._interval = first_look_seconds(usual)
+        self.interval = first_look_seconds(usual)
         self._looked_at = now
         self._silent = self._sending = 0.0
         self._received: int | None = None
 
     def look(self, received: int | None, now: float) -> Verdict:
-        """Check the request; must be called after `first_look_seconds`, and then every LOOK_SECONDS.
+        """Check the request; must be called again after `interval`.
 
         `received` is the total number of bytes, or None before the response begins.
         """
-        elapsed = min(now - self._looked_at, self._interval + LOOK_SECONDS)
-        self._interval = LOOK_SECONDS
+        elapsed = min(now - self._looked_at, self.interval + LOOK_SECONDS)
         self._looked_at = now
         self.waited += elapsed
         self._silent = 0.0 if received != self._received else self._silent + elapsed
         self._received = received
         self._sending += 0.0 if received is None else elapsed
+        until_late = 0.0 if self._silent else self._slow_after - self.waited
+        self.interval = min(max(LOOK_SECONDS, until_late), LOOK_SECONDS_MAX)
         patience = (
             self._answer_seconds if received is None else min(max(STALL_SECONDS, self._slow_after), STALL_SECONDS_MAX)
         )
         trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < TRICKLE_BYTES_PER_S * self._sending
         if self._silent >= patience - LOOK_SECONDS / 2 or trickles:
             return Verdict.STALLED
-        return Verdict.SLOW if self.waited >= self._slow_after else Verdict.GOING
+        rest = self.waited * (self._size - received) / received if received else math.inf
+        is_slow = self.waited >= self._slow_after and max(rest, self._silent) >= REST_SHARE * self._slow_after
+        return Verdict.SLOW if is_slow else Verdict.GOING

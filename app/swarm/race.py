@@ -144,7 +144,7 @@ class _Runner:
         if not self.lane.began:
             return Verdict.GOING
         if self.watch is None:
-            self.watch = Watch(usual, self.lane.began, self.request.answer_seconds)
+            self.watch = Watch(len(self.request.chunk), usual, self.lane.began, self.request.answer_seconds)
         received = None if self.lane.checksum is None else self.lane.received + self.lane.pending()
         return self.watch.look(received, now)
 
@@ -200,7 +200,13 @@ class Race:
         self._next_look = asyncio.get_running_loop().call_later(seconds, self._check, tasks, first)
 
     def _check(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
-        self._schedule_check(tasks, first, LOOK_SECONDS)
+        try:
+            self._hedge_if_slow(tasks, first)
+        finally:
+            intervals = (LOOK_SECONDS if one.watch is None else one.watch.interval for one in self._runners)
+            self._schedule_check(tasks, first, min(intervals, default=LOOK_SECONDS))
+
+    def _hedge_if_slow(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
         if self._judge(first) and len(self._runners) == 1 and self._hedges < HEDGES_MAX:
             request = self.another()
             if request is not None:

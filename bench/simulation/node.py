@@ -226,7 +226,7 @@ class Node:
     def _request(self, flight: Flight, member: str, role: Role, without: frozenset[str] = frozenset()) -> Request:
         self._cluster.asked()
         server = self._cluster.node(member)
-        watch = Watch(self.conduct.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
+        watch = Watch(CHUNK_SIZE_BYTES, self.conduct.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
         request = Request(self, server, flight, role, self._events.now, without, watch)
         flight.requests.append(request)
         self.conduct.begin(server.member)

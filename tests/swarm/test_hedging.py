@@ -1,13 +1,13 @@
 """Tests of `hedging`: when a request is slow, and when it has stalled."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import pytest
 
 from app.swarm.hedging import (
     ANSWER_SECONDS,
-    FIRST_LOOK_SECONDS_MAX,
     LOOK_SECONDS,
+    LOOK_SECONDS_MAX,
     SLOW_SECONDS_MIN,
     SLOW_TIMES,
     STALL_SECONDS,
@@ -17,6 +17,7 @@ from app.swarm.hedging import (
     Watch,
 )
 
+SIZE = 4 << 20
 REPLACED_WITHIN_SECONDS = 1.5
 TRICKLE_BYTES = 7_000
 """Bytes between two checks, slightly more than the limit for stalled requests."""
@@ -28,38 +29,38 @@ def looked_at(watch: Watch, received: Sequence[int | None], *, every: float = LO
 
 
 def test_a_node_that_stalls_within_a_chunk_is_dropped_within_1_5_seconds() -> None:
-    verdicts = looked_at(Watch(None, 0.0), [*range(1, 21), *[20] * 15])
+    verdicts = looked_at(Watch(SIZE, None, 0.0), [*range(1, 21), *[20] * 15])
     silent = (verdicts.index(Verdict.STALLED) + 1 - 20) * LOOK_SECONDS
     assert STALL_SECONDS * 0.9 <= silent <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_node_that_stalls_after_the_header_is_dropped_within_1_5_seconds() -> None:
-    verdicts = looked_at(Watch(None, 0.0), [*[None] * 15, *[0] * 15])
+    verdicts = looked_at(Watch(SIZE, None, 0.0), [*[None] * 15, *[0] * 15])
     silent = (verdicts.index(Verdict.STALLED) + 1 - 15) * LOOK_SECONDS
     assert STALL_SECONDS * 0.9 <= silent <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_node_may_take_twice_as_long_to_respond() -> None:
-    verdicts = looked_at(Watch(None, 0.0), [None] * 30)
+    verdicts = looked_at(Watch(SIZE, None, 0.0), [None] * 30)
     assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=LOOK_SECONDS)
 
 
 @pytest.mark.parametrize(("usual", "after"), [(0.1, STALL_SECONDS), (1.0, SLOW_TIMES), (60.0, STALL_SECONDS_MAX)])
 def test_on_slow_links_a_node_may_be_silent_for_longer_within_a_chunk(usual: float, after: float) -> None:
-    verdicts = looked_at(Watch(usual, 0.0), [10**6] * 100)
+    verdicts = looked_at(Watch(SIZE, usual, 0.0), [10**6] * 100)
     assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(after, abs=2 * LOOK_SECONDS)
-    verdicts = looked_at(Watch(usual, 0.0), [None] * 100)
+    verdicts = looked_at(Watch(SIZE, usual, 0.0), [None] * 100)
     assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=LOOK_SECONDS)
 
 
 def test_a_node_that_sends_little_but_often_is_slow_and_not_stalled() -> None:
-    verdicts = looked_at(Watch(0.1, 0.0), range(TRICKLE_BYTES, 300 * TRICKLE_BYTES, TRICKLE_BYTES))
+    verdicts = looked_at(Watch(SIZE, 0.1, 0.0), range(TRICKLE_BYTES, 300 * TRICKLE_BYTES, TRICKLE_BYTES))
     assert Verdict.STALLED not in verdicts
     assert verdicts[-1] is Verdict.SLOW
 
 
 def test_a_node_that_sends_almost_nothing_counts_as_stalled() -> None:
-    verdicts = looked_at(Watch(0.1, 0.0), range(0, 300 * TRICKLE_BYTES // 2, TRICKLE_BYTES // 2))
+    verdicts = looked_at(Watch(SIZE, 0.1, 0.0), range(0, 300 * TRICKLE_BYTES // 2, TRICKLE_BYTES // 2))
     assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(TRICKLE_SECONDS, abs=LOOK_SECONDS)
 
 
@@ -67,11 +68,42 @@ def test_a_node_that_sends_almost_nothing_counts_as_stalled() -> None:
     ("usual", "after"), [(0.001, SLOW_SECONDS_MIN), (0.2, SLOW_TIMES * 0.2), (None, STALL_SECONDS)]
 )
 def test_a_request_is_slow_after_several_times_the_usual_duration(usual: float | None, after: float) -> None:
-    verdicts = looked_at(Watch(usual, 0.0), list(range(1, 30)))
+    verdicts = looked_at(Watch(SIZE, usual, 0.0), list(range(1, 30)))
     assert (verdicts.index(Verdict.SLOW) + 1) * LOOK_SECONDS == pytest.approx(after, abs=LOOK_SECONDS)
 
 
 def test_a_delay_of_the_own_event_loop_does_not_count_against_the_node() -> None:
-    watch = Watch(0.05, 0.0)
+    watch = Watch(SIZE, 0.05, 0.0)
     assert watch.look(0, 30.0) is not Verdict.STALLED, "there was no check for half a minute"
-    assert watch.waited <= FIRST_LOOK_SECONDS_MAX + LOOK_SECONDS
+    assert watch.waited <= LOOK_SECONDS_MAX + LOOK_SECONDS
+
+
+def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float, Verdict]]:
+    """Check a request when its watch asks for it, until it is complete or has stalled. `share_at` is its progress by time."""
+    watch, now = Watch(SIZE, usual, 0.0), 0.0
+    results = []
+    while share_at(now := now + watch.interval) < 1 and now < 60:
+        results.append((now, watch.look(int(SIZE * share_at(now)), now)))
+        if results[-1][1] is Verdict.STALLED:
+            break
+    return results
+
+
+@pytest.mark.parametrize(("seconds", "is_hedged"), [(2, False), (4, False), (6, True), (30, True)])
+def test_a_late_request_is_hedged_only_if_its_end_is_far(seconds: float, is_hedged: bool) -> None:
+    assert any(verdict is Verdict.SLOW for _, verdict in checks(1.0, lambda now: now / seconds)) is is_hedged
+
+
+def test_a_request_that_stops_near_its_end_is_hedged_before_it_stalls() -> None:
+    assert next(now for now, verdict in checks(0.01, lambda _: 0.99) if verdict is Verdict.SLOW) < STALL_SECONDS / 2
+
+
+def test_a_healthy_request_is_checked_twice_a_second() -> None:
+    assert [now for now, _ in checks(2.0, lambda now: now / 2)] == [0.5, 1.0, 1.5]
+
+
+@pytest.mark.parametrize("stops_at", [0.01, 0.49, 0.51, 0.9])
+def test_a_stall_between_rare_checks_is_found_in_time(stops_at: float) -> None:
+    now, verdict = checks(0.33, lambda now: min(now, stops_at) / 2)[-1]
+    assert verdict is Verdict.STALLED
+    assert STALL_SECONDS * 0.9 <= now - stops_at <= REPLACED_WITHIN_SECONDS

@@ -132,3 +132,10 @@ def test_a_node_that_lags_comes_last_even_before_its_request_ends(conduct: Condu
     assert conduct.usual_seconds(1 << 20) == pytest.approx(0.01)
     conduct.lags(A, 0, 0.3)
     assert names(conduct, A, B) == ["b", "a"]
+
+
+def test_one_chunk_on_an_idle_link_does_not_set_the_usual_duration() -> None:
+    conduct = Conduct(lambda: 0.0, random.Random(1))
+    for seconds in (0.01, 1.0, 1.0, 1.0):
+        conduct.sent(A, 1 << 20, seconds)
+    assert conduct.usual_seconds(1 << 20) == pytest.approx(0.75, abs=0.01)
