@@ -1,0 +1,8 @@
+"""An HTTP/1.1 client for one request at a time over a connected socket. Blocking, for use in threads."""
+
+from app.http1.parsing import HEAD_BYTES_MAX, Headers, NotHttp
+from app.http1.request import ask
+from app.http1.response import Response, be_patient
+from app.http1.sockets import is_quiet
+
+__all__ = ["HEAD_BYTES_MAX", "Headers", "NotHttp", "Response", "ask", "be_patient", "is_quiet"]
