@@ -8,15 +8,13 @@ from collections.abc import Iterator
 
 from blake3 import blake3 as ChunkHash  # noqa: N812 -- a class, whatever the library calls it
 
-from app.concurrency.thread_buffer import ThreadBuffer
+from app.concurrency.buffers import borrowed
 from app.content.byte_range import ByteRange
 
 __all__ = ["ChunkHash", "checksum_of", "hash_of", "pieces_of"]
 
 _PIECE_BYTES = 256 << 10
 """Number of bytes that are read from a file at once."""
-
-_buffer = ThreadBuffer(_PIECE_BYTES)
 
 
 def checksum_of(data: bytes | bytearray | memoryview) -> bytes:
@@ -40,10 +38,11 @@ def pieces_of(fd: int, span: ByteRange) -> Iterator[memoryview]:
 
     Blocks; call it in a thread. Raises EOFError if the file is too short.
     """
-    buffer, position = _buffer.view, span.start
-    while position < span.stop:
-        got = os.preadv(fd, [buffer[: min(_PIECE_BYTES, span.stop - position)]], position)
-        if not got:
-            raise EOFError(f"the file ends at {position}, before {span.stop}")
-        yield buffer[:got]
-        position += got
+    position = span.start
+    with borrowed() as buffer:
+        while position < span.stop:
+            got = os.preadv(fd, [buffer[: min(_PIECE_BYTES, span.stop - position)]], position)
+            if not got:
+                raise EOFError(f"the file ends at {position}, before {span.stop}")
+            yield buffer[:got]
+            position += got

@@ -2,7 +2,7 @@
 
 from app.http1.parsing import HEAD_BYTES_MAX, Headers, NotHttp
 from app.http1.request import ask
-from app.http1.response import Response, be_patient
+from app.http1.response import Response
 from app.http1.sockets import is_quiet
 
-__all__ = ["HEAD_BYTES_MAX", "Headers", "NotHttp", "Response", "ask", "be_patient", "is_quiet"]
+__all__ = ["HEAD_BYTES_MAX", "Headers", "NotHttp", "Response", "ask", "is_quiet"]

@@ -66,7 +66,17 @@ class Parsed:
         is_whole: whether the last byte has arrived.
     """
 
-    __slots__ = ("_has_chunks", "_parser", "body", "headers", "is_chunked", "is_last", "is_whole", "status")
+    __slots__ = (
+        "_has_chunks",
+        "_parser",
+        "_without_content",
+        "body",
+        "headers",
+        "is_chunked",
+        "is_last",
+        "is_whole",
+        "status",
+    )
 
     def __init__(self) -> None:
         self.status = 0
@@ -75,6 +85,7 @@ class Parsed:
         self.is_last = True
         self.body = bytearray()
         self.is_whole = False
+        self._without_content = 0
         self._parser: Any = httptools.HttpResponseParser(self)
         # Accept lines without CR, folded lines and spaces after a chunk's size. If a response has both a Content-Length
         # and chunks, the chunks count; two Content-Length headers remain an error. Interim responses do not end the
@@ -91,6 +102,10 @@ class Parsed:
         """Parse received bytes. Raises NotHttp."""
         if self._parser is None:  # Parsing has failed before.
             raise NotHttp("the response is not HTTP/1.1")
+        if self._without_content > HEAD_BYTES_MAX:
+            self.end()
+            raise NotHttp(f"the response has more than {HEAD_BYTES_MAX} consecutive bytes that are no content")
+        self._without_content += len(data)
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -106,26 +121,35 @@ class Parsed:
     # Called by llhttp; `feed` handles the errors that these raise.
 
     def on_message_begin(self) -> None:
+        """Handle the first byte of a response."""
         if self.is_whole:
             raise NotHttp("the server sends data after the response")
         self.headers.clear()  # Drop the headers of an interim response.
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        """Handle a header or trailer."""
         if self.status < 200:
             self.headers.add(name, value)
 
     def on_headers_complete(self) -> None:
+        """Handle the end of a head."""
         self.status = self._parser.get_status_code()
         self.is_last = not self._parser.should_keep_alive()
         self.is_chunked = "Transfer-Encoding" in self.headers
+        if self.status >= 200:
+            self._without_content = 0
 
     def on_chunk_header(self) -> None:
+        """Handle the size of a chunk."""
         self._has_chunks = True
 
     def on_body(self, data: bytes) -> None:
+        """Handle a part of the body."""
         if self.status < 200 or self.is_chunked is not self._has_chunks:
             raise NotHttp("the response has an unexpected body, or wrong chunks")
         self.body += data
+        self._without_content = 0
 
     def on_message_complete(self) -> None:
+        """Handle the last byte of a response."""
         self.is_whole = self.status >= 200

@@ -1,5 +1,6 @@
 """Checks and sends requests."""
 
+import math
 import re
 import socket
 from collections.abc import Mapping
@@ -14,18 +15,25 @@ _TARGET = re.compile(r"[\x21-\x7e]+")
 
 
 def ask(
-    wire: socket.socket, method: str, target: str, headers: Mapping[str, str], body: bytes | None = None
+    wire: socket.socket,
+    method: str,
+    target: str,
+    headers: Mapping[str, str],
+    body: bytes | None = None,
+    *,
+    until: float = math.inf,
 ) -> Response:
     """Send a request and read the head of the response.
 
     Send the next request on this connection only if the response `is_reusable`.
 
     Args:
-        wire: connected, TLS or not; its time-out is between two bytes (`be_patient`).
+        wire: connected, TLS or not; its time-out is between two bytes.
         method: GET or POST.
         target: the request target, sent unchanged, including escapes such as `%2b`.
         headers: all headers except `Content-Length`, which is added; `Host` is required.
         body: of a POST.
+        until: deadline for the response, by `time.monotonic`, so that a server that sends a byte now and then cannot hold the thread.
 
     Raises:
         OSError: the connection failed or timed out.
@@ -39,11 +47,8 @@ def ask(
     # One check for all names and one for all values is enough, because each character is valid or invalid in any position.
     if "" in headers or not (_NAME.fullmatch("".join(headers)) and _VALUE.fullmatch("".join(headers.values()))):
         raise NotHttp(f"the header {_wrong(headers)!r} has an invalid character")
-    try:
-        wire.sendall(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1") + (body or b""))
-    except BlockingIOError as error:
-        raise TimeoutError("timed out") from error
-    return Response(wire)
+    wire.sendall(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1") + (body or b""))
+    return Response(wire, until)
 
 
 def _wrong(headers: Mapping[str, str]) -> str:

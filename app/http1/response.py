@@ -1,16 +1,25 @@
-"""Receives a response, and decides whether its connection can be reused."""
+"""Receives a response, and decides whether its connection can be reused.
+
+On a slow link, a few thousand bytes arrive at a time, and waking a thread costs more than processing them. So the
+kernel collects a piece of the body while the thread sleeps. The thread then borrows a buffer, and reads the piece
+without blocking. Only chunked bodies are read as they arrive, because nothing tells how many bytes are still to come.
+"""
 
 import math
 import socket
-import struct
+import ssl
+import sys
 import time
 from collections.abc import Callable
-from typing import Any
 
-from app.http1.parsing import HEAD_BYTES_MAX, NotHttp, Parsed
+from app.concurrency.buffers import BUFFER_BYTES, borrowed
+from app.http1.parsing import NotHttp, Parsed
+from app.http1.sockets import unread_bytes, wait_for
 
 _RECEIVED_BYTES = 8 << 10
 """Read size for heads and chunked bodies. At most this much of a body is read together with its head."""
+
+_NOTHING_YET = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class Response:
@@ -23,19 +32,18 @@ class Response:
         is_over: whether nothing more will be read. If `length` is not 0 then, the body is incomplete.
     """
 
-    __slots__ = ("_failure", "_flags", "_parsed", "_wire", "headers", "is_over", "length", "status")
+    __slots__ = ("_filled", "_parsed", "_until", "_wire", "headers", "is_over", "length", "status")
 
-    def __init__(self, wire: socket.socket) -> None:
-        """Read the head. Raises OSError, NotHttp."""
+    def __init__(self, wire: socket.socket, until: float = math.inf) -> None:
+        """Read the head. The whole response must arrive before `until`, by `time.monotonic`. Raises OSError, NotHttp."""
         self._wire = wire
-        self._failure: OSError | None = None
-        # On a plain socket, one system call fills the whole buffer, instead of two calls for each segment that arrives.
-        # Python's global lock, for which all transfer threads compete, is then also taken less often.
-        self._flags = socket.MSG_WAITALL if type(wire) is socket.socket else 0
+        self._until = until
+        self._filled = 0
         parsed = self._parsed = Parsed()
         try:
-            if not self._read_until(lambda: parsed.status >= 200):
-                raise ConnectionResetError("closed before a response")
+            while parsed.status < 200:
+                self._check_deadline(time.monotonic())
+                self._parse_more("closed before a response")
             codings = parsed.headers.get("Transfer-Encoding", "chunked")
             if {coding.strip() for coding in codings.lower().split(",")} != {"chunked"}:
                 raise NotHttp("the response has an unsupported Transfer-Encoding")
@@ -55,19 +63,6 @@ class Response:
         length = self.headers.get("Content-Length")
         return None if length is None else int(length)  # llhttp has checked that it is a number.
 
-    def _read_until(self, is_enough: Callable[[], object], until: float = math.inf) -> bool:
-        """Receive and parse until `is_enough`; False if the connection ends before. Raises NotHttp after HEAD_BYTES_MAX."""
-        received = 0
-        while not is_enough():
-            if received > HEAD_BYTES_MAX:
-                raise NotHttp(f"the response has more than {HEAD_BYTES_MAX} consecutive bytes that are no content")
-            data = _waited_for(until, self._wire.recv, _RECEIVED_BYTES)
-            if not data:
-                return False
-            self._parsed.feed(data)
-            received += len(data)
-        return True
-
     def _see_whether_over(self) -> None:
         parsed = self._parsed
         if parsed.is_whole:
@@ -79,105 +74,103 @@ class Response:
         """Whether the connection can be used for another request: the body was read to its end, and the server keeps the connection open."""
         return self.is_over and not self.length and not self._parsed.is_last
 
-    def readinto(self, into: memoryview, *, seconds_max: float = math.inf) -> int:
-        """Fill `into` with the next bytes of the body, and return their number. It is smaller only at the end of the body, 0 after it.
-
-        After `seconds_max`, or one interval of the time-out (`be_patient`) if that is longer, the bytes that have arrived are returned.
-
-        Raises OSError, or NotHttp for an invalid chunked body. Bytes that arrived before a connection error are returned first; the next call
-        raises the error.
-        """
-        if self.length is not None and self.length < len(into):
-            into = into[: self.length]
-        got = self._take(into) if self._parsed.body else 0
-        until, patience = time.monotonic() + seconds_max, None
-        try:
-            while got < len(into) and not self.is_over and not (got and time.monotonic() > until):
-                if got and patience is None and seconds_max < math.inf and not self._flags:
-                    patience = self._wire.gettimeout()  # Only with TLS. Otherwise the kernel ends each wait.
-                    self._wire.settimeout(seconds_max)
-                count = self._next(into[got:] if got else into, until if got else math.inf)
-                if count is None:
-                    if got:  # These bytes are valid. The next call raises the error.
-                        break
-                    raise self._failure or ConnectionResetError("closed in the middle of a chunked body")
-                got += count
-        except TimeoutError:
-            if not got or seconds_max == math.inf:
-                raise
-        finally:
-            if patience is not None:
-                self._wire.settimeout(patience)
-        if self.length is not None:
-            self.length -= got
-            self.is_over |= not self.length
-        return got
-
-    def _next(self, into: memoryview, until: float) -> int | None:
-        """Read some bytes of the body; None if the connection fails. Raises TimeoutError if nothing arrives until `until`."""
-        if self._failure is not None:
-            return None
-        try:
-            if self._parsed.is_chunked:
-                if not self._read_until(lambda: self._parsed.body or self._parsed.is_whole, until):
-                    return None
-                count = self._take(into)
-                self._see_whether_over()
-            else:
-                count = _waited_for(until, self._wire.recv_into, into, len(into), self._flags)
-                self.is_over = not count
-        except TimeoutError:
-            raise
-        except OSError as error:
-            # The socket reports an error only once, and then a regular end. A traceback would keep this object alive.
-            self._failure = error.with_traceback(None)
-            return None
-        return count
-
-    def _take(self, into: memoryview) -> int:
-        """Move bytes that the parser has already received into the buffer."""
-        body = self._parsed.body
-        count = min(len(body), len(into))
-        into[:count] = body[:count]
-        del body[:count]
-        return count
+    def pending_bytes(self) -> int:
+        """About how many bytes have arrived that `copy_to` has not passed on yet. Any thread may call this."""
+        return self._filled + unread_bytes(self._wire)
 
     def read(self, size_max: int) -> bytes:
-        """Read the body as `readinto` does with a buffer of `size_max` bytes."""
-        buffer = bytearray(size_max if self.length is None else min(size_max, self.length))
-        return bytes(buffer[: self.readinto(memoryview(buffer))])
+        """Return the body, or its first `size_max` bytes. Raises the errors of `copy_to`."""
+        body = bytearray()
+        self.copy_to(body.extend, size_max)
+        return bytes(body)
 
+    def copy_to(
+        self, write: Callable[[memoryview], None], size_max: int | None = None, *, seconds_max: float = math.inf
+    ) -> None:
+        """Pass the body, or its next `size_max` bytes, to `write`, in pieces that are only valid during the call.
 
-_WAITS = 20
-"""The time-out for reading is divided into this many intervals. At the end of an interval, a call returns the bytes that
-have arrived; after this number of intervals without any, it times out. On a slow line, bytes are seen only after a whole
-interval, so it must be much shorter than any time-out for progress."""
+        Bytes wait at most `seconds_max` for the rest of their piece. Those that arrived before a connection error are
+        passed on first.
 
-
-def _waited_for(until: float, receive: Callable[..., Any], *args: Any) -> Any:
-    """Return the result of `receive`. Raises TimeoutError if nothing arrives in time, or soon after `until`."""
-    for _ in range(_WAITS):
+        Raises:
+            TimeoutError: nothing arrived within the socket's time-out.
+            OSError: the connection failed, or ended within a chunked body. For other bodies, see `length`.
+            NotHttp: a chunked body is invalid.
+        """
+        if self.is_over:
+            return
+        left = sys.maxsize if size_max is None else size_max
+        timeout = self._wire.gettimeout()
+        self._wire.settimeout(0)
         try:
-            return receive(*args)
-        except BlockingIOError:  # An interval has ended without a byte (`be_patient`).
-            if time.monotonic() > until:
-                break
-    raise TimeoutError("timed out")
+            while left and not self.is_over:
+                left -= self._copy_piece(
+                    write, min(left, self.length or left, BUFFER_BYTES), seconds_max, timeout or math.inf
+                )
+        finally:
+            self._wire.settimeout(timeout)
 
+    def _copy_piece(self, write: Callable[[memoryview], None], size: int, seconds_max: float, timeout: float) -> int:
+        """Pass on up to `size` bytes, and return their number."""
+        now = time.monotonic()
+        self._check_deadline(now)
+        due_at, silent_at = now + min(seconds_max, timeout), now + timeout
+        if not self._parsed.is_chunked and (missing := size - len(self._parsed.body)) > 0:
+            wait_for(self._wire, missing, min(due_at, self._until) - now, is_drained=False)
+        with borrowed() as buffer:
+            try:
+                while not self._fill(buffer[:size]):
+                    now = time.monotonic()
+                    if now >= due_at and self._filled:
+                        break
+                    if now >= silent_at:
+                        raise TimeoutError("timed out")
+                    self._check_deadline(now)
+                    missing = 1 if self._parsed.is_chunked or now >= due_at else size - self._filled
+                    until = min(due_at if now < due_at else silent_at, self._until)
+                    wait_for(self._wire, missing, until - now, is_drained=True)
+            except OSError:
+                self._pass_on(buffer, write)
+                raise
+            return self._pass_on(buffer, write)
 
-def be_patient(wire: socket.socket, seconds: float) -> None:
-    """Set the time-out between two bytes, for sending and receiving.
+    def _fill(self, piece: memoryview) -> bool:
+        """Add the bytes that have arrived to `piece`. Returns whether it is full or the body has ended."""
+        parsed, size = self._parsed, len(piece)
+        try:
+            while self._filled < size and not self.is_over:
+                if parsed.body:
+                    count = min(len(parsed.body), size - self._filled)
+                    piece[self._filled : self._filled + count] = parsed.body[:count]
+                    del parsed.body[:count]
+                    self._filled += count
+                    self._see_whether_over()
+                elif parsed.is_chunked:
+                    self._parse_more("closed in the middle of a chunked body")
+                    self._see_whether_over()
+                else:
+                    count = self._wire.recv_into(piece[self._filled :], size - self._filled)
+                    self._filled += count
+                    self.is_over = not count
+        except _NOTHING_YET:
+            return False
+        return True
 
-    Without TLS, the kernel does the waiting, which may take slightly longer.
-    """
-    if type(wire) is not socket.socket:  # With TLS, the kernel cannot tell when data is available.
-        wire.settimeout(seconds)
-    else:
-        wire.settimeout(None)
-        _let_wait(wire, socket.SO_RCVTIMEO, seconds / _WAITS)
-        _let_wait(wire, socket.SO_SNDTIMEO, seconds)
+    def _pass_on(self, buffer: memoryview, write: Callable[[memoryview], None]) -> int:
+        count, self._filled = self._filled, 0
+        if self.length is not None:
+            self.length -= count
+            self.is_over |= not self.length
+        if count:
+            write(buffer[:count])
+        return count
 
+    def _parse_more(self, if_closed: str) -> None:
+        data = self._wire.recv(_RECEIVED_BYTES)
+        if not data:
+            raise ConnectionResetError(if_closed)
+        self._parsed.feed(data)
 
-def _let_wait(wire: socket.socket, option: int, seconds: float) -> None:
-    whole, part = divmod(max(1, round(seconds * 1e6)), 1_000_000)  # 0 would mean no time-out (socket(7)).
-    wire.setsockopt(socket.SOL_SOCKET, option, struct.pack("@ll", whole, part))
+    def _check_deadline(self, now: float) -> None:
+        if now >= self._until:
+            raise TimeoutError("the response took too long")

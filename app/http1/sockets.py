@@ -1,7 +1,44 @@
 """Tells what has arrived at a socket, with or without TLS, without reading it."""
 
+import fcntl
+import math
 import select
 import socket
+import struct
+import termios
+
+_RECORD_BYTES = (16 << 10) + 512
+"""The largest TLS record with its header, rounded up (RFC 8446, section 5.2)."""
+
+
+def wait_for(wire: socket.socket, count: int, seconds: float, *, is_drained: bool) -> None:
+    """Sleep until about `count` bytes can be read, the connection has ended, or `seconds` have passed.
+
+    `count` must not exceed the bytes that are still to come. `is_drained`: whether the last read found nothing, so that TLS holds no
+    complete record.
+    """
+    outer = getattr(wire, "socket", wire)  # urllib3's TLS within TLS is not a socket.
+    if type(wire) is not socket.socket:
+        # TLS may have taken a record from the socket already. Within TLS, each end of urllib3's buffer adds one.
+        count -= _RECORD_BYTES if outer is wire else 4 * _RECORD_BYTES
+        if count <= 0 and not is_drained:
+            return
+    readable = select.poll()
+    readable.register(outer, select.POLLIN)
+    outer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, count))  # Readable from then on (socket(7)).
+    try:
+        readable.poll(None if seconds == math.inf else max(0.0, seconds * 1000))
+    finally:
+        outer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+
+
+def unread_bytes(wire: socket.socket) -> int:
+    """How many bytes wait in the socket (ioctl FIONREAD); 0 if it is closed."""
+    try:
+        (count,) = struct.unpack("i", fcntl.ioctl(wire, termios.FIONREAD, bytes(4)))
+    except (OSError, ValueError):
+        return 0
+    return int(count)
 
 
 def is_quiet(wire: socket.socket) -> bool:

@@ -29,7 +29,7 @@ ENCRYPTING_PER_PROCESSOR = 2
 """Threads per processor. With more than one, a thread can encrypt while another waits for space in a socket."""
 
 ENCRYPTING_MAX = 8
-"""Maximum number of threads of one listener, because each has a buffer."""
+"""Maximum number of threads of one listener, because each needs a buffer."""
 
 
 class Handshakes:

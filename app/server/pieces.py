@@ -9,7 +9,7 @@ import os
 import select
 import ssl
 
-from app.concurrency.thread_buffer import ThreadBuffer
+from app.concurrency.buffers import borrowed
 from app.server.parts import FilePart
 
 PIECE_BYTES = 256 << 10
@@ -25,8 +25,8 @@ WAIT_MS = 1
 """How long a thread waits for space in a socket. If the client is reading, there is space sooner, and returning to
 the connection later would cost more than filling that space."""
 
-_buffer = ThreadBuffer(PIECE_BYTES + (4 << 10))
-"""Includes space for the head of a response. If it were sent separately, it would wake the client too early."""
+_HEAD_BYTES = 4 << 10
+"""Additional space for the head of a response. If it were sent separately, it would wake the client too early."""
 
 
 def is_small(part: FilePart) -> bool:
@@ -40,16 +40,17 @@ def encrypt(part: FilePart, connection: ssl.SSLSocket, *, may_wait: bool) -> boo
     Raises OSError, and EOFError if the file is too short. Without `may_wait`, it also raises OSError if a piece is
     not in memory, or the file system does not support this check (preadv2(2), RWF_NOWAIT).
     """
-    for _ in range(PIECES_MAX):
-        if not _encrypt_piece(part, connection, may_wait=may_wait):
-            return False
-        if part.is_sent:
-            break
+    with borrowed() as buffer:
+        for _ in range(PIECES_MAX):
+            if not _encrypt_piece(part, connection, buffer[: PIECE_BYTES + _HEAD_BYTES], may_wait=may_wait):
+                return False
+            if part.is_sent:
+                break
     return True
 
 
-def _encrypt_piece(part: FilePart, connection: ssl.SSLSocket, *, may_wait: bool) -> bool:
-    buffer = _buffer.view[: part.unfinished_bytes or len(part.head) + part.count]
+def _encrypt_piece(part: FilePart, connection: ssl.SSLSocket, buffer: memoryview, *, may_wait: bool) -> bool:
+    buffer = buffer[: part.unfinished_bytes or len(part.head) + part.count]
     head = part.head[: len(buffer)]
     buffer[: len(head)] = head
     got = os.preadv(part.fd, [buffer[len(head) :]], part.offset, 0 if may_wait else os.RWF_NOWAIT)

@@ -4,6 +4,7 @@ This module decides which connections are kept, and for how long.
 """
 
 import contextlib
+import math
 import socket
 import ssl
 import threading
@@ -11,7 +12,6 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from http.client import HTTPException
-from typing import cast
 
 from app.errors import SourceUnavailable
 from app.http1 import Response, ask, is_quiet
@@ -35,31 +35,6 @@ Endpoint = tuple[str, int]
 
 class NotThere(SourceUnavailable):
     """No connection to the node could be established, so no request was sent."""
-
-
-class _Bounded:
-    """Reads a response with a time limit for the whole, so that a node that sends a byte now and then cannot hold the thread."""
-
-    def __init__(self, wire: socket.socket, silence_seconds: float, whole_seconds: float) -> None:
-        self._wire = wire
-        self._silence_seconds = silence_seconds
-        self._until = time.monotonic() + whole_seconds
-
-    def _patient(self) -> socket.socket:
-        left = self._until - time.monotonic()
-        if left <= 0:
-            raise TimeoutError("the response took too long")
-        self._wire.settimeout(min(self._silence_seconds, left))
-        return self._wire
-
-    def sendall(self, data: bytes) -> None:
-        self._patient().sendall(data)
-
-    def recv(self, count: int) -> bytes:
-        return self._patient().recv(count)
-
-    def recv_into(self, buffer: memoryview, count: int, flags: int) -> int:
-        return self._patient().recv_into(buffer, count, flags)
 
 
 class MemberConnection:
@@ -152,10 +127,10 @@ class Connections:
         body: bytes | None,
         headers: Mapping[str, str],
         silence_seconds: float,
-        whole_seconds: float | None = None,
+        whole_seconds: float = math.inf,
         asker: object = None,
-    ) -> Iterator[tuple[Response, socket.socket]]:
-        """Send a request; yields the response and the socket for its body. The connection is kept if the body was read completely.
+    ) -> Iterator[Response]:
+        """Send a request; yields the response. The connection is kept if the body was read completely.
 
         The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one. `asker` identifies the
         request for `abort`. If it is not given, the response must be complete within `whole_seconds`.
@@ -169,13 +144,9 @@ class Connections:
             with self._used(connection, asker):
                 wire, failure = connection.connected(silence_seconds), SourceUnavailable
                 wire.settimeout(silence_seconds)
-                way = (
-                    wire
-                    if whole_seconds is None
-                    else cast("socket.socket", _Bounded(wire, silence_seconds, whole_seconds))
-                )
-                response = ask(way, method, path, {"Host": connection.address, **headers}, body)
-                yield response, wire
+                until = time.monotonic() + whole_seconds
+                response = ask(wire, method, path, {"Host": connection.address, **headers}, body, until=until)
+                yield response
         except BaseException as error:
             connection.close()
             # UnicodeError: the address that a node announces may not be a valid host name.

@@ -3,19 +3,13 @@
 This module checks responses. `peers` and `ranking` decide which nodes to ask.
 """
 
-import fcntl
 import json
-import select
-import socket
-import struct
-import termios
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import Protocol
 
-from app.concurrency.thread_buffer import ThreadBuffer
 from app.content import manifest_document
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
@@ -47,17 +41,6 @@ WHOLE_SECONDS = 5.0
 
 MANIFEST_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
 """Size limit in bytes for a manifest with its media type."""
-
-WAKE_BYTES = 512 << 10
-"""Number of bytes for which a thread is woken. On a slow link a few thousand bytes arrive at a time, and each wake-up would cost more than their
-processing."""
-
-PIECE_BYTES = 256 << 10
-"""Number of bytes that are hashed and written at once."""
-
-IN_BUFFERS_BYTES = 24 << 10
-"""Maximum number of body bytes that are neither in the socket nor delivered yet: a TLS record, and data read with the headers."""
-
 
 _JSON = {"Content-Type": "application/json"}
 _ANSWERS = {202: Answer.COMING, 404: Answer.LACKS, 409: Answer.LEASE, 423: Answer.TAKEN, 503: Answer.BUSY}
@@ -113,7 +96,6 @@ class PeerClient:
     def __init__(self, me: str, certificates: Certificates | None) -> None:
         self._headers = {protocol.FROM_PEER_HEADER: "true", protocol.NODE_HEADER: me}
         self._connections = Connections(certificates)
-        self._buffer = ThreadBuffer(PIECE_BYTES)
 
     def close(self) -> None:
         """Close all connections and wake their threads, so that none keeps running after the node has stopped."""
@@ -125,17 +107,17 @@ class PeerClient:
 
     def get_document(self, member: Member, path: str) -> bytes:
         """Return a small document. Raises SourceError."""
-        with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS) as (response, _):
+        with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS) as response:
             return _document(response, path)
 
     def post_order(self, member: Member, path: str, order: bytes) -> bytes:
         """Send an order and return the response. Raises SourceError."""
-        with self._answer(member, path, _JSON, body=order, silence_seconds=ORDER_SECONDS) as (response, _):
+        with self._answer(member, path, _JSON, body=order, silence_seconds=ORDER_SECONDS) as response:
             return _document(response, path)
 
     def post_question(self, member: Member, path: str, question: bytes) -> bytes:
         """Send a request for which the node may have to ask upstream, and return the response. Raises SourceError."""
-        with self._answer(member, path, _JSON, body=question, silence_seconds=QUESTION_SECONDS) as (response, _):
+        with self._answer(member, path, _JSON, body=question, silence_seconds=QUESTION_SECONDS) as response:
             return _document(response, path, MANIFEST_SIZE_MAX)
 
     def get_chunk(
@@ -158,10 +140,7 @@ class PeerClient:
         if lease_without is not None:
             path = protocol.lease_path(key)
             body = json.dumps({"without": sorted(lease_without)}).encode()
-        with self._answer(member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink) as (
-            response,
-            sock,
-        ):
+        with self._answer(member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
             if response.status != 206 or sent is None or sent.span != chunk:
                 raise SourceLied(f"sent status {response.status} and {sent or 'no valid range'} for {headers['Range']}")
@@ -169,24 +148,9 @@ class PeerClient:
             if checksum is None:
                 raise SourceLied("sent no checksum for the chunk")
             sink.expect_checksum(checksum)
-            sink.pending = partial(_pending_bytes, sock)
-            self._receive(response, sock, len(chunk), span.start - chunk.start, sink)
+            sink.pending = response.pending_bytes
+            _receive(response, len(chunk), span.start - chunk.start, sink)
             return _status_in(response)
-
-    def _receive(self, response: Response, sock: socket.socket, size: int, skip: int, sink: ChunkSink) -> None:
-        """Write a body of `size` bytes to the sink, without its first `skip` bytes. Raises SourceUnavailable if it ends early."""
-        buffer, position, arrived = self._buffer.view, 0, 0
-        while position < size:
-            if position >= arrived:
-                arrived = position + _wait_for(sock, min(WAKE_BYTES, size - position - IN_BUFFERS_BYTES))
-            piece = buffer[: min(PIECE_BYTES, max(arrived, position + IN_BUFFERS_BYTES) - position, size - position)]
-            got = response.readinto(piece)
-            sink.count_received(got)
-            if got < len(piece):
-                raise SourceUnavailable(f"ended {size - position - got} bytes early")
-            if (begin := max(0, skip - position)) < got:
-                sink.write(piece[begin:])
-            position += got
 
     @contextmanager
     def _answer(
@@ -198,8 +162,8 @@ class PeerClient:
         body: bytes | None = None,
         silence_seconds: float,
         asker: object = None,
-    ) -> Iterator[tuple[Response, socket.socket]]:
-        """Send a request, as POST if it has a body; yields the successful response, which must be read completely, and its socket.
+    ) -> Iterator[Response]:
+        """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
 
         Raises Declined for other responses of the protocol, SourceLied for unexpected ones, and SourceUnavailable.
         """
@@ -211,9 +175,9 @@ class PeerClient:
             body=body,
             headers={**self._headers, **(headers or {})},
             silence_seconds=silence_seconds,
-            whole_seconds=silence_seconds + WHOLE_SECONDS if asker is None else None,
+            whole_seconds=silence_seconds + WHOLE_SECONDS if asker is None else math.inf,
             asker=asker,
-        ) as (response, sock):
+        ) as response:
             if response.status in _ANSWERS:
                 response.read(protocol.DOCUMENT_SIZE_MAX)
                 alternates = response.headers.get(protocol.ALTERNATES_HEADER, "")
@@ -223,39 +187,27 @@ class PeerClient:
             elif response.status not in (200, 206):
                 raise SourceLied(f"sent status {response.status}")
             else:
-                yield response, sock
+                yield response
                 if response.read(1):
                     raise SourceLied("sent more data than requested")
         if declined is not None:
             raise declined
 
 
-def _wait_for(sock: socket.socket, count: int) -> int:
-    """Wait until `count` bytes have arrived, and return how many of them are surely content. Raises TimeoutError.
+def _receive(response: Response, size: int, skip: int, sink: ChunkSink) -> None:
+    """Write a body of `size` bytes to the sink, without its first `skip` bytes. Raises SourceUnavailable if it ends early."""
+    position = 0
 
-    `count` must not exceed the bytes that are still to come. Without this, a thread would be woken for each packet.
-    """
-    if count <= IN_BUFFERS_BYTES:
-        return 0
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, count)  # The socket is readable from then on (socket(7)).
-    try:
-        readable = select.poll()
-        readable.register(sock, select.POLLIN)
-        timeout = sock.gettimeout()
-        if not readable.poll(None if timeout is None else timeout * 1000):
-            raise TimeoutError("timed out")
-    finally:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-    return count - IN_BUFFERS_BYTES  # The rest may be part of a TLS record that is not complete.
+    def write(piece: memoryview) -> None:
+        nonlocal position
+        sink.count_received(len(piece))
+        if needed := piece[max(0, skip - position) :]:
+            sink.write(needed)
+        position += len(piece)
 
-
-def _pending_bytes(sock: socket.socket) -> int:
-    """Return how many bytes have arrived that no thread has read (ioctl FIONREAD); 0 if the socket is closed."""
-    try:
-        (count,) = struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
-    except (OSError, ValueError):
-        return 0
-    return int(count)
+    response.copy_to(write, size)
+    if position < size:
+        raise SourceUnavailable(f"ended {size - position} bytes early")
 
 
 def _status_in(response: Response) -> NodeStatus:

@@ -6,7 +6,6 @@ receive these bytes directly, and a misplaced byte would be a corrupt disk in a 
 
 from collections.abc import Callable, Mapping
 
-from app.concurrency.thread_buffer import ThreadBuffer
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
 from app.content.source import Sink, Stat
@@ -16,8 +15,6 @@ from app.http1 import Response
 from app.upstream.exchange import Answer, failure
 from app.upstream.pinned import CONNECTION_ERRORS, reason
 
-# Small enough to stay in the processor's cache until it is written and hashed, large enough to keep Python's overhead low.
-_buffer = ThreadBuffer(512 * 1024)
 # On a slow line, received bytes are passed on after this time: clients wait for the first byte, and `--mirror-timeout` requires progress.
 _READ_SECONDS_MAX = 0.5
 
@@ -149,20 +146,20 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
         SourceLied: the body has more than `size` bytes.
         Abandoned: the bytes are no longer needed.
     """
-    buffer = _buffer.view
     count = 0
-    while not (response.is_over or (from_whole and count == size)):
-        # Ask for one byte more than expected, to notice a body that is too long.
-        wanted = len(buffer) if size is None else min(len(buffer), size - count + (not from_whole))
-        try:
-            received = response.readinto(buffer[:wanted], seconds_max=_READ_SECONDS_MAX)
-        except CONNECTION_ERRORS as error:
-            raise _truncated(count, size, reason(error)) from error
-        count += received
+
+    def write(piece: memoryview) -> None:
+        nonlocal count
+        count += len(piece)
         if size is not None and count > size:
             raise SourceLied(f"upstream sends more than the expected {size} bytes")
-        if received:
-            sink.write(buffer[:received])
+        sink.write(piece)
+
+    try:
+        # Ask for one byte more than expected, to notice a body that is too long.
+        response.copy_to(write, None if size is None else size + (not from_whole), seconds_max=_READ_SECONDS_MAX)
+    except CONNECTION_ERRORS as error:
+        raise _truncated(count, size, reason(error)) from error
     if count < (size or 0) or (response.is_over and response.length):
         raise _truncated(count, size, "closed")
 

@@ -19,7 +19,7 @@ from urllib3.connection import HTTPConnection
 from urllib3.util.ssltransport import SSLTransport
 
 from app.content.source import Abandoned
-from app.http1 import Response, ask, be_patient, is_quiet
+from app.http1 import Response, ask, is_quiet
 from app.upstream.connection_limits import ConnectionLimits
 from app.upstream.exchange import Answer, Hop
 from app.upstream.guard import Guard
@@ -304,10 +304,10 @@ class _Exchange:
     def _request(self, connection: HTTPConnection) -> Response:
         try:
             if self._timeouts is not None:
-                be_patient(connection.sock, self._timeouts[0])
+                connection.sock.settimeout(self._timeouts[0])
             response = ask(connection.sock, "GET", request_target(self._hop.url, self._proxy), self._headers)
             if self._timeouts is not None:
-                be_patient(connection.sock, self._timeouts[1])
+                connection.sock.settimeout(self._timeouts[1])
         except TimeoutError as error:
             raise _Silent(reason(error)) from error
         except CONNECTION_ERRORS as error:

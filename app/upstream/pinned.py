@@ -15,7 +15,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection, ProxyConfig
 from urllib3.exceptions import HTTPError
 
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
-from app.http1 import NotHttp, be_patient
+from app.http1 import NotHttp
 from app.upstream.proxies import Proxy
 from app.upstream.url import UpstreamUrl
 
@@ -71,7 +71,7 @@ class Dialler:
         connection.connect_timeout_seconds = self.connect_timeout_seconds
         try:
             connection.connect()
-            be_patient(connection.sock, self.read_timeout_seconds)
+            connection.sock.settimeout(self.read_timeout_seconds)
         except BaseException:
             connection.close()
             raise

@@ -1,12 +1,23 @@
+"""Buffers that threads borrow."""
+
+import weakref
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
-from app.concurrency.thread_buffer import ThreadBuffer
+from app.concurrency.buffers import KEPT_MAX, borrowed
 
 
-def test_each_thread_reuses_its_own_buffer() -> None:
-    buffer = ThreadBuffer(10)
+def test_another_thread_reuses_a_returned_buffer() -> None:
+    def borrow() -> memoryview:
+        with borrowed() as buffer:
+            return buffer
+
     with ThreadPoolExecutor(1) as thread:
-        first, second = (thread.submit(lambda: buffer.view).result() for _ in range(2))
-    assert first is second
-    assert buffer.view is not first
-    assert len(buffer.view) == len(first) == 10
+        assert borrow() is thread.submit(borrow).result()
+
+
+def test_buffers_in_use_are_separate_and_few_are_kept() -> None:
+    with ExitStack() as stack:
+        buffers = [weakref.ref(stack.enter_context(borrowed())) for _ in range(3 * KEPT_MAX)]
+        assert len({id(buffer()) for buffer in buffers}) == 3 * KEPT_MAX
+    assert sum(buffer() is not None for buffer in buffers) == KEPT_MAX

@@ -4,6 +4,7 @@ import contextlib
 import datetime as dt
 import gc
 import re
+import resource
 import socket
 import threading
 import time
@@ -17,7 +18,8 @@ import pytest
 from urllib3.util.ssltransport import SSLTransport
 
 from app.cli.authority import new_authority
-from app.http1 import HEAD_BYTES_MAX, Headers, NotHttp, Response, ask, be_patient, is_quiet
+from app.content.source import Abandoned
+from app.http1 import HEAD_BYTES_MAX, Headers, NotHttp, Response, ask, is_quiet
 from app.server.certificates import Certificates
 from tests.support.certificates import written
 
@@ -25,7 +27,10 @@ from tests.support.certificates import written
 @pytest.fixture
 def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
     """A connection: the client's end, and the server's."""
-    client, server = socket.socketpair()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        client = socket.create_connection(listener.getsockname())
+        server, _ = listener.accept()
+    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with client, server:
         yield client, server
 
@@ -36,6 +41,28 @@ def answered(ends: tuple[socket.socket, socket.socket], answer: bytes) -> Respon
     server.sendall(answer)
     server.shutdown(socket.SHUT_WR)
     return ask(client, "GET", "/", {"Host": "h"})
+
+
+def encrypted(ends: tuple[socket.socket, socket.socket], folder: Path) -> tuple[socket.socket, socket.socket]:
+    authority = new_authority(days=10, now=dt.datetime.now(dt.UTC))
+    ours, theirs = (Certificates(written(folder / name, authority, name)) for name in "ab")
+    context = ours.client()
+    context.check_hostname = False
+    with ThreadPoolExecutor(1) as threads:
+        accepted = threads.submit(theirs.server().wrap_socket, ends[1], server_side=True)
+        return context.wrap_socket(ends[0]), accepted.result(10)
+
+
+def first_piece(response: Response) -> bytes:
+    """The next bytes that are passed on, which must not be due to an error."""
+
+    def write(piece: memoryview) -> None:
+        raise Abandoned(bytes(piece))
+
+    with pytest.raises(Abandoned) as raised:
+        response.copy_to(write, seconds_max=0.1)
+    assert raised.value.__context__ is None
+    return raised.value.args[0]
 
 
 def test_a_request_is_what_it_was_said_to_be(ends: tuple[socket.socket, socket.socket]) -> None:
@@ -118,11 +145,12 @@ def test_what_chunks_brought_before_they_broke_off_is_given_and_then_it_is_an_er
 ) -> None:
     """There are servers that close after the last chunk, before the line that ends the body: all of it is here, and only that is not known."""
     response = answered(ends, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
-    assert response.read(100) == b"hello"
+    received = bytearray()
+    with pytest.raises(ConnectionError):
+        response.copy_to(received.extend)
+    assert received == b"hello"
     assert not response.is_over
     assert not response.is_reusable
-    with pytest.raises(ConnectionError):
-        response.read(100)
 
 
 def test_what_is_said_behind_a_body_is_passed_over(ends: tuple[socket.socket, socket.socket]) -> None:
@@ -164,14 +192,9 @@ def test_nothing_of_an_answer_waits_for_the_garbage_collector(
         gc.enable()
 
 
-def test_a_body_fills_a_buffer_of_the_callers(ends: tuple[socket.socket, socket.socket]) -> None:
-    buffer = bytearray(8)
+def test_a_body_can_be_read_in_parts(ends: tuple[socket.socket, socket.socket]) -> None:
     response = answered(ends, b"HTTP/1.1 206 Partial Content\r\nContent-Length: 11\r\n\r\nhello world")
-    counts = []
-    while count := response.readinto(memoryview(buffer)):
-        counts.append(count)
-    assert counts == [8, 3]
-    assert buffer == b"rldlo wo"
+    assert [response.read(8) for _ in range(3)] == [b"hello wo", b"rld", b""]
 
 
 def test_what_comes_before_the_final_answer_is_passed_over(ends: tuple[socket.socket, socket.socket]) -> None:
@@ -274,7 +297,7 @@ def test_headers_are_found_whatever_their_case_and_all_of_one_name() -> None:
 
 def test_a_piece_is_waited_for_however_slowly_it_comes(ends: tuple[socket.socket, socket.socket]) -> None:
     client, server = ends
-    be_patient(client, 0.4)
+    client.settimeout(0.4)
     body = bytes(range(256)) * 400
 
     def answer() -> None:
@@ -288,11 +311,7 @@ def test_a_piece_is_waited_for_however_slowly_it_comes(ends: tuple[socket.socket
 
     answering = threading.Thread(target=answer)
     answering.start()
-    buffer = memoryview(bytearray(len(body)))
-    response = ask(client, "GET", "/", {"Host": "h"})
-    got = 0
-    while count := response.readinto(buffer[got:]):
-        got += count
+    buffer = ask(client, "GET", "/", {"Host": "h"}).read(len(body))
     answering.join()
     assert buffer == body
 
@@ -301,7 +320,7 @@ def test_a_piece_is_waited_for_however_slowly_it_comes(ends: tuple[socket.socket
 def test_what_came_is_enough_after_a_while(ends: tuple[socket.socket, socket.socket], is_chunked: bool) -> None:
     """A whole buffer would take a hundred times as long as its reader wants to wait."""
     client, server = ends
-    be_patient(client, 2)
+    client.settimeout(2)
     enough = threading.Event()
     head = b"Transfer-Encoding: chunked" if is_chunked else b"Content-Length: 100000"
     piece = b"64\r\n" + bytes(100) + b"\r\n" if is_chunked else bytes(100)
@@ -316,7 +335,7 @@ def test_what_came_is_enough_after_a_while(ends: tuple[socket.socket, socket.soc
     answering = threading.Thread(target=answer)
     answering.start()
     response = ask(client, "GET", "/", {"Host": "h"})
-    got = response.readinto(memoryview(bytearray(100_000)), seconds_max=0.1)
+    got = len(first_piece(response))
     enough.set()
     answering.join()
     assert 0 < got < 100_000
@@ -330,15 +349,9 @@ def test_what_came_does_not_wait_for_a_silent_rest(
 ) -> None:
     client, server = ends
     if is_encrypted:
-        authority = new_authority(days=10, now=dt.datetime.now(dt.UTC))
-        ours, theirs = (Certificates(written(tmp_path / name, authority, name)) for name in "ab")
-        context = ours.client()
-        context.check_hostname = False
-        with ThreadPoolExecutor(1) as threads:
-            accepted = threads.submit(theirs.server().wrap_socket, server, server_side=True)
-            client, server = context.wrap_socket(client), accepted.result(10)
+        client, server = encrypted(ends, tmp_path)
     with client, server:
-        be_patient(client, 1)
+        client.settimeout(1)
         server.sendall(
             b"HTTP/1.1 200 OK\r\n"
             + (
@@ -348,11 +361,9 @@ def test_what_came_does_not_wait_for_a_silent_rest(
             )
         )
         response = ask(client, "GET", "/", {"Host": "h"})
-        buffer = memoryview(bytearray(1000))
-        assert response.readinto(buffer, seconds_max=0.1) == 5
-        assert buffer[:5] == b"begin"
+        assert first_piece(response) == b"begin"
         with pytest.raises(TimeoutError):
-            response.readinto(buffer, seconds_max=0.1)
+            first_piece(response)
 
 
 @pytest.mark.parametrize(
@@ -360,16 +371,45 @@ def test_what_came_does_not_wait_for_a_silent_rest(
 )
 def test_silence_is_waited_for_as_long_as_was_said(ends: tuple[socket.socket, socket.socket], said: bytes) -> None:
     client, server = ends
-    be_patient(client, 0.5)
+    client.settimeout(0.5)
     server.sendall(said)
     began = time.monotonic()
     with pytest.raises(TimeoutError):
-        ask(client, "GET", "/", {"Host": "h"}).readinto(memoryview(bytearray(100_000)))
+        ask(client, "GET", "/", {"Host": "h"}).read(100_000)
     assert time.monotonic() - began > 0.45
 
 
 def test_a_request_that_nobody_reads_is_given_up(ends: tuple[socket.socket, socket.socket]) -> None:
     client, _ = ends
-    be_patient(client, 0.5)
+    client.settimeout(0.5)
     with pytest.raises(TimeoutError):
         ask(client, "POST", "/", {"Host": "h"}, bytes(16 << 20))
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "TLS"])
+def test_a_thread_is_not_woken_for_each_packet(
+    ends: tuple[socket.socket, socket.socket], is_encrypted: bool, tmp_path: Path
+) -> None:
+    client, server = encrypted(ends, tmp_path) if is_encrypted else ends
+    packets, packet = 256, bytes(range(256)) * 16
+
+    def send() -> None:
+        server.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (packets * len(packet)))
+        for _ in range(packets):
+            server.sendall(packet)
+            time.sleep(0.002)
+
+    with client, server, ThreadPoolExecutor(1) as threads:
+        client.settimeout(30)
+        threads.submit(send)
+        before = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+        assert ask(client, "GET", "/", {"Host": "h"}).read(2 << 20) == packets * packet
+        assert resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - before < packets / 4
+
+
+def test_a_deadline_ends_a_body_before_the_time_out(ends: tuple[socket.socket, socket.socket]) -> None:
+    client, server = ends
+    client.settimeout(60)
+    server.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nbegin")
+    with pytest.raises(TimeoutError, match="took too long"):
+        ask(client, "GET", "/", {"Host": "h"}, until=time.monotonic() + 0.2).read(100)

@@ -352,11 +352,11 @@ async def test_silent_upstream_times_out(open_source) -> None:
 
 async def test_slow_upstream_gets_more_time_at_next_attempt(open_source) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
-        await asyncio.sleep(0.8)
+        await asyncio.sleep(1.2)
         with contextlib.suppress(OSError):
             await wire.send(part(DATA, asked, ETag='"e"'))
 
-    source = await open_source(read_timeout_seconds=0.4)
+    source = await open_source(read_timeout_seconds=0.8)
     async with upstream(script) as store:
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
         with pytest.raises(SourceUnavailable, match="timed out"):

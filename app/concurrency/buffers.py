@@ -1,0 +1,31 @@
+"""Buffers for threads that copy content.
+
+Most threads wait most of the time, so they borrow a buffer only while they copy. The last one that was returned is
+used first, because it may still be in the processor's cache. A new one for each read would take as long as reading.
+"""
+
+import mmap
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+BUFFER_BYTES = 512 << 10
+"""Large enough to keep Python's overhead low. With 1 MiB, transfers are no faster."""
+
+KEPT_MAX = 8
+
+_unused: deque[memoryview] = deque(maxlen=KEPT_MAX)
+
+
+@contextmanager
+def borrowed() -> Iterator[memoryview]:
+    """A buffer of BUFFER_BYTES with arbitrary bytes. Neither it nor a slice of it may be used after this block."""
+    try:
+        buffer = _unused.pop()
+    except IndexError:
+        # Unlike memory from malloc(3), a mapping returns to the system when it is dropped.
+        buffer = memoryview(mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE))
+    try:
+        yield buffer
+    finally:
+        _unused.append(buffer)
