@@ -1,6 +1,6 @@
 """Measures a node's throughput on loopback, compared with nginx (one worker, tcp_nopush off, its fastest settings here) and Go's net/http.
 
-    python -m bench.dataplane [hot tls cold small] [--rounds 3] [--seconds 2]
+    python -m bench.dataplane [hot tls cold small] [--rounds 3] [--seconds 2] [--against FILE]
 
 hot    random ranges of 1 MiB and 64 KiB over 8 connections, and a whole file of 512 MiB, from the cache, through `/blobs`
 tls    ranges of 1 MiB over 8 connections with client certificates, from the listener for peers
@@ -9,7 +9,8 @@ cold   ranges of 1 MiB that are not cached yet, from upstream through the cache 
 small  a manifest of 2 KiB, and ranges of 4 KiB, over 32 connections
 
 All servers are measured alternately in each round. A line shows the median of the rounds, and the ratio of the medians. Before each `cold`
-measurement, cached data is written to disk, and free memory is obtained from the host. Exits with 1 if a line misses its goal.
+measurement, cached data is written to disk, and free memory is obtained from the host. `--against` adds another version of peerd.
+Exits with 1 if a line misses its goal.
 """
 
 import argparse
@@ -26,7 +27,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from operator import methodcaller
@@ -69,6 +70,10 @@ PROXY = """
 """
 
 
+Programs = Mapping[str, Path | None]
+"""The versions of peerd by their names in the tables. The last one, None, is this version."""
+
+
 @dataclass
 class Server:
     """A server in the comparison: its address, and the results and CPU times of all rounds."""
@@ -79,6 +84,11 @@ class Server:
     tls: ssl.SSLContext | None = None
     loads: list[Load] = field(default_factory=list)
     cpu: list[float] = field(default_factory=list)
+
+    @property
+    def is_node(self) -> bool:
+        """Whether this is a version of peerd."""
+        return self.name.startswith("peerd")
 
     def measure(self, next_request: Callable[[], Request | None], connections: int, seconds: float) -> None:
         """Measure one round."""
@@ -113,12 +123,15 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", choices=[*PARTS, []], help="parts to run (default: all)")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="duration per server and round")
+    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     arguments = parser.parse_args()
+    programs = {"peerd, other version": arguments.against} if arguments.against else {}
+    programs["peerd"] = None
     failed = False
     for part in arguments.parts or PARTS:
         with tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder, ExitStack() as stack:
             try:
-                failed |= not PARTS[part](Path(folder), stack, arguments.rounds, arguments.seconds)
+                failed |= not PARTS[part](Path(folder), stack, programs, arguments.rounds, arguments.seconds)
             except Missing as error:
                 print(error)
                 return 1
@@ -225,23 +238,31 @@ def go_server(folder: Path, stack: ExitStack) -> list[Server]:
     return [Server("Go net/http", port, process)]
 
 
-def start_servers(folder: Path, stack: ExitStack) -> tuple[list[Server], int]:
-    """Start nginx, which is also the node's upstream, Go, and the node. Returns them and the port of nginx."""
-    store, node_port = free_port(), free_port()
+def start_nodes(folder: Path, stack: ExitStack, programs: Programs, *options: str) -> Iterator[Server]:
+    """Start a node of each version."""
+    for name, program in programs.items():
+        port = free_port()
+        yield Server(name, port, stack.enter_context(running_node(folder / str(port), port, *options, program=program)))
+
+
+def start_servers(folder: Path, stack: ExitStack, programs: Programs) -> tuple[list[Server], int]:
+    """Start nginx, which is also upstream, Go, and the nodes with `blob` in their caches. Returns them and the port of nginx."""
+    store = free_port()
     manifests = f"location /v2/ {{ default_type {MANIFEST_TYPE}; }}"
     nginx = stack.enter_context(running_nginx(folder, store, f"server {{ listen 127.0.0.1:{store}; {manifests} }}"))
-    node = stack.enter_context(running_node(folder, node_port, "--registry", f"r.test=http://127.0.0.1:{store}"))
-    return [Server("nginx", store, nginx), *go_server(folder, stack), Server("peerd", node_port, node)], store
+    nodes = list(start_nodes(folder, stack, programs, "--registry", f"r.test=http://127.0.0.1:{store}"))
+    for node in nodes:
+        read_whole(node.port, f"/blobs/http://127.0.0.1:{store}/blob")
+    return [Server("nginx", store, nginx), *go_server(folder, stack), *nodes], store
 
 
-def hot(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
+def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> bool:
     """Measure reads from the cache."""
     make_file(folder / "files" / "blob", SIZE)
-    servers, store = start_servers(folder, stack)
-    read_whole(servers[-1].port, f"/blobs/http://127.0.0.1:{store}/blob")
+    servers, store = start_servers(folder, stack, programs)
 
     def target(server: Server) -> str:
-        return f"/blobs/http://127.0.0.1:{store}/blob" if server.name == "peerd" else "/blob"
+        return f"/blobs/http://127.0.0.1:{store}/blob" if server.is_node else "/blob"
 
     def ranges(count: int, offset: int = 0) -> Callable[[Server], Callable[[], Request]]:
         return lambda server: random_ranges(target(server), SIZE, count, offset)
@@ -254,7 +275,7 @@ def hot(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
     met &= table(
-        "hot ranges of 1 MiB that cross a chunk boundary", servers, ranges(MIB, MIB // 2), {"nginx": Goal(0.75)},
+        "hot ranges of 1 MiB that cross a chunk boundary", servers, ranges(MIB, MIB // 2), {"nginx": Goal(0.85)},
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
     met &= table(
@@ -278,7 +299,7 @@ def wait_for_members(node_port: int, count: int) -> None:
     raise TimeoutError(f"{count} nodes did not find each other")
 
 
-def tls(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
+def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> bool:
     """Measure reads by another node."""
     make_file(folder / "files" / "blob", SIZE // 2)
     authority = folder / "ca"
@@ -287,38 +308,51 @@ def tls(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
     for name in ("node", "other"):
         command = [*peerd, "issue", "--name", name, "--ip", "127.0.0.1", "--out", authority]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    store, secure, node_port, peers, gossip = (free_port() for _ in range(5))
+    store, secure = free_port(), free_port()
     own = f"ssl_certificate {authority}/node.crt; ssl_certificate_key {authority}/node.key;"
     checked = f"ssl_client_certificate {authority}/ca.crt; ssl_verify_client on; ssl_protocols TLSv1.3;"
     config = f"server {{ listen 127.0.0.1:{store}; }} server {{ listen 127.0.0.1:{secure} ssl; {own} {checked} }}"
     nginx = stack.enter_context(running_nginx(folder, store, config))
 
-    def member(name: str, port: int, *options: str) -> subprocess.Popen[bytes]:
+    def member(program: Path | None, name: str, port: int, *options: str) -> subprocess.Popen[bytes]:
         files = {"--tls-ca": "ca.crt", "--tls-cert": f"{name}.crt", "--tls-key": f"{name}.key"}
         certificate_options = [part for option, file in files.items() for part in (option, f"{authority}/{file}")]
         return stack.enter_context(
             running_node(
-                folder / name, port, "--node-name", name, "--membership", "static", *certificate_options, *options
+                folder / str(port),
+                port,
+                "--node-name",
+                name,
+                "--membership",
+                "static",
+                *certificate_options,
+                *options,
+                program=program,
             )
         )
 
     def listener_options(peer: int, gossiping: int) -> tuple[str, ...]:
         return "--peer-addr", f"127.0.0.1:{peer}", "--gossip-addr", f"127.0.0.1:{gossiping}"
 
-    node = member("node", node_port, *listener_options(peers, gossip))
-    # The peer listener only answers members, so the client uses the certificate of this second node.
-    member("other", free_port(), *listener_options(free_port(), free_port()), "--join", f"127.0.0.1:{gossip}")
-    wait_for_members(node_port, 2)
-    read_whole(node_port, f"/blobs/http://127.0.0.1:{store}/blob")
-    with urllib.request.urlopen(f"http://127.0.0.1:{node_port}/api/v1/contents") as answer:
-        [key] = [content["key"] for content in json.load(answer)["contents"]]
     context = ssl.create_default_context(cafile=authority / "ca.crt")
     context.check_hostname = False
     context.load_cert_chain(authority / "other.crt", authority / "other.key")
-    servers = [Server("nginx", secure, nginx, context), Server("peerd", peers, node, context)]
+    servers = [Server("nginx", secure, nginx, context)]
+    for name, program in programs.items():
+        node_port, peers, gossip = (free_port() for _ in range(3))
+        node = member(program, "node", node_port, *listener_options(peers, gossip))
+        # The peer listener only answers members, so the client uses the certificate of this second node.
+        member(
+            program, "other", free_port(), *listener_options(free_port(), free_port()), "--join", f"127.0.0.1:{gossip}"
+        )
+        wait_for_members(node_port, 2)
+        read_whole(node_port, f"/blobs/http://127.0.0.1:{store}/blob")
+        servers.append(Server(name, peers, node, context))
+    with urllib.request.urlopen(f"http://127.0.0.1:{node_port}/api/v1/contents") as answer:
+        [key] = [content["key"] for content in json.load(answer)["contents"]]
 
     def ranges(server: Server) -> Callable[[], Request]:
-        return random_ranges(f"/contents/{key}" if server.name == "peerd" else "/blob", SIZE // 2, MIB)
+        return random_ranges(f"/contents/{key}" if server.is_node else "/blob", SIZE // 2, MIB)
 
     return table(
         "hot ranges of 1 MiB over mutual TLS", servers, ranges, {"nginx": Goal(1.0)},
@@ -326,7 +360,7 @@ def tls(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
     )  # fmt: skip
 
 
-def cold(folder: Path, stack: ExitStack, rounds: int, _seconds: float) -> bool:
+def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _seconds: float) -> bool:
     """Measure reads that need a download from upstream."""
     rounds *= COLD_ROUNDS_TIMES
     total = COLD_CHUNKS * rounds
@@ -336,7 +370,7 @@ def cold(folder: Path, stack: ExitStack, rounds: int, _seconds: float) -> bool:
             path = folder / "files" / "c" / str(number)
             path.parent.mkdir(exist_ok=True)
             path.write_bytes(blob.read(MIB))
-    store, proxy, node_port = (free_port() for _ in range(3))
+    store, proxy = free_port(), free_port()
     config = PROXY.format(folder=folder, store=store) + (
         f"server {{ listen 127.0.0.1:{proxy}; location / {{ proxy_pass http://store; proxy_http_version 1.1;"
         ' proxy_set_header Connection ""; proxy_cache k; proxy_cache_valid 200 1h; } }'
@@ -344,8 +378,7 @@ def cold(folder: Path, stack: ExitStack, rounds: int, _seconds: float) -> bool:
     stack.enter_context(running_nginx(folder, store, f"server {{ listen 127.0.0.1:{store}; }}"))
     (folder / "proxy").mkdir()
     nginx = stack.enter_context(running_nginx(folder / "proxy", proxy, config))
-    node = stack.enter_context(running_node(folder, node_port, "--no-prefetch"))
-    servers = [Server("nginx proxy_cache", proxy, nginx), Server("peerd", node_port, node)]
+    servers = [Server("nginx proxy_cache", proxy, nginx), *start_nodes(folder, stack, programs, "--no-prefetch")]
     met = True
     for connections, goal in ((1, 0.45), (4, 0.9)):
         numbers = random.Random(2).sample(range(total), total)
@@ -356,7 +389,7 @@ def cold(folder: Path, stack: ExitStack, rounds: int, _seconds: float) -> bool:
             server: Server, left: dict[str, list[int]] = left, query: str = f"connections={connections}"
         ) -> Callable[[], Request | None]:
             chunks = [left[server.name].pop() for _ in range(COLD_CHUNKS)]
-            if server.name == "peerd":
+            if server.is_node:
                 url = f"/blobs/http://127.0.0.1:{store}/blob?{query}"
                 return iter_once([(url, {"Range": f"bytes={n * MIB}-{(n + 1) * MIB - 1}"}) for n in chunks])
             return iter_once([(f"/c/{number}?{query}", {}) for number in chunks])
@@ -389,7 +422,7 @@ def prepare_memory(folder: Path) -> None:
             memory[page] = 1
 
 
-def small(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
+def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> bool:
     """Measure small requests, which are mostly overhead."""
     nothing = {
         "mediaType": "application/vnd.oci.empty.v1+json",
@@ -405,16 +438,15 @@ def small(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
     place.parent.mkdir(parents=True)
     place.write_bytes(manifest)
     make_file(folder / "files" / "blob", 64 * MIB)
-    servers, store = start_servers(folder, stack)
+    servers, store = start_servers(folder, stack, programs)
 
     def manifests(server: Server) -> Callable[[], Request]:
-        return lambda: (f"{path}?ns=r.test" if server.name == "peerd" else path, {})
+        return lambda: (f"{path}?ns=r.test" if server.is_node else path, {})
 
     def ranges(server: Server) -> Callable[[], Request]:
-        target = f"/blobs/http://127.0.0.1:{store}/blob" if server.name == "peerd" else "/blob"
+        target = f"/blobs/http://127.0.0.1:{store}/blob" if server.is_node else "/blob"
         return random_ranges(target, 64 * MIB, 4 << 10)
 
-    read_whole(servers[-1].port, f"/blobs/http://127.0.0.1:{store}/blob")
     table(
         "a manifest of 2 KiB", servers, manifests, {}, connections=32, rounds=rounds, seconds=seconds, small=True,
     )  # fmt: skip
@@ -426,7 +458,12 @@ def small(folder: Path, stack: ExitStack, rounds: int, seconds: float) -> bool:
     )  # fmt: skip
 
 
-PARTS: dict[str, Callable[[Path, ExitStack, int, float], bool]] = {"hot": hot, "tls": tls, "cold": cold, "small": small}
+PARTS: dict[str, Callable[[Path, ExitStack, Programs, int, float], bool]] = {
+    "hot": hot,
+    "tls": tls,
+    "cold": cold,
+    "small": small,
+}
 
 if __name__ == "__main__":
     sys.exit(main())

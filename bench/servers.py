@@ -71,12 +71,15 @@ def running_nginx(folder: Path, port: int, servers: str) -> Iterator[subprocess.
 
 
 @contextmanager
-def running_node(folder: Path, port: int, *options: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a node that listens at `port` and may use upstream servers on loopback."""
+def running_node(
+    folder: Path, port: int, *options: str, program: Path | None = None
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a node that listens at `port` and may use upstream servers on loopback. `program` is another version of peerd."""
     folder.mkdir(parents=True, exist_ok=True)
     own = ["--http-addr", f"127.0.0.1:{port}", "--cache-dir", str(folder / "cache")]
     own += ["--upstream-allow", "127.0.0.1:*", "--log-format", "text", "--log-level", "error"]
-    with running([sys.executable, "-m", "app.cli", "serve", *own, *options], port) as process:
+    peerd = [str(program)] if program else [sys.executable, "-m", "app.cli"]
+    with running([*peerd, "serve", *own, *options], port) as process:
         yield process
 
 
