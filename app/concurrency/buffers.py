@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-BUFFER_BYTES = 512 << 10
-"""Large enough to keep Python's overhead low. With 1 MiB, transfers are no faster."""
+BUFFER_BYTES = (1 << 20) + (4 << 10)
+"""A chunk of the default size with the head of its response. Pages that were never used take no memory."""
 
-KEPT_MAX = 8
+KEPT_MAX = 6
 
 _unused: deque[memoryview] = deque(maxlen=KEPT_MAX)
 

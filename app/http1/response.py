@@ -85,12 +85,17 @@ class Response:
         return bytes(body)
 
     def copy_to(
-        self, write: Callable[[memoryview], None], size_max: int | None = None, *, seconds_max: float = math.inf
+        self,
+        write: Callable[[memoryview], None],
+        size_max: int | None = None,
+        *,
+        enough_bytes: int = BUFFER_BYTES,
+        seconds_max: float = math.inf,
     ) -> None:
         """Pass the body, or its next `size_max` bytes, to `write`, in pieces that are only valid during the call.
 
-        Bytes wait at most `seconds_max` for the rest of their piece. Those that arrived before a connection error are
-        passed on first.
+        A piece has all bytes that have arrived, if they fit into a buffer. Fewer than `enough_bytes` wait at most
+        `seconds_max` for more. Those that arrived before a connection error are passed on first.
 
         Raises:
             TimeoutError: nothing arrived within the socket's time-out.
@@ -105,28 +110,30 @@ class Response:
         try:
             while left and not self.is_over:
                 left -= self._copy_piece(
-                    write, min(left, self.length or left, BUFFER_BYTES), seconds_max, timeout or math.inf
+                    write, min(left, self.length or left, BUFFER_BYTES), enough_bytes, seconds_max, timeout or math.inf
                 )
         finally:
             self._wire.settimeout(timeout)
 
-    def _copy_piece(self, write: Callable[[memoryview], None], size: int, seconds_max: float, timeout: float) -> int:
+    def _copy_piece(
+        self, write: Callable[[memoryview], None], size: int, enough: int, seconds_max: float, timeout: float
+    ) -> int:
         """Pass on up to `size` bytes, and return their number."""
-        now = time.monotonic()
+        now, enough = time.monotonic(), min(enough, size)
         self._check_deadline(now)
         due_at, silent_at = now + min(seconds_max, timeout), now + timeout
-        if not self._parsed.is_chunked and (missing := size - len(self._parsed.body)) > 0:
+        if not self._parsed.is_chunked and (missing := enough - len(self._parsed.body)) > 0:
             wait_for(self._wire, missing, min(due_at, self._until) - now, is_drained=False)
         with borrowed() as buffer:
             try:
-                while not self._fill(buffer[:size]):
+                while not self._fill(buffer[:size]) and self._filled < enough:
                     now = time.monotonic()
                     if now >= due_at and self._filled:
                         break
                     if now >= silent_at:
                         raise TimeoutError("timed out")
                     self._check_deadline(now)
-                    missing = 1 if self._parsed.is_chunked or now >= due_at else size - self._filled
+                    missing = 1 if self._parsed.is_chunked or now >= due_at else enough - self._filled
                     until = min(due_at if now < due_at else silent_at, self._until)
                     wait_for(self._wire, missing, until - now, is_drained=True)
             except OSError:

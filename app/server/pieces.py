@@ -1,8 +1,8 @@
 """Encrypts and sends parts of responses. Large parts are sent by threads, one piece at a time.
 
-A thread sends several pieces in a row to a client that reads fast enough. If a socket accepts no more, the thread
-serves another connection, and the piece is read from the file again later. So each thread needs memory for one piece,
-and a slow client occupies neither a thread nor memory.
+A piece is as much as fits into a buffer, and includes the response's head, which would otherwise wake the client too
+early. If a socket accepts no more, the thread serves another connection, and the piece is read from the file again
+later. So a slow client occupies neither a thread nor memory.
 """
 
 import os
@@ -12,21 +12,12 @@ import ssl
 from app.concurrency.buffers import borrowed
 from app.server.parts import FilePart
 
-PIECE_BYTES = 256 << 10
-"""Fits into a processor's cache. After an incomplete write, the whole piece is read again."""
-
-PIECES_MAX = 4
-"""After this number of pieces, a thread serves the next connection."""
-
 SMALL_BYTES = 128 << 10
 """Waking a thread takes as long as encrypting this many bytes."""
 
 WAIT_MS = 1
 """How long a thread waits for space in a socket. If the client is reading, there is space sooner, and returning to
 the connection later would cost more than filling that space."""
-
-_HEAD_BYTES = 4 << 10
-"""Additional space for the head of a response. If it were sent separately, it would wake the client too early."""
 
 
 def is_small(part: FilePart) -> bool:
@@ -35,18 +26,13 @@ def is_small(part: FilePart) -> bool:
 
 
 def encrypt(part: FilePart, connection: ssl.SSLSocket, *, may_wait: bool) -> bool:
-    """Send up to PIECES_MAX pieces. Returns False if the socket accepts no more now.
+    """Send the next piece. Returns False if the socket accepts no more now.
 
     Raises OSError, and EOFError if the file is too short. Without `may_wait`, it also raises OSError if a piece is
     not in memory, or the file system does not support this check (preadv2(2), RWF_NOWAIT).
     """
     with borrowed() as buffer:
-        for _ in range(PIECES_MAX):
-            if not _encrypt_piece(part, connection, buffer[: PIECE_BYTES + _HEAD_BYTES], may_wait=may_wait):
-                return False
-            if part.is_sent:
-                break
-    return True
+        return _encrypt_piece(part, connection, buffer, may_wait=may_wait)
 
 
 def _encrypt_piece(part: FilePart, connection: ssl.SSLSocket, buffer: memoryview, *, may_wait: bool) -> bool:

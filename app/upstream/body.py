@@ -15,6 +15,8 @@ from app.http1 import Response
 from app.upstream.exchange import Answer, failure
 from app.upstream.pinned import CONNECTION_ERRORS, reason
 
+# Less than a chunk, so that clients get its beginning while the rest arrives.
+_ENOUGH_BYTES = 512 << 10
 # On a slow line, received bytes are passed on after this time: clients wait for the first byte, and `--mirror-timeout` requires progress.
 _READ_SECONDS_MAX = 0.5
 
@@ -157,7 +159,12 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
 
     try:
         # Ask for one byte more than expected, to notice a body that is too long.
-        response.copy_to(write, None if size is None else size + (not from_whole), seconds_max=_READ_SECONDS_MAX)
+        response.copy_to(
+            write,
+            None if size is None else size + (not from_whole),
+            enough_bytes=_ENOUGH_BYTES,
+            seconds_max=_READ_SECONDS_MAX,
+        )
     except CONNECTION_ERRORS as error:
         raise _truncated(count, size, reason(error)) from error
     if count < (size or 0) or (response.is_over and response.length):

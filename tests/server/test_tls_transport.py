@@ -25,11 +25,11 @@ from typing import Any, Self
 import pytest
 
 from app.cli.authority import new_authority
+from app.concurrency.buffers import BUFFER_BYTES as PIECE_BYTES
 from app.server import handshakes, tls_transport
 from app.server.certificates import Certificates
 from app.server.listener import Listener, bind, open_listener
 from app.server.messages import CLIENT_NAMES, ZEROCOPY, BodyBrokenOff
-from app.server.pieces import PIECE_BYTES
 from app.server.tls_transport import TlsTransport
 from app.settings import Address
 from tests.support.certificates import written
