@@ -5,7 +5,7 @@ import errno
 import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from app.server.certificates import Certificates
@@ -114,12 +114,18 @@ def bind(name: str, address: Address, inherited: Inherited | None = None) -> soc
     try:
         if inherited is not None and (listener := inherited.take(address)) is not None:
             return listener
-        return socket.create_server(
+        listener = socket.create_server(
             (address.host, address.port), family=family, backlog=min(BACKLOG, connections_max())
         )
     except OSError as error:
         advice = "; stop the program that uses it, or set another address" if error.errno == errno.EADDRINUSE else ""
         raise ListenError(f"{name}: cannot listen on {address}: {error.strerror or error}{advice}") from error
+    if address.is_loopback:
+        # BBR, the default on some hosts, paces packets with timers. That is useless on loopback, and costs a tenth of the throughput.
+        # Every process may choose Reno (tcp(7)), except in sandboxes. Accepted connections inherit it.
+        with suppress(OSError):
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+    return listener
 
 
 @asynccontextmanager

@@ -37,3 +37,17 @@ async def test_failed_connection_to_former_process_is_logged(tmp_path: Path, cap
     assert caplog.messages == [
         f"waiting while another peerd uses the folder; {tmp_path / 'handover'}: Connection refused"
     ]
+
+
+def test_only_loopback_connections_get_another_congestion_control() -> None:
+    def algorithm(one: socket.socket) -> bytes:
+        return one.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).rstrip(b"\0")
+
+    with (
+        bind("--http-addr", Address("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()),
+        listener.accept()[0] as accepted,
+    ):
+        assert algorithm(accepted) == b"reno"
+    with bind("--peer-addr", Address("0.0.0.0", 0)) as listener, socket.socket() as default:
+        assert algorithm(listener) == algorithm(default)
