@@ -17,7 +17,7 @@ from pathlib import Path
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.entry import Entry
-from app.cache.eviction import EVICT_AHEAD, beyond_share, victims
+from app.cache.eviction import CHUNKS_MIN, EVICT_AHEAD, MEASURE_SECONDS, beyond_share, victims
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
 from app.cache.loading import load_entries
@@ -32,9 +32,6 @@ log = logging.getLogger(__name__)
 
 TRUST_SECONDS = 600.0
 """How long a chunk is served without being hashed again. The first read after that detects corruption on disk."""
-
-CHUNKS_MIN = 16
-"""Room that is assumed on a full disk, where root may still write. Otherwise, chunks would be evicted unhashed."""
 
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
@@ -72,6 +69,7 @@ class ChunkCache:
         self._entries: dict[ContentKey, Entry] = {}
         self._empty: OrderedDict[Entry, None] = OrderedDict()
         self._reserved_bytes = 0
+        self._measured_at = 0.0
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._tasks = Tasks()
         self._is_handed_over = False
@@ -231,7 +229,8 @@ class ChunkCache:
 
     def make_room(self, count: int) -> None:
         """Evict chunks until `count` more bytes fit, or nothing more can be evicted."""
-        if count:  # Reads of cached chunks pass 0, and must not wait for the disk.
+        # Reads of cached chunks pass 0, and must not wait for the disk.
+        if count and (self.limit < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS):
             self._measure_disk()
         count += self._reserved_bytes
         if self.used_bytes + count <= self.limit:
@@ -248,6 +247,7 @@ class ChunkCache:
 
     def _measure_disk(self) -> None:
         """Set `limit` from the free disk space. It stays as it is while fetches may have allocated their reserved bytes."""
+        self._measured_at = self.clock()
         least = max(self.used_bytes + self.layout.free_bytes(), CHUNKS_MIN * self.chunk_size)
         self.limit = min(self.quota, max(least, min(self.limit, least + self._reserved_bytes)))
 

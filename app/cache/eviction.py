@@ -18,6 +18,12 @@ from app.cache.entry import Entry
 from app.cache.folios import is_even
 from app.cache.layout import PRESENT
 
+CHUNKS_MIN = 16
+"""Room that is assumed on a full disk, where root may still write. Otherwise, chunks would be evicted unhashed."""
+
+MEASURE_SECONDS = 0.1
+"""How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
+
 EVICT_AHEAD = 0.01
 """Share of the quota that is freed in addition, so that not every new chunk has to search for chunks to evict."""
 

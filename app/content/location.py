@@ -4,10 +4,12 @@ They include the clients' credentials, which are held only in memory and do not 
 """
 
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Literal
 from urllib.parse import urlsplit
 
 from app.content.digest import Digest
+from app.content.signatures import canonical_url
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +49,7 @@ class ManifestInRegistry:
         return f"{self.registry}/{self.repository}{separator}{self.reference}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class FileAtUrl:
     """A file at an `http` or `https` URL.
 
@@ -70,6 +72,11 @@ class FileAtUrl:
     def host(self) -> str:
         """The upstream host. Only clients that name the same one share unverified chunks."""
         return urlsplit(self.url).netloc
+
+    @cached_property
+    def canonical_url(self) -> str:
+        """The URL without its signature. Each chunk's request needs it."""
+        return canonical_url(self.url)
 
     def __str__(self) -> str:
         parts = urlsplit(self.url)

@@ -14,7 +14,6 @@ from typing import Self, assert_never
 
 from app.content.byte_range import ByteRange
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry
-from app.content.signatures import canonical_url
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
 from app.errors import (
     ContentChanged,
@@ -170,9 +169,7 @@ class UpstreamSource:
         asked_at = self._replicas.clock()
         stat = await first_look(ask_for, str(location))
         if isinstance(location, FileAtUrl) and stat.validator is not None:
-            return replace(
-                stat, validator=self._replicas.canonical_validator(canonical_url(location.url), stat, asked_at)
-            )
+            return replace(stat, validator=self._replicas.canonical_validator(location.canonical_url, stat, asked_at))
         return stat
 
     async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
@@ -210,7 +207,7 @@ class UpstreamSource:
         if content.digest is not None or not isinstance(location, FileAtUrl):
             await self._fetch(content, location, span, sink, None)
             return
-        file, retries = canonical_url(location.url), 0
+        file, retries = location.canonical_url, 0
         while True:
             accepts = partial(self._replicas.accepts, file, content.stat, asked_at=self._replicas.clock())
             try:

@@ -71,3 +71,18 @@ async def test_document_is_served_without_any_free_space(tmp_path: Path, monkeyp
         entry = store_aside(core.cache, meta, DATA)
         content = Content(meta.key, digest, len(DATA), Stat(len(DATA), None), None)
         assert await core.read(content, entry) == DATA
+
+
+async def test_free_space_is_measured_for_each_chunk_only_if_it_is_short(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with heart(tmp_path, []) as core:
+        free = [1 << 40, 0]
+        monkeypatch.setattr(Layout, "free_bytes", lambda _layout: free.pop())
+        core.cache.make_room(CHUNK)
+        assert len(free) == 2
+        core.clock.now += 1
+        core.cache.make_room(CHUNK)
+        assert core.cache.limit < core.cache.quota
+        core.cache.make_room(CHUNK)
+        assert core.cache.limit == core.cache.quota
