@@ -17,6 +17,7 @@ from app import __version__
 from app.api.routers import hub, routers
 from app.assembly import running
 from app.cache.ownership import CacheRefused, is_owned
+from app.concurrency.threads import share_heap
 from app.configured import check_options
 from app.errors import PeerdError
 from app.kubernetes import reporting
@@ -41,6 +42,8 @@ def serve(settings: Settings, environ: dict[str, str] | None = None) -> int:
     for message in misspelt_variables(environ or {}):
         log.warning(message)
     set_soft_limit()
+    if "MALLOC_ARENA_MAX" not in (environ or {}):
+        share_heap()
     failures: list[BaseException] = []
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -6,12 +6,15 @@ fetches from upstream for other nodes.
 """
 
 import asyncio
+import ctypes
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Self, TypeVar, TypeVarTuple, Unpack
 
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
+
+_M_ARENA_MAX = -8
 
 
 class Threads:
@@ -35,3 +38,13 @@ class Threads:
     async def disk(self, function: Callable[[Unpack[Arguments]], Result], *args: *Arguments) -> Result:
         """Run a function that reads, hashes or deletes."""
         return await asyncio.get_running_loop().run_in_executor(self._disk, function, *args)
+
+
+def share_heap() -> None:
+    """Let all future threads allocate from one heap (mallopt(3)).
+
+    glibc creates up to eight heaps per processor, and each keeps the memory that its threads once needed. They would
+    save little waiting, because most allocations happen under Python's global lock.
+    """
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:  # musl has none, and only one heap.
+        mallopt(_M_ARENA_MAX, 1)
