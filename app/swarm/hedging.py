@@ -41,7 +41,8 @@ SLOW_TIMES = 3
 """A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is late."""
 
 REST_SHARE = 2 / 3
-"""A late request is hedged if its rest would take this share of the same limit, or if it has been silent for as long."""
+"""A late request is hedged if its rest would take this share of the same limit, or if it has been silent for as long. After twice the
+limit it is always hedged, because the node may have slowed down near the end."""
 
 HEDGES_MAX = 6
 """How many other nodes are asked in addition to a slow one, one after the other, because each may be busy."""
@@ -116,4 +117,4 @@ class Watch:
             return Verdict.STALLED
         rest = self.waited * (self._size - received) / received if received else math.inf
         is_slow = self.waited >= self._slow_after and max(rest, self._silent) >= REST_SHARE * self._slow_after
-        return Verdict.SLOW if is_slow else Verdict.GOING
+        return Verdict.SLOW if is_slow or self.waited >= 2 * self._slow_after else Verdict.GOING

@@ -258,7 +258,7 @@ class Race:
                         self._problem = SourceUnavailable("sent no data")
                 case Verdict.SLOW:
                     if runner.watch is not None:
-                        self.peers.lags(request, runner.lane.received, runner.watch.waited)
+                        self.peers.lags(request, runner.lane.received + runner.lane.pending(), runner.watch.waited)
                     is_slow |= runner is first
                 case Verdict.GOING:
                     pass

@@ -33,6 +33,9 @@ SPEED_BYTES_MIN = 256 << 10
 SAMPLES_MAX = 16
 """The usual speed follows about this number of recent chunks."""
 
+OUTLIER_TIMES = 8
+"""A chunk counts as at most this many times the usual duration, so that one slow node does not delay hedging for all."""
+
 SPEED_SECONDS = 30.0
 """How long a measured speed is used."""
 
@@ -131,8 +134,9 @@ class Conduct:
             return
         now, speed = self._clock(), size / max(seconds, 1e-6)
         # The mean of durations, not of speeds: a few chunks on an idle link must not make all those on a full link seem slow.
+        sample = 1 / speed if self._samples < SAMPLES_MAX else min(1 / speed, OUTLIER_TIMES * self._seconds_per_byte)
         self._samples = min(self._samples + 1, SAMPLES_MAX)
-        self._seconds_per_byte += (1 / speed - self._seconds_per_byte) / self._samples
+        self._seconds_per_byte += (sample - self._seconds_per_byte) / self._samples
         known = self._speeds.get(member.name)
         if known is not None and known.believed_until > now:
             speed = (speed + known.bytes_per_s) / 2

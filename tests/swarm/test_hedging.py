@@ -107,3 +107,7 @@ def test_a_stall_between_rare_checks_is_found_in_time(stops_at: float) -> None:
     now, verdict = checks(0.33, lambda now: min(now, stops_at) / 2)[-1]
     assert verdict is Verdict.STALLED
     assert STALL_SECONDS * 0.9 <= now - stops_at <= REPLACED_WITHIN_SECONDS
+
+
+def test_a_request_that_slows_down_near_its_end_is_hedged() -> None:
+    assert next(now for now, verdict in checks(0.01, lambda now: 0.99 + now / 500) if verdict is Verdict.SLOW) <= 0.5
