@@ -42,7 +42,9 @@ class Response:
         parsed = self._parsed = Parsed()
         try:
             while parsed.status < 200:
-                self._check_deadline(time.monotonic())
+                self._check_deadline(now := time.monotonic())
+                if until - now < (wire.gettimeout() or math.inf):
+                    wire.settimeout(until - now)
                 self._parse_more("closed before a response")
             codings = parsed.headers.get("Transfer-Encoding", "chunked")
             if {coding.strip() for coding in codings.lower().split(",")} != {"chunked"}:
@@ -81,7 +83,9 @@ class Response:
     def read(self, size_max: int) -> bytes:
         """Return the body, or its first `size_max` bytes. Raises the errors of `copy_to`."""
         body = bytearray()
-        self.copy_to(body.extend, size_max)
+        self.copy_to(
+            body.extend, size_max, seconds_max=0
+        )  # Documents are small: collecting would only delay time-outs.
         return bytes(body)
 
     def copy_to(
@@ -130,9 +134,9 @@ class Response:
                     now = time.monotonic()
                     if now >= due_at and self._filled:
                         break
+                    self._check_deadline(now)
                     if now >= silent_at:
                         raise TimeoutError("timed out")
-                    self._check_deadline(now)
                     missing = 1 if self._parsed.is_chunked or now >= due_at else enough - self._filled
                     until = min(due_at if now < due_at else silent_at, self._until)
                     wait_for(self._wire, missing, until - now, is_drained=True)

@@ -42,6 +42,9 @@ WHOLE_SECONDS = 5.0
 MANIFEST_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
 """Size limit in bytes for a manifest with its media type."""
 
+PROGRESS_SECONDS = 1.0
+"""On a slow link, received bytes are written after this time, because `--mirror-timeout` requires progress."""
+
 _JSON = {"Content-Type": "application/json"}
 _ANSWERS = {202: Answer.COMING, 404: Answer.LACKS, 409: Answer.LEASE, 423: Answer.TAKEN, 503: Answer.BUSY}
 
@@ -205,7 +208,7 @@ def _receive(response: Response, size: int, skip: int, sink: ChunkSink) -> None:
             sink.write(needed)
         position += len(piece)
 
-    response.copy_to(write, size)
+    response.copy_to(write, size, seconds_max=PROGRESS_SECONDS)
     if position < size:
         raise SourceUnavailable(f"ended {size - position} bytes early")
 

@@ -403,7 +403,9 @@ def test_a_thread_is_not_woken_for_each_packet(
         client.settimeout(30)
         threads.submit(send)
         before = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
-        assert ask(client, "GET", "/", {"Host": "h"}).read(2 << 20) == packets * packet
+        body = bytearray()
+        ask(client, "GET", "/", {"Host": "h"}).copy_to(body.extend)
+        assert body == packets * packet
         assert resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - before < packets / 4
 
 
@@ -413,3 +415,8 @@ def test_a_deadline_ends_a_body_before_the_time_out(ends: tuple[socket.socket, s
     server.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nbegin")
     with pytest.raises(TimeoutError, match="took too long"):
         ask(client, "GET", "/", {"Host": "h"}, until=time.monotonic() + 0.2).read(100)
+
+
+def test_a_deadline_ends_the_wait_for_a_head(ends: tuple[socket.socket, socket.socket]) -> None:
+    with pytest.raises(TimeoutError):
+        ask(ends[0], "GET", "/", {"Host": "h"}, until=time.monotonic() + 0.2)

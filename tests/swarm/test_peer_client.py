@@ -218,3 +218,23 @@ def test_an_invalid_host_name_is_a_failure_of_that_node(host: str) -> None:
         PeerClient("node-0", None).get_chunk(
             Member(NAME, 1, f"{host}:1", f"{host}:2"), KEY, span, span, Lane(BufferSink())
         )
+
+
+def test_a_slow_chunk_shows_progress_before_it_is_complete(certificates: Certificates | None) -> None:
+    """Otherwise `--mirror-timeout` would send clients on slow links to the registry."""
+    client, chunk, received = PeerClient("me", certificates), ByteRange(0, len(DATA)), BufferSink()
+    early = []
+
+    def say(connection: socket.socket, _size: int) -> None:
+        connection.sendall(DATA[: 64 * KIB])
+        until = time.monotonic() + 15
+        while not received.data and time.monotonic() < until:
+            time.sleep(0.02)
+        early.append(len(received.data))
+        connection.sendall(DATA[64 * KIB :])
+
+    with speaking(say, certificates.server() if certificates is not None else None) as speaker:
+        client.get_chunk(speaker.member, KEY, chunk, chunk, Lane(received))
+        client.close()
+    assert early[0] > 0
+    assert received.data == DATA
