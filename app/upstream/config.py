@@ -13,8 +13,6 @@ from app.upstream.guard import HostPattern, Policy
 from app.upstream.proxies import Proxies
 from app.upstream.url import UpstreamUrl, literal
 
-# Docker Hub's name and its real address (distribution/reference, normalize.go; containerd, RegistryHost defaults).
-
 
 @dataclass(frozen=True, slots=True)
 class UpstreamConfig:

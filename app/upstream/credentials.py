@@ -19,8 +19,6 @@ from app.upstream.docker_config import DockerConfig, read_docker_config
 
 _log = logging.getLogger(__name__)
 
-# Names of Docker Hub in credential files; `docker login` writes the first.
-
 
 @dataclass(frozen=True, slots=True)
 class Credential:
