@@ -33,9 +33,6 @@ SPEED_BYTES_MIN = 256 << 10
 SAMPLES_MAX = 16
 """The usual speed follows about this number of recent chunks."""
 
-OUTLIER_TIMES = 8
-"""A chunk counts as at most this many times the usual duration, so that one slow node does not delay hedging for all."""
-
 SPEED_SECONDS = 30.0
 """How long a measured speed is used."""
 
@@ -83,7 +80,7 @@ class Conduct:
         self._failures: dict[str, _Failures] = {}
         self._denials: dict[tuple[str, Hashable], float] = {}
         self._speeds: dict[str, _Speed] = {}
-        self._seconds_per_byte = 0.0
+        self._usual_speed = 0.0
         self._samples = 0
         self._loads: dict[str, _Load] = {}
         self._usual_load = 0.0
@@ -133,10 +130,10 @@ class Conduct:
         if size < SPEED_BYTES_MIN:
             return
         now, speed = self._clock(), size / max(seconds, 1e-6)
-        # The mean of durations, not of speeds: a few chunks on an idle link must not make all those on a full link seem slow.
-        sample = 1 / speed if self._samples < SAMPLES_MAX else min(1 / speed, OUTLIER_TIMES * self._seconds_per_byte)
+        # A geometric mean, so that neither a few chunks on an idle link nor those of a freezing node dominate it.
         self._samples = min(self._samples + 1, SAMPLES_MAX)
-        self._seconds_per_byte += (sample - self._seconds_per_byte) / self._samples
+        weight = 1 / self._samples
+        self._usual_speed = self._usual_speed ** (1 - weight) * speed**weight
         known = self._speeds.get(member.name)
         if known is not None and known.believed_until > now:
             speed = (speed + known.bytes_per_s) / 2
@@ -144,7 +141,7 @@ class Conduct:
 
     def usual_seconds(self, size: int) -> float | None:
         """Return how long nodes usually take to send `size` bytes, or None if it is unknown."""
-        return size * self._seconds_per_byte if self._samples else None
+        return size / self._usual_speed if self._samples else None
 
     def lags(self, member: Member, size: int, seconds: float) -> None:
         """The node has sent at most `size` bytes in `seconds` and is not done; others are preferred from now on."""
@@ -219,9 +216,6 @@ class Conduct:
             load += (report.uploads - self._usual_load) * (1 - age / LOAD_SECONDS)
         speed = self._speeds.get(name)
         is_slow = (
-            speed is not None
-            and self._samples > 0
-            and speed.bytes_per_s * self._seconds_per_byte < SLOW_SHARE
-            and speed.believed_until > now
+            speed is not None and speed.bytes_per_s < SLOW_SHARE * self._usual_speed and speed.believed_until > now
         )
         return is_slow, load, self._rng.random()

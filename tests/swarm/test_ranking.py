@@ -138,11 +138,18 @@ def test_one_chunk_on_an_idle_link_does_not_set_the_usual_duration() -> None:
     conduct = Conduct(lambda: 0.0, random.Random(1))
     for seconds in (0.01, 1.0, 1.0, 1.0):
         conduct.sent(A, 1 << 20, seconds)
-    assert conduct.usual_seconds(1 << 20) == pytest.approx(0.75, abs=0.01)
+    assert conduct.usual_seconds(1 << 20) == pytest.approx(0.32, abs=0.01)
 
 
 def test_one_slow_chunk_hardly_changes_the_usual_duration() -> None:
     conduct = Conduct(lambda: 0.0, random.Random(1))
     for seconds in [0.01] * 50 + [8.0]:
         conduct.sent(A, 1 << 20, seconds)
-    assert conduct.usual_seconds(1 << 20) == pytest.approx(0.01, rel=0.5)
+    assert conduct.usual_seconds(1 << 20) == pytest.approx(0.015, abs=0.001)
+
+
+def test_frequent_freezes_do_not_become_the_usual_duration() -> None:
+    conduct = Conduct(lambda: 0.0, random.Random(1))
+    for seconds in [0.3, 0.005] * 50:
+        conduct.sent(A, 1 << 20, seconds)
+    assert conduct.usual_seconds(1 << 20) == pytest.approx(0.04, abs=0.01)
