@@ -27,24 +27,22 @@ from app.upstream.attempts import attempts
 from app.upstream.blob_store import BlobStore
 from app.upstream.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body
 from app.upstream.config import RegistryNames, UpstreamConfig, policy
-from app.upstream.connections import ByteConnections, IdleConnections
+from app.upstream.connections import ByteConnections
 from app.upstream.control import ControlClient
 from app.upstream.credentials import CredentialFile
 from app.upstream.exchange import Answer, Hop, Send, failure
 from app.upstream.first_look import first_look
 from app.upstream.guard import Guard, Resolve, resolve
 from app.upstream.hub_api import HubApi
-from app.upstream.libraries import silence_libraries
 from app.upstream.locations import Locations
 from app.upstream.not_found import RecentFailures, is_unknown
 from app.upstream.patience import Patience, Waiting
-from app.upstream.pinned import Dialler
 from app.upstream.registry import Registry
 from app.upstream.remembered import Remembered
 from app.upstream.replicas import Replicas
 from app.upstream.seal import Seal
 from app.upstream.token import Login, Tokens
-from app.upstream.trust import tls_context
+from app.upstream.transport import open_clients
 
 # A server without ranges answers the first request with the whole file. Up to this size it is read, to keep the connection.
 _FIRST_LOOK_BYTES_MAX = 64 * 1024
@@ -103,7 +101,6 @@ class UpstreamSource:
             answer_timeout_seconds: for a complete response to a short request. overlaybd waits as long for a registry, and 4 MiB at 140 KiB/s
                 take as long.
         """
-        silence_libraries()
         patience = patience or Patience()
         names = RegistryNames(config)
         guard = Guard(
@@ -114,32 +111,25 @@ class UpstreamSource:
         )
         credentials = CredentialFile(config.auth_file)
         await asyncio.to_thread(credentials.check)
-        dialler = Dialler(
-            await asyncio.to_thread(tls_context, config.ca), connect_timeout_seconds, read_timeout_seconds
-        )
-        client = ControlClient(
-            guard,
-            await asyncio.to_thread(tls_context, config.ca),
-            connect_timeout_seconds=connect_timeout_seconds,
-            acknowledged_seconds=read_timeout_seconds,
-            answer_timeout_seconds=answer_timeout_seconds,
-        )
-        idle = IdleConnections()
         logins: Remembered[Login | None] = Remembered()
-        async with client:
+        async with open_clients(
+            config,
+            guard,
+            executor,
+            connect_timeout_seconds=connect_timeout_seconds,
+            read_timeout_seconds=read_timeout_seconds,
+            answer_timeout_seconds=answer_timeout_seconds,
+        ) as (client, connections):
             tokens = Tokens(client, guard, credentials, logins)
-            try:
-                yield cls(
-                    registry=Registry(names, guard, tokens, client, patience),
-                    blob_store=BlobStore(guard, tokens),
-                    hub_api=HubApi(guard, client, patience),
-                    locations=Locations(patience.clock),
-                    client=client,
-                    connections=ByteConnections(guard, dialler, executor, idle),
-                    patience=patience,
-                )
-            finally:
-                idle.close()
+            yield cls(
+                registry=Registry(names, guard, tokens, client, patience),
+                blob_store=BlobStore(guard, tokens),
+                hub_api=HubApi(guard, client, patience),
+                locations=Locations(patience.clock),
+                client=client,
+                connections=connections,
+                patience=patience,
+            )
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
