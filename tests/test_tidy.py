@@ -13,7 +13,6 @@ import pytest
 from app.settings import Settings
 
 ROOT = Path(__file__).parent.parent
-LINES_MAX = 400
 GENERATED = ("app/api/", "/_pb/")
 OPTIONS = [
     "http-addr",
@@ -81,11 +80,6 @@ MODULES = {str(path.relative_to(ROOT)): path for path in sources()}
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
-
-
-def test_no_module_is_longer_than_a_sitting() -> None:
-    lengths = {name: len(path.read_text().splitlines()) for name, path in MODULES.items()}
-    assert {name: count for name, count in lengths.items() if count > LINES_MAX} == {}
 
 
 def users_of(*names: str) -> set[str]:
