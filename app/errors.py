@@ -13,7 +13,8 @@ PeerdError
 │   └── Unobtainable                all sources failed; retry later
 ├── UpstreamError               upstream refused or failed, or must not be asked
 │   ├── UpstreamRefused             401, 403: it requires another credential
-│   ├── UpstreamUnavailable         unreachable, or keeps answering 429 or 5xx
+│   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
+│   │   ├── UpstreamDown                no connection, no response, or 5xx: an outage
 │   │   └── UpstreamUntrusted           its certificate is not trusted
 │   └── UpstreamForbidden           this node's own policy forbids requests to this host
 ├── RangeNotSatisfiable         416 (RFC 9110, section 15.5.17)
@@ -87,7 +88,7 @@ class UpstreamRefused(UpstreamError):
 
 
 class UpstreamUnavailable(UpstreamError):
-    """Upstream cannot be reached, or keeps answering 429 or 5xx.
+    """Upstream gives this node no usable response. Unless it is `UpstreamDown`, other clients may well get one.
 
     Attributes:
         retry_after_seconds: how long to wait before a retry, if upstream is busy; None if it was not reached.
@@ -96,6 +97,10 @@ class UpstreamUnavailable(UpstreamError):
     def __init__(self, message: str, *, retry_after_seconds: float | None = None) -> None:
         super().__init__(message)
         self.retry_after_seconds = retry_after_seconds
+
+
+class UpstreamDown(UpstreamUnavailable):
+    """Upstream has an outage, as far as this node can tell: no address, no connection, no response, or status 5xx."""
 
 
 class UpstreamUntrusted(UpstreamUnavailable):

@@ -7,14 +7,14 @@ names at one address never share a connection whose certificate was checked for 
 import asyncio
 import socket
 import ssl
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Self
 from urllib.parse import urlencode
 
 import httpcore
 
-from app.errors import UpstreamUnavailable
+from app.errors import UpstreamDown
 from app.http1 import Headers
 from app.upstream.exchange import Answer, Hop
 from app.upstream.guard import Guard
@@ -75,10 +75,12 @@ class ControlClient:
         needs_body: bool = True,
         form: Mapping[str, str] | None = None,
         content: bytes | None = None,
+        on_connected: Callable[[], None] | None = None,
     ) -> Answer:
         """Send a request to `hop`. A body of more than `body_bytes_max` bytes is not read, and its connection is closed.
 
         `needs_body`: whether to wait for the body. If not, it is read for at most a second, to keep the connection.
+        `on_connected` is called when there is a connection to the server, through the proxy's tunnel if there is one.
 
         Raises:
             UpstreamForbidden: the name resolves to a forbidden address.
@@ -94,6 +96,12 @@ class ControlClient:
         if content is not None:
             all_headers["Content-Length"] = str(len(content))
         origin = hop.url.origin
+
+        async def trace(event: str, details: Mapping[str, httpcore.Request]) -> None:
+            is_sent = event == "http11.send_request_headers.started" and details["request"].method != b"CONNECT"
+            if is_sent and on_connected is not None:
+                on_connected()
+
         request = httpcore.Request(
             method,
             httpcore.URL(
@@ -105,7 +113,7 @@ class ControlClient:
             # As they came from the client.
             headers=[(name.encode("latin-1"), value.encode("latin-1")) for name, value in all_headers.items()],
             content=content,
-            extensions={"timeout": {"connect": self._connect_timeout_seconds}},
+            extensions={"timeout": {"connect": self._connect_timeout_seconds}, "trace": trace},
         )
         try:
             async with asyncio.timeout(self._answer_timeout_seconds):
@@ -122,7 +130,7 @@ class ControlClient:
                 finally:
                     await response.aclose()
         except TimeoutError as error:
-            raise UpstreamUnavailable(
+            raise UpstreamDown(
                 f"{origin} sent no complete response within {self._answer_timeout_seconds:g} s"
             ) from error
         except _FAILURES as error:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
-from app.errors import ContentUnknown, PeerdError, UpstreamRefused, UpstreamUnavailable
+from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamUnavailable
 from app.upstream.guard import Guard
 from app.upstream.patience import Waiting
 from app.upstream.url import Origin, UpstreamUrl
@@ -109,6 +109,8 @@ def failure(answer: Answer, what: str) -> PeerdError:
             return UpstreamRefused(refusal_text(answer, what), status=status, challenge=challenge)
         case 404 | 410 as status:
             return ContentUnknown(f"upstream answers {status} for {what}: not found")
+        case status if status >= 500:
+            return UpstreamDown(refusal_text(answer, what))
         case _:
             return UpstreamUnavailable(refusal_text(answer, what))
 

@@ -22,7 +22,7 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Self
 
-from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
+from app.errors import BadRequest, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.addresses import is_allowed_by_name, is_private, is_public
 from app.upstream.proxies import Proxies, Proxy
 from app.upstream.url import Address, Origin, UpstreamUrl, literal
@@ -227,7 +227,7 @@ class Guard:
 
         Raises:
             UpstreamForbidden: no address is allowed.
-            UpstreamUnavailable: the name has no address, or DNS does not answer.
+            UpstreamDown: the name has no address, or DNS does not answer.
         """
         with self.counting_refusals():
             self._policy.host_rule(host, port, is_referred=referrer is not None)
@@ -254,11 +254,11 @@ class Guard:
             async with asyncio.timeout(self._timeout_seconds):
                 found = await self._resolve(host, port)
         except TimeoutError as error:
-            raise UpstreamUnavailable(f"DNS did not answer for {host} within {self._timeout_seconds} s") from error
+            raise UpstreamDown(f"DNS did not answer for {host} within {self._timeout_seconds} s") from error
         except OSError as error:
-            raise UpstreamUnavailable(f"DNS has no address for {host}: {error.strerror}") from error
+            raise UpstreamDown(f"DNS has no address for {host}: {error.strerror}") from error
         if not found:
-            raise UpstreamUnavailable(f"DNS has no address for {host}")
+            raise UpstreamDown(f"DNS has no address for {host}")
         return found
 
     def _check(self, url: UpstreamUrl) -> None:

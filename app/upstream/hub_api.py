@@ -4,7 +4,7 @@ import zlib
 from collections.abc import Mapping
 from dataclasses import replace
 
-from app.errors import UpstreamUnavailable
+from app.errors import UpstreamDown, UpstreamUnavailable
 from app.upstream.body import content_encoding
 from app.upstream.control import ControlClient
 from app.upstream.exchange import Answer, Hop, ask
@@ -51,7 +51,7 @@ class HubApi:
         waiting = self._patience.begin()
         _, answer = await ask(Hop(self._guard.url(url), authorization), send, guard=self._guard, waiting=waiting)
         if answer.status >= 500:
-            raise UpstreamUnavailable(f"{url.partition('?')[0]} answers {answer.status}")
+            raise UpstreamDown(f"{url.partition('?')[0]} answers {answer.status}")
         return _decoded(answer)
 
 

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import Protocol, TypeVar
 
-from app.errors import UpstreamUnavailable, UpstreamUntrusted, anew, without_frames
+from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted, anew, without_frames
 from app.upstream.refusals import WAIT_SECONDS_MAX, Refusal, Refusals
 
 log = logging.getLogger(__name__)
@@ -160,7 +160,7 @@ class Waiting:
             seconds = wanted_seconds or self._patience.pause_seconds(self._pauses - 1)
         if self._patience.clock() + seconds > self._deadline:
             state = f"keeps answering {status}" if status else "cannot be reached"
-            raise UpstreamUnavailable(f"{host} {state}", retry_after_seconds=max(seconds, 1.0) if status else None)
+            raise UpstreamDown(f"{host} {state}", retry_after_seconds=max(seconds, 1.0) if status else None)
         await self._patience.sleep(seconds)
 
 

@@ -14,7 +14,7 @@ import httpcore
 from urllib3.connection import HTTPConnection, HTTPSConnection, ProxyConfig
 from urllib3.exceptions import HTTPError
 
-from app.errors import UpstreamUnavailable, UpstreamUntrusted
+from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
 from app.http1 import NotHttp
 from app.upstream.proxies import Proxy
 from app.upstream.url import UpstreamUrl
@@ -115,8 +115,10 @@ def unavailable(what: str, error: Exception) -> UpstreamUnavailable:
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return UpstreamUntrusted(f"{what}: {reason(cause)}")
+        if isinstance(cause, ssl.SSLError) and cause.reason:  # The server is there, and other clients may suit it.
+            return UpstreamUnavailable(f"{what}: {reason(error)}")
         cause = cause.__cause__ or cause.__context__
-    return UpstreamUnavailable(f"{what}: {reason(error)}")
+    return UpstreamDown(f"{what}: {reason(error)}")
 
 
 def reason(error: Exception) -> str:
