@@ -1,7 +1,7 @@
 """Files by URL, from blob stores and other HTTP servers.
 
 Requests have the client's URL, byte for byte. The client's credential is sent only to the URL's own origin. If this origin requires a login,
-the client must answer the challenge itself.
+the client must answer the challenge itself. The node's credentials are never used for a file.
 """
 
 from app.content.location import FileAtUrl
@@ -24,13 +24,8 @@ class BlobStore:
         """The URL of a file. Never blocks; raises UpstreamForbidden or BadRequest."""
         return self._guard.url(location.url)
 
-    async def ask_for_file(
-        self, location: FileAtUrl, send: Send, waiting: Waiting, *, alone: bool = False
-    ) -> tuple[Hop, Answer]:
-        """Request a file with `send`, and follow redirects; raises the same errors as `exchange.ask`.
-
-        `alone`: send no credential of this node to the targets of redirects.
-        """
+    async def ask_for_file(self, location: FileAtUrl, send: Send, waiting: Waiting) -> tuple[Hop, Answer]:
+        """Request a file with `send`, and follow redirects; raises the same errors as `exchange.ask`."""
         hop = Hop(self.url(location), location.authorization)
-        log_in = LogIns(self._tokens, self._guard, waiting, first=hop.url.origin, asker=None, alone=alone)
+        log_in = LogIns(self._tokens, self._guard, waiting, first=hop.url.origin, asker=None)
         return await ask(hop, send, guard=self._guard, waiting=waiting, log_in=log_in)

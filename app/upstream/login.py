@@ -1,9 +1,12 @@
 """Logins during one request and its redirects.
 
-This module decides which host gets which credential. The first host gets the client's or the node's, as the caller says. The target of a
-redirect gets the node's credential for exactly that host, or an anonymous token, but never another host's credential.
+This module decides which host gets which credential. The first host gets the client's or the node's, as the caller
+says. The target of a redirect never gets another host's credential. It gets the node's credential for exactly that
+host only if a pull from a registry is redirected to a blob or manifest there, and otherwise an anonymous token: any
+server can redirect to any path, and the client receives the response.
 """
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -14,12 +17,14 @@ from app.upstream.patience import Waiting
 from app.upstream.token import Asker, Tokens
 from app.upstream.url import Origin, UpstreamUrl
 
+# distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.
+_PULL = re.compile(r"/v2(?:/[a-z0-9][a-z0-9._-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?", re.ASCII)
+
 
 @dataclass(slots=True)
 class _Host:
-    """One host of the request: for whom to log in (None: not at all), the latest challenges, and the number of logins tried."""
+    """One host of the request: its latest challenges, and the number of logins tried."""
 
-    asker: Asker | None
     offered: Sequence[Challenge] = ()
     attempts: int = 0
 
@@ -30,21 +35,18 @@ class LogIns:
     Args:
         asker: the scope of logins at the first host; None if the client must answer its challenge itself.
         first: the first host.
-        alone: as in `Asker`, for the targets of redirects.
 
     Attributes:
         challenge: the first `WWW-Authenticate` of the first host; None if there was none.
     """
 
-    def __init__(
-        self, tokens: Tokens, guard: Guard, waiting: Waiting, *, first: Origin, asker: Asker | None, alone: bool
-    ) -> None:
+    def __init__(self, tokens: Tokens, guard: Guard, waiting: Waiting, *, first: Origin, asker: Asker | None) -> None:
         self._tokens = tokens
         self._guard = guard
         self._waiting = waiting
-        self._alone = alone
+        self._asker = asker
         self._first = first
-        self._hosts = {first: _Host(asker)}
+        self._hosts: dict[Origin, _Host] = {}
         self.challenge: str | None = None
 
     async def __call__(self, hop: Hop, refusal: Answer) -> str | None:
@@ -52,17 +54,16 @@ class LogIns:
         origin = hop.url.origin
         if origin == self._first:
             self.challenge = self.challenge or refusal.headers.get("WWW-Authenticate")
-        if origin not in self._hosts:
-            self._hosts[origin] = _Host(self._redirected(hop.url))
-        host = self._hosts[origin]
+        asker = self._asker if origin == self._first else self._redirected(hop.url)
+        host = self._hosts.setdefault(origin, _Host())
         # A 403 after a login has no challenge, but another credential may have the missing permission. If a remembered password is refused, look for
         # another one: ECR answers 403 to an expired password. A remembered token is kept, because a 403 may apply to a single image.
         challenge = refusal.headers.get("WWW-Authenticate")
         remembered = [one for one in challenges(hop.authorization) if one.scheme == "basic"]
         host.offered = challenges(challenge) or host.offered or remembered
-        if host.asker is None or not host.offered:
+        if asker is None or not host.offered:
             return None
-        login = await self._tokens.login(host.asker, host.offered, hop.authorization, host.attempts, self._waiting)
+        login = await self._tokens.login(asker, host.offered, hop.authorization, host.attempts, self._waiting)
         if login is None:
             return None
         host.attempts = login.next_attempt
@@ -71,4 +72,5 @@ class LogIns:
     def _redirected(self, url: UpstreamUrl) -> Asker:
         # Without TLS, send credentials only to hosts that options name, because any server can redirect to any host.
         is_unencrypted = url.origin.scheme != "https" and not self._guard.is_listed(url)
-        return Asker(None, url, url.repository, alone=self._alone or is_unencrypted)
+        is_pull = self._asker is not None and not self._asker.alone and _PULL.fullmatch(url.target) is not None
+        return Asker(None, url, url.repository, alone=is_unencrypted or not is_pull)

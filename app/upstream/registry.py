@@ -186,7 +186,7 @@ class Registry:
         Raises UpstreamRefused with the registry's own challenge, even if another host refused: the client can only answer that one.
         """
         hop = Hop(asker.url, await self._tokens.remembered(asker) or asker.own)
-        log_in = LogIns(self._tokens, self._guard, waiting, first=asker.url.origin, asker=asker, alone=asker.alone)
+        log_in = LogIns(self._tokens, self._guard, waiting, first=asker.url.origin, asker=asker)
         try:
             hop, answer = await ask(hop, send, guard=self._guard, waiting=waiting, log_in=log_in, by_registry=True)
         except UpstreamRefused as error:

@@ -140,7 +140,7 @@ class UpstreamSource:
     async def stat(self, location: Location, *, alone: bool = False) -> Stat:
         """Request size and validator of a blob or file from upstream. Raises UpstreamError, ContentUnknown or SourceLied.
 
-        `alone`: use only the client's credential and its own URL, not a remembered location. It also ignores remembered 404 responses.
+        `alone`: use only the client's credential, never this node's, and ignore remembered 404 responses.
         """
         if alone:
             return await self._stat(location, alone=True)
@@ -153,8 +153,7 @@ class UpstreamSource:
                     "GET", hop, headers=headers, body_bytes_max=_FIRST_LOOK_BYTES_MAX, needs_body=False
                 )
 
-            waiting = self._patience.begin()
-            return await (self._ask_alone(location, send, waiting) if alone else self._ask(location, send, waiting))
+            return await self._ask(location, send, self._patience.begin(), alone=alone)
 
         asked_at = self._replicas.clock()
         stat = await first_look(ask_for, str(location))
@@ -277,13 +276,13 @@ class UpstreamSource:
                 raise
             raise SourceUnavailable(str(error)) from error
 
-    async def _ask(self, location: Location, send: Send, waiting: Waiting) -> Answer:
-        """Request a blob or file, and remember its location."""
+    async def _ask(self, location: Location, send: Send, waiting: Waiting, *, alone: bool = False) -> Answer:
+        """Request a blob or file, and remember its location. `alone` as in `stat`."""
         match location:
             case BlobInRegistry():
                 origin = self._registry.blob_url(location)
                 return await self._locations.ask(
-                    location, origin, lambda: self._registry.ask_for_blob(location, send, waiting)
+                    location, origin, lambda: self._registry.ask_for_blob(location, send, waiting, alone=alone)
                 )
             case FileAtUrl():
                 origin = self._blob_store.url(location)
@@ -292,17 +291,6 @@ class UpstreamSource:
                 )
             case _:
                 assert_never(location)
-
-    async def _ask_alone(self, location: Location, send: Send, waiting: Waiting) -> Answer:
-        """Request a blob or file with the client's credential only."""
-        match location:
-            case BlobInRegistry():
-                _, answer = await self._registry.ask_for_blob(location, send, waiting, alone=True)
-            case FileAtUrl():
-                _, answer = await self._blob_store.ask_for_file(location, send, waiting, alone=True)
-            case _:
-                assert_never(location)
-        return answer
 
     async def back_off(self, attempt: int) -> None:
         """Pause for a random time before attempt number `attempt`, counted from 0."""

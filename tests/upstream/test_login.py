@@ -1,5 +1,6 @@
 """Logins at registries and at the targets of redirects, with a credential file."""
 
+import contextlib
 import json
 from base64 import b64encode
 from collections.abc import Callable
@@ -118,7 +119,6 @@ async def test_entry_of_host_precedes_entry_of_registry_name(open_source, config
         assert [asked.authorization for asked in store.asked] == [None, basic("mirror")]
 
 
-@pytest.mark.parametrize("kind", ["blob", "file"])
 @pytest.mark.parametrize(
     "challenge",
     [
@@ -127,7 +127,7 @@ async def test_entry_of_host_precedes_entry_of_registry_name(open_source, config
         pytest.param('Basic realm="x"\r\nWWW-Authenticate: BEARER realm={0}/token?a=b', id="two headers"),
     ],
 )
-async def test_login_at_redirect_target(open_source, config_with, kind: str, challenge: str) -> None:
+async def test_login_at_redirect_target(open_source, config_with, challenge: str) -> None:
     tokens = TokenServer(accepts=basic("target"))
     target = Registry(accepts={basic("target"), "Bearer token-1"})
     async with upstream(tokens) as server, upstream(target) as store:
@@ -141,7 +141,7 @@ async def test_login_at_redirect_target(open_source, config_with, kind: str, cha
 
         async with upstream(redirect) as origin:
             source = await open_source(config_with(origin.port, {origin.netloc: "origin", store.netloc: "target"}))
-            what = blob("example.local") if kind == "blob" else file(f"{origin.url}/x", authorization=basic("origin"))
+            what = blob("example.local")
             stat = await source.stat(what)
             assert await fetch(source, content(what, stat.size, stat.validator), 5, 9) == BLOB[5:9]
             assert {asked.authorization for asked in origin.asked} <= {None, basic("origin")}
@@ -150,18 +150,46 @@ async def test_login_at_redirect_target(open_source, config_with, kind: str, cha
             }
 
 
-async def test_client_gets_nothing_by_login_of_node_at_redirect_target(open_source, config_with) -> None:
-    target = Registry(challenge="Basic", accepts={basic("target")})
+PULL = f"/v2/a/blobs/{blob('').digest}"
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "logs_in"),
+    [
+        ("blob", PULL, True),
+        ("blob", "/v2/a/b/manifests/v1?ns=docker.io", True),
+        ("blob for the client alone", PULL, False),
+        ("file", PULL, False),
+        ("file", "/api/npm/auth", False),
+        ("blob", "/api/npm/auth", False),
+        ("blob", "/v2/_catalog", False),
+        ("blob", "/v2/a/tags/list", False),
+        ("blob", f"/api/npm/auth?{PULL}", False),
+        ("blob", f"/api/npm/auth{PULL}", False),
+        ("blob", "/v2/..%2fapi/npm/auth%3f/manifests/v1", False),
+        ("blob", "/v2/..;/api/npm/manifests/auth", False),
+    ],
+)
+async def test_node_logs_in_after_a_redirect_only_for_pulls(
+    open_source, config_with, kind: str, path: str, logs_in: bool
+) -> None:
+    """Artifactory answers `/api/npm/auth` with the caller's password."""
+
+    async def target(asked: Asked, wire: Wire) -> None:
+        await wire.send(part(BLOB, asked) if asked.authorization else response(401, WWW_Authenticate="Basic"))
 
     async def redirect(_asked: Asked, wire: Wire) -> None:
-        await wire.send(response(307, Location=f"{store.url}/v2/a/blobs/{blob('').digest}"))
+        await wire.send(response(307, Location=f"{store.url}{path}"))
 
     async with upstream(target) as store, upstream(redirect) as origin:
         source = await open_source(config_with(origin.port, {store.netloc: "target"}))
-        for what in (blob("example.local"), file(f"{origin.url}/x")):
-            await source.stat(what)
-            with pytest.raises(UpstreamRefused):
-                await source.stat(what, alone=True)
+        what = file(f"{origin.url}/x") if kind == "file" else blob("example.local")
+        with contextlib.nullcontext() if logs_in else pytest.raises(UpstreamRefused):
+            await source.stat(what, alone=kind.endswith("alone"))
+        if not kind.endswith("alone"):
+            with contextlib.suppress(UpstreamRefused):
+                await fetch(source, content(what, len(BLOB), None), 5, 9)
+        assert (basic("target") in {asked.authorization for asked in store.asked}) is logs_in
 
 
 async def test_redirect_to_login_page(open_source, config_with) -> None:
