@@ -29,6 +29,7 @@ DOCUMENT_TYPES: Final = INDEX_TYPES + MANIFEST_TYPES
 ACCEPT: Final = ", ".join(DOCUMENT_TYPES)
 
 _URL: Final = re.compile(r"https?://[\x21-\x7e]+", re.IGNORECASE)
+_MEDIA_TYPE: Final = re.compile(r"[a-z0-9][a-z0-9!#$&^_.+-]{0,126}/[a-z0-9][a-z0-9!#$&^_.+-]{0,126}")  # RFC 6838, 4.2
 _FIELDS: Final = frozenset({"schemaVersion", "manifests", "config", "layers"})
 
 DOCUMENT_SIZE_MAX: Final = 4 << 20
@@ -37,6 +38,14 @@ DOCUMENT_SIZE_MAX: Final = 4 << 20
 
 class NotAnImage(ContentError):
     """The document is neither an image index nor an image manifest, or lacks a required part."""
+
+
+class OtherManifest(NotAnImage):
+    """A JSON object of another type. Registries may store any type as a manifest, but only a digest can prove it one."""
+
+    def __init__(self, message: str, media_type: str) -> None:
+        super().__init__(message)
+        self.media_type = media_type if _MEDIA_TYPE.fullmatch(media_type) else "application/json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +133,19 @@ def read_document(data: bytes, content_type: str = "", *, lenient: bool = False)
     return Manifest(media_type, tuple(_descriptors(entries, lenient=lenient)))
 
 
+def manifest_type(data: bytes, content_type: str, digest: Digest | None) -> str:
+    """The media type with which to serve `data` as a manifest. `digest` is what it should hash to, if that is known.
+
+    Raises NotAnImage for something else than an index or a manifest, unless it is JSON with that digest.
+    """
+    try:
+        return read_document(data, content_type, lenient=True).media_type
+    except OtherManifest as other:
+        if digest is None or Digest.of(data, digest.algorithm) != digest:
+            raise
+        return other.media_type
+
+
 def children(data: bytes, content_type: str) -> tuple[BlobDescriptor, ...]:
     """The manifests of an index, or configuration and layers of a manifest; empty for other documents."""
     try:
@@ -171,7 +193,7 @@ def _media_type(document: Mapping[str, Any], content_type: str) -> str:
         raise NotAnImage("JSON whose mediaType is not text")
     if own:
         if not is_document_type(own):
-            raise NotAnImage(f"a document of type {own[:100]!r}")
+            raise OtherManifest(f"a document of type {own[:100]!r}", plain_type(own))
         if not _fits(document, plain_type(own)):
             raise NotAnImage(f"a document of type {own!r} with the fields of another type")
         return plain_type(own)
@@ -184,7 +206,8 @@ def _media_type(document: Mapping[str, Any], content_type: str) -> str:
         return MANIFEST_TYPES[0]
     if document.get("errors"):
         raise NotAnImage(f"an error document: {str(document['errors'])[:200]}")
-    raise NotAnImage("JSON with neither config and layers nor manifests")
+    message = "JSON with neither config and layers nor manifests"
+    raise NotAnImage(message) if is_document_type(said) else OtherManifest(message, said)
 
 
 def _fits(document: Mapping[str, Any], media_type: str) -> bool:

@@ -17,7 +17,14 @@ from app.cache.entry import Entry
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
-from app.content.manifest_document import DOCUMENT_SIZE_MAX, Manifest, NotAnImage, is_document_type, read_document
+from app.content.manifest_document import (
+    DOCUMENT_SIZE_MAX,
+    MANIFEST_TYPES,
+    NotAnImage,
+    children,
+    is_document_type,
+    manifest_type,
+)
 from app.content.names import Name, Resolution
 from app.content.source import Catalogue, Delegate, SourceKind, Upstream
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
@@ -172,11 +179,11 @@ class Manifests:
         self, location: ManifestInRegistry, digest: Digest, data: bytes, media_type: str, entry: Entry
     ) -> FoundManifest:
         """Parse a manifest, and remember the sizes of its blobs. Raises NotAnImage."""
-        document = read_document(data, media_type, lenient=True)
-        if isinstance(document, Manifest):
-            # The client will request these blobs next.
-            self._known_sizes.learn(location.registry, location.repository, document.blobs)
-        return FoundManifest(digest, document.media_type, data, entry)
+        media_type = manifest_type(data, media_type, digest)
+        # The client will request these blobs next.
+        blobs = children(data, media_type) if media_type in MANIFEST_TYPES else ()
+        self._known_sizes.learn(location.registry, location.repository, blobs)
+        return FoundManifest(digest, media_type, data, entry)
 
     async def _from_upstream(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest:
         try:
@@ -193,7 +200,7 @@ class Manifests:
         got = Digest.of(data, digest.algorithm)
         if got != digest:
             raise DigestMismatch(f"{location.registry} sent {got} for the manifest {digest}")
-        media_type = read_document(data, media_type, lenient=True).media_type
+        media_type = manifest_type(data, media_type, digest)
         entry = self._documents.keep(digest, data, media_type, location.registry)
         return self._found(location, digest, data, media_type, entry)
 

@@ -14,8 +14,8 @@ from app.content.manifest_document import (
     DOCUMENT_SIZE_MAX,
     DOCUMENT_TYPES,
     NotAnImage,
+    manifest_type,
     plain_type,
-    read_document,
 )
 from app.content.source import ManifestStat
 from app.errors import BadRequest, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
@@ -66,14 +66,12 @@ class Registry:
         return await self._ask(location, send, waiting, alone=alone)
 
     async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
-        """The current manifest of `location`, by HEAD, or by GET if the response to HEAD is incomplete or not from a registry.
+        """The current manifest of `location`, by HEAD, or by GET if the response to HEAD does not describe one.
 
         `alone` as in `ask_for_blob`.
         """
         answer = await self._ask_for_manifest("HEAD", location, alone=alone)
-        # A 404 is reliable. A registry that does not support HEAD answers 405 or 400.
-        if answer.status in (404, 410):
-            raise failure(answer, str(location))
+        # A registry without HEAD answers 405 or 400, and the proxies of Harbor and Nexus 404 until the first GET.
         if answer.status == 200 and (stat := _stat_of_headers(answer.headers)) is not None:
             return stat
         body, media_type = await self.manifest(location, alone=alone)
@@ -95,16 +93,17 @@ class Registry:
         refuse_encoded(answer.headers)
         if answer.body is None:
             raise SourceLied(f"{location} has more than {DOCUMENT_SIZE_MAX} bytes, which no manifest may have")
+        claimed = _digest(answer.headers) if isinstance(location.reference, str) else None
+        expected = claimed if isinstance(location.reference, str) else location.reference
         try:
-            document = read_document(answer.body, answer.headers.get("Content-Type", ""), lenient=True)
+            media_type = manifest_type(answer.body, answer.headers.get("Content-Type", ""), expected)
         except NotAnImage as error:
             raise SourceLied(f"{location}: upstream answers 200, but not with a manifest: {error}") from error
-        claimed = _digest(answer.headers) if isinstance(location.reference, str) else None
         if claimed is not None and (found := Digest.of(answer.body, claimed.algorithm)) != claimed:
             raise SourceLied(
                 f"{location}: upstream sends a manifest with digest {found}, but its Docker-Content-Digest is {claimed}"
             )
-        return answer.body, document.media_type
+        return answer.body, media_type
 
     async def _ask_for_manifest(self, method: str, location: ManifestInRegistry, *, alone: bool) -> Answer:
         async def send(hop: Hop) -> Answer:

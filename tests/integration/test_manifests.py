@@ -21,6 +21,7 @@ from tests.upstream.conversation import Asked, Script, Wire, response
 
 pytestmark = [pytest.mark.xdist_group("manifests")]
 
+ARTIFACT = "application/vnd.oci.artifact.manifest.v1+json"
 PAGE = b"<!DOCTYPE html><title>Sign in</title>"
 TAGS = [f"v{number}" for number in range(8)]
 """Enough tags that each node is among the first to be asked for some of them."""
@@ -120,6 +121,45 @@ def test_unusual_response_gives_manifest_or_404_with_reason(
     assert (head.status, reply.status, reply.body) == (200, 200, data)
     assert head.headers["docker-content-digest"] == made.digest_of(data)
     assert head.headers["content-type"] == reply.headers["content-type"] == MANIFEST
+
+
+@pytest.mark.parametrize("by", ["tag", "digest"])
+@pytest.mark.parametrize(
+    ("document", "content_type", "served_type"),
+    [
+        ({"mediaType": ARTIFACT, "blobs": []}, ARTIFACT, ARTIFACT),
+        ({"mediaType": ARTIFACT, "blobs": [1]}, "application/json", ARTIFACT),
+        ({"spec": 1}, "application/vnd.example.v1+json", "application/vnd.example.v1+json"),
+        ({"mediaType": "a/b\r\nSet-Cookie: c"}, ARTIFACT, "application/json"),
+    ],
+)
+def test_manifest_of_unknown_type_is_served_if_a_digest_proves_it(
+    nodes: list[Node], origin: Origin, by: str, document: dict[str, object], content_type: str, served_type: str
+) -> None:
+    data = json.dumps({**document, "by": by}).encode()
+    digest = made.digest_of(data)
+    path = f"/v2/unknown/manifests/{digest if by == 'digest' else digest[7:20]}"
+    origin.at(path, sent(data, Content_Type=content_type, **({"Docker_Content_Digest": digest} if by == "tag" else {})))
+    for node in (nodes[1], nodes[1], nodes[2]):
+        reply = node.ask(f"{path}?ns=reg.test")
+        assert (reply.status, reply.body, reply.headers["content-type"]) == (200, data, served_type)
+    for unproven in ("/v2/unknown/manifests/no-digest", f"/v2/unknown/manifests/{made.digest_of(data + b'?')}"):
+        origin.at(unproven, sent(data, Content_Type=content_type))
+        assert nodes[1].ask(f"{unproven}?ns=reg.test").status == 404
+
+
+@pytest.mark.parametrize("by", ["tag", "digest"])
+def test_manifest_whose_head_is_404_until_the_first_get(nodes: list[Node], origin: Origin, by: str) -> None:
+    """As in the proxy repositories of Harbor and Nexus."""
+    data = manifest_of(f"fetched late, by {by}")
+    path = f"/v2/proxied/manifests/{made.digest_of(data) if by == 'digest' else 'v1'}"
+
+    async def script(asked: Asked, wire: Wire) -> None:
+        is_fetched = any(one.method == "GET" for one in origin.asked_for(path))
+        await (sent(data, Content_Type=MANIFEST) if is_fetched else always(response(404)))(asked, wire)
+
+    origin.at(path, script)
+    assert nodes[1].ask(f"{path}?ns=reg.test").body == data
 
 
 def test_manifest_that_upstream_has_only_by_tag(nodes: list[Node], origin: Origin) -> None:

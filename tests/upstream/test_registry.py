@@ -155,13 +155,13 @@ async def test_largest_manifest(open_source) -> None:
         assert await source.manifest(manifest("example.local")) == (body, MEDIA_TYPE)
 
 
-@pytest.mark.parametrize("status", [401, 403, 404])
-async def test_missing_tag_costs_one_request(open_source, status: int) -> None:
+@pytest.mark.parametrize(("status", "methods"), [(401, ["HEAD"]), (403, ["HEAD"]), (404, ["HEAD", "GET"])])
+async def test_requests_for_missing_tag(open_source, status: int, methods: list[str]) -> None:
     async with upstream(responding(response(status))) as store:
         source = await open_source(configured(store.port))
         with pytest.raises((ContentUnknown, UpstreamRefused)):
             await source.manifest_stat(manifest("example.local"))
-        assert len(store.asked) == 1
+        assert [asked.method for asked in store.asked] == methods
 
 
 async def test_other_port_of_named_host_is_forbidden(open_source) -> None:
