@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from app.cache.chunk_cache import ChunkCache
@@ -122,7 +122,12 @@ class Library:
         # The refusal of one client's credentials does not apply to others.
         access = (claimed, location, location.authorization)
         stat = await self._asking.ask(access, lambda: self._look_up_digest(location, digest, claimed))
-        return self._shelve(claimed, digest, stat, location)
+        if stat.encoding is None:
+            return self._shelve(claimed, digest, stat, location)
+        # Nothing tells whether the digest is that of the encoded or of the decoded bytes.
+        if isinstance(location, FileAtUrl):
+            return await self._find_by_url(replace(location, digest=None))
+        raise ContentUnknown(f"{location.registry} sends {digest} with Content-Encoding {stat.encoding[:32]!r}")
 
     async def _look_up_digest(self, location: Location, digest: Digest, claimed: ContentKey) -> Stat:
         stat = self._known(location, digest)
@@ -138,7 +143,7 @@ class Library:
             raise ContentUnknown(f"no node has {digest}, and this node does not ask registries (--no-pull-through)")
         # The digest identifies the content better than the host's validator, which can change with each redirect of a
         # registry.
-        return Stat(stat.size, None, stat.media_type, stat.ranged)
+        return Stat(stat.size, None, stat.media_type, stat.ranged, encoding=stat.encoding)
 
     def _known(self, location: Location, digest: Digest) -> Stat | None:
         """The size from a recently read manifest, or from a model hub."""

@@ -91,7 +91,7 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
         raise RangesUnsupported(f"upstream answers {answer.status}, and not with the bytes {span.start} to {span.stop}")
     if answer.status not in (200, 206):
         raise failure(answer, "the content")
-    _check_encoding(answer.headers, stat, accepts)
+    _check_encoding(answer, stat, accepts)
     if answer.status == 200:
         _check_version(answer.headers, content_length(answer.headers), stat, accepts)
         raise RangesUnsupported(f"upstream sends the whole file instead of bytes {span.start} to {span.stop}")
@@ -112,7 +112,7 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
 def check_whole(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
     """Raise unless `answer` has the whole file in the version that `stat` describes; raises the same errors as `check_part`."""
     refuse_partial(answer, "the content")
-    _check_encoding(answer.headers, stat, accepts)
+    _check_encoding(answer, stat, accepts)
     length = content_length(answer.headers)
     _check_version(answer.headers, stat.size if length is None else length, stat, accepts)
     if None not in (length, stat.size) and length != stat.size:
@@ -176,10 +176,19 @@ def _truncated(count: int, size: int | None, cause: str) -> PeerdError:
     return SourceUnavailable(f"upstream ended after {count} of {total} bytes: {cause}")
 
 
-def _check_encoding(headers: Mapping[str, str], stat: Stat, accepts: Accepts | None) -> None:
-    """Raise SourceLied if `Content-Encoding` differs from before. Content with a digest needs no such check."""
-    encoding = content_encoding(headers)
-    if accepts is not None and encoding != stat.encoding:
+def _check_encoding(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
+    """Raise SourceLied if `Content-Encoding` differs from before.
+
+    Content with a digest may be stored with a `Content-Encoding` as its metadata, but a proxy may also have compressed
+    it on the way. Only the sizes tell these apart, so such a response must state them; the caller compares them.
+    """
+    encoding = content_encoding(answer.headers)
+    if accepts is None:
+        has_total = answer.status == 200 or content_range(answer.headers)[1] is not None
+        is_expected = encoding is None or (has_total and content_length(answer.headers) is not None)
+    else:
+        is_expected = encoding == stat.encoding
+    if not is_expected:
         raise SourceLied(
             f"upstream sends Content-Encoding {(encoding or 'identity')[:32]!r}, not {stat.encoding or 'identity'!r}"
         )

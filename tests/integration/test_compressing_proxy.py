@@ -1,0 +1,73 @@
+"""Blobs from a registry behind a proxy that compresses responses although peerd does not accept that."""
+
+import gzip
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support import made
+from tests.support.nodes import Node, running_alone
+from tests.support.oci import CONFIG, LAYER, MANIFEST
+from tests.support.origin import Origin, always, file
+from tests.upstream.conversation import Script, response
+
+PART = {"Range": "bytes=20-59"}
+
+
+@pytest.fixture(scope="module")
+def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
+    with running_alone(new_folder(), "--registry", f"reg.test={origin.url}") as node:
+        yield node
+
+
+def chunked(data: bytes) -> Script:
+    body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(data), data)
+    return always(response(200, body, framed=False, Transfer_Encoding="chunked", Content_Encoding="gzip"))
+
+
+def read_manifest_of(layer: bytes, node: Node, origin: Origin) -> None:
+    """Let the node learn the layer's size."""
+    config, described = (
+        {"mediaType": kind, "digest": made.digest_of(layer), "size": len(layer)} for kind in (CONFIG, LAYER)
+    )
+    data = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [described]}).encode()
+    path = f"/v2/app/manifests/{made.digest_of(data)}"
+    origin.at(path, file(data))
+    assert node.ask(f"{path}?ns=reg.test").body == data
+
+
+PROXIES: dict[str, Callable[[bytes], Script]] = {
+    "ranges of the compressed bytes": lambda data: file(gzip.compress(data), Content_Encoding="gzip"),
+    "the whole, without a length": lambda data: chunked(gzip.compress(data)),
+}
+
+
+@pytest.mark.parametrize("knows_size", [False, True], ids=["unknown size", "size from a manifest"])
+@pytest.mark.parametrize("proxy", PROXIES)
+def test_compressed_bytes_are_not_served_as_the_blob(node: Node, origin: Origin, proxy: str, knows_size: bool) -> None:
+    layer = made.content(f"{proxy} {knows_size}", 200) * 250
+    path = f"/v2/app/blobs/{made.digest_of(layer)}"
+    origin.at(path, PROXIES[proxy](layer))
+    if knows_size:
+        read_manifest_of(layer, node, origin)
+    head = node.ask(f"{path}?ns=reg.test", method="HEAD")
+    assert head.status == 404 or head.headers["content-length"] == str(len(layer))
+    assert [node.ask(f"{path}?ns=reg.test", headers=headers).status for headers in (PART, {})] == [404, 404]
+
+
+def test_layer_that_is_stored_with_content_encoding_is_served(node: Node, origin: Origin) -> None:
+    layer = gzip.compress(made.content("stored compressed", 5000))
+    path = f"/v2/app/blobs/{made.digest_of(layer)}"
+    origin.at(path, file(layer, Content_Encoding="gzip"))
+    read_manifest_of(layer, node, origin)
+    assert node.ask(f"{path}?ns=reg.test", headers=PART).body == layer[20:60]
+
+
+def test_url_with_a_digest_is_served_with_its_encoding(node: Node, origin: Origin) -> None:
+    layer = made.content("by URL", 200) * 250
+    url = origin.at(f"/v2/app/blobs/{made.digest_of(layer)}", file(gzip.compress(layer), Content_Encoding="gzip"))
+    reply = node.ask(f"/blobs/{url}")
+    assert (reply.headers["content-encoding"], gzip.decompress(reply.body)) == ("gzip", layer)
+    assert "docker-content-digest" not in reply.headers
