@@ -166,7 +166,7 @@ FIELDS = [
     "Authorization: Basic !!!",
     "Authorization: Bearer " + "t" * 20_000,
     "OCI-Namespace: registry.test",
-    "OCI-Namespace: http://169.254.169.254/",
+    "OCI-Namespace: http://ORIGIN/",
     "OCI-Namespace: \xe9",
     "X-MS-Peerd-CorrelationId: " + "c" * 5000,
     "X-MS-Peerd-CorrelationId: a b;c\tд".encode().decode("latin-1"),

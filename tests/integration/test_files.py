@@ -17,6 +17,7 @@ from tests.support import made
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always, file, then_close
 from tests.support.ports import free_port
+from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, part, response
 
@@ -144,32 +145,42 @@ def test_cached_file_is_reused_for_new_signature(node: Node, origin: Origin, que
 
 
 @pytest.mark.parametrize(
-    ("behind", "status"),
+    "behind",
     [
-        pytest.param("", 400, id="empty"),
-        pytest.param("nonsense", 400, id="not a URL"),
-        pytest.param("ftp://127.0.0.1/file", 400, id="another scheme"),
-        pytest.param("file:///etc/passwd", 400, id="file URL"),
-        pytest.param("http://", 400, id="no host"),
-        pytest.param("http:///path", 400, id="path without host"),
-        pytest.param("http://[::1/x", 400, id="missing bracket"),
-        pytest.param("http://127.0.0.1:99999/x", 400, id="port out of range"),
-        pytest.param("http://127.0.0.1:port/x", 400, id="port not a number"),
-        pytest.param("http%3A%2F%2F127.0.0.1%2Fa%20b", 400, id="space after unescaping"),
-        pytest.param("http%3A%2F%2F127.0.0.1%2F%C3%A4", 400, id="non-ASCII letter"),
-        pytest.param("https://127.0.0.1/" + "a" * 20_000, 400, id="URL too long"),
-        pytest.param("http://user:word@127.0.0.1/x", 403, id="password in the URL"),
-        pytest.param("http://127.0.0.5/x", 403, id="private address"),
-        pytest.param("http://169.254.169.254/latest/meta-data", 403, id="cloud metadata"),
-        pytest.param("http://[::ffff:127.0.0.5]/x", 403, id="private address as IPv6"),
-        pytest.param("http://localhost:1/x", 403, id="localhost"),
+        pytest.param("", id="empty"),
+        pytest.param("nonsense", id="not a URL"),
+        pytest.param("ftp://127.0.0.1/file", id="another scheme"),
+        pytest.param("file:///etc/passwd", id="file URL"),
+        pytest.param("http://", id="no host"),
+        pytest.param("http:///path", id="path without host"),
+        pytest.param("http://[::1/x", id="missing bracket"),
+        pytest.param("http://127.0.0.1:99999/x", id="port out of range"),
+        pytest.param("http://127.0.0.1:port/x", id="port not a number"),
+        pytest.param("http%3A%2F%2F127.0.0.1%2Fa%20b", id="space after unescaping"),
+        pytest.param("http%3A%2F%2F127.0.0.1%2F%C3%A4", id="non-ASCII letter"),
+        pytest.param("https://127.0.0.1/" + "a" * 20_000, id="URL too long"),
     ],
 )  # fmt: skip
-def test_invalid_url_is_400_and_forbidden_url_is_403(node: Node, behind: str, status: int) -> None:
+def test_invalid_url_is_400(node: Node, behind: str) -> None:
     reply = node.ask(f"/blobs/{behind}")
-    assert reply.status == status
-    assert problem(reply)
-    assert node.ask(f"/blobs/{behind}", method="HEAD").status == status
+    assert problem(reply)["status"] == 400
+    assert node.ask(f"/blobs/{behind}", method="HEAD").status == 400
+
+
+@pytest.mark.parametrize(
+    ("host", "address"),
+    [
+        pytest.param("user:word@127.0.0.1", "127.0.0.1", id="password in the URL"),
+        pytest.param(FORBIDDEN_HOST, FORBIDDEN_HOST, id="unlisted address"),
+        pytest.param(f"[::ffff:{FORBIDDEN_HOST}]", FORBIDDEN_HOST, id="unlisted address as IPv6"),
+        pytest.param("localhost", "127.0.0.1", id="localhost"),
+    ],
+)
+def test_forbidden_url_is_403(node: Node, host: str, address: str) -> None:
+    with trap(address) as port:
+        target = f"/blobs/http://{host}:{port}/x"
+        assert problem(node.ask(target))["status"] == 403
+        assert node.ask(target, method="HEAD").status == 403
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE"])

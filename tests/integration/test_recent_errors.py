@@ -10,6 +10,7 @@ import pytest
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port
+from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import response
 
 pytestmark = [pytest.mark.xdist_group("conversations")]
@@ -66,7 +67,8 @@ def test_missing_content_and_invalid_requests_are_not_reported(node: Node, origi
         ("/v2/team/app/manifests/v1?ns=origin.test", 404),
         ("/v2/team/app/blobs/sha256:xyz?ns=origin.test", 400),
         (f"/blobs/{origin.url}/nothing", 404),
-        ("/blobs/http://10.0.0.1/file", 403),
     ):
         assert node.ask(target).status == status, target
+    with trap() as port:
+        assert node.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/file").status == 403
     assert reported_errors(node) == []

@@ -38,6 +38,7 @@ from tests.support.nodes import (
 from tests.support.ports import free_port
 from tests.support.program import Program
 from tests.support.registry import Registry
+from tests.support.trap import FORBIDDEN_HOST, trap
 
 pytestmark = [pytest.mark.xdist_group("metrics")]
 
@@ -222,8 +223,9 @@ def test_alerts_for_separate_nodes_without_upstream(
     def keep_failing() -> None:
         assert first.ask(f"/v2/team/app/blobs/{unknown_digest}?ns=away.test").status == 404
         assert first.ask(unreachable_file).status == 502
-        for _ in range(5):
-            assert first.ask("/blobs/http://10.0.0.1/secrets").status == 403
+        with trap() as port:
+            for _ in range(5):
+                assert first.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/secrets").status == 403
 
     wait_for_alerts(prometheus, "peerd-strangers", SEPARATE_NODES_ALERTS, keep_failing)
     (docs_query,) = Page.named("docs/operations.md").blocks("promql")

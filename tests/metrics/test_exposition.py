@@ -15,6 +15,7 @@ from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
+from tests.support.trap import FORBIDDEN_HOST, trap
 
 pytestmark = [pytest.mark.xdist_group("exposition")]
 
@@ -72,7 +73,8 @@ def nodes(cluster: Cluster, htpasswd_registry: Registry, blob_store: BlobStore) 
         made.write(blob_store.files / node.name, node.name, SIZE)
         for file in ("file", node.name):
             assert node.ask(f"/blobs/{blob_store.url}/{file}?sig=secret-signature").correct
-        assert node.ask("/blobs/http://10.0.0.1/file").status == 403
+        with trap() as port:
+            assert node.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/file").status == 403
     return nodes
 
 
@@ -132,7 +134,7 @@ def test_labels_contain_no_private_data(nodes: list[Node]) -> None:
             "sha256",
             "secret-signature",
             "team/app",
-            "10.0.0.1",
+            FORBIDDEN_HOST,
             "127.0.0.1",
             AUTHORIZATION.split()[1],
         ):

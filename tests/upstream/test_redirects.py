@@ -3,6 +3,7 @@ import pytest
 from app.errors import ContentUnknown, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
 from app.upstream.source import UpstreamSource
+from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import content, etag, fetch, file
 from tests.upstream.registry import BLOB, Registry, blob
@@ -125,28 +126,27 @@ async def test_maximum_number_of_redirects(source: UpstreamSource) -> None:
 
 
 @pytest.mark.parametrize(
-    "location",
+    ("location", "address"),
     [
-        "http://169.254.169.254/latest/meta-data/",
-        "http://[::ffff:169.254.169.254]/",
-        "http://0x7f.1/",
-        "http://127.0.0.2:{port}/",
-        "//[::1]:{port}/",
-        "ftp://127.0.0.1/",
-        "http://me@127.0.0.1:{port}/",
+        (f"http://{FORBIDDEN_HOST}", FORBIDDEN_HOST),
+        (f"//[::ffff:{FORBIDDEN_HOST}]", FORBIDDEN_HOST),
+        ("http://0x7f.1", "127.0.0.1"),
+        ("ftp://127.0.0.1", "127.0.0.1"),
+        ("http://me@127.0.0.1", "127.0.0.1"),
     ],
 )
-async def test_redirects_to_forbidden_hosts(open_source, location: str) -> None:
+async def test_redirects_to_forbidden_hosts(open_source, location: str, address: str) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(302, Location=location.format(port=origin.port)))
+        await wire.send(response(302, Location=f"{location}:{port}/"))
 
     async with upstream(script) as origin:
         refused: list[str] = []
         source = await open_source(UpstreamConfig(allow=("127.0.0.1:*",)), on_refused=refused.append)
-        with pytest.raises(UpstreamForbidden):
-            await source.stat(file(f"{origin.url}/x"))
-        with pytest.raises(UpstreamForbidden):
-            await fetch(source, content(file(f"{origin.url}/x"), 256), 5, 9)
+        with trap(address) as port:
+            with pytest.raises(UpstreamForbidden):
+                await source.stat(file(f"{origin.url}/x"))
+            with pytest.raises(UpstreamForbidden):
+                await fetch(source, content(file(f"{origin.url}/x"), 256), 5, 9)
         assert len(refused) == 2
         assert len(origin.asked) == 2
 

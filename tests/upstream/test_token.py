@@ -11,6 +11,7 @@ from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
 from app.upstream.credentials import Credential, CredentialFile
 from app.upstream.source import UpstreamSource
+from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import Asked, Wire, response, upstream
 from tests.upstream.reading import content, fetch
 from tests.upstream.registry import BLOB, Registry, TokenServer, blob, manifest
@@ -318,15 +319,22 @@ async def test_refusal_of_token_server_is_remembered_for_other_layers(open_sourc
 
 
 @pytest.mark.parametrize(
-    "realm", ["http://169.254.169.254/token", "http://10.0.0.1/", "http://2130706433/", "file:///etc"]
+    "realm",
+    [
+        pytest.param(f"http://{FORBIDDEN_HOST}:{{port}}/token", id="unlisted address"),
+        pytest.param("http://2130706434:{port}/token", id="unlisted address as a number"),
+        pytest.param("file:///token", id="file URL"),
+    ],
 )
 async def test_forbidden_realms(open_source, auth: Path, realm: str) -> None:
-    registry = Registry(challenge=f'Bearer realm="{realm}"', accepts=set())
+    registry = Registry(accepts=set())
     refused: list[str] = []
     async with upstream(registry) as store:
         source = await open_source(configured(store.port, auth), on_refused=refused.append)
-        with pytest.raises(UpstreamForbidden):
-            await source.stat(blob("example.local"))
+        with trap() as port:
+            registry.challenge = f'Bearer realm="{realm.format(port=port)}"'
+            with pytest.raises(UpstreamForbidden):
+                await source.stat(blob("example.local"))
         assert len(refused) == 1
 
 
