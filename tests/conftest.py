@@ -65,6 +65,10 @@ def cluster(new_folder: Callable[[], Path]) -> Iterator[Cluster]:
         yield lambda count, *options, **more: stack.enter_context(running_nodes(new_folder(), count, *options, **more))
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "system: needs root, a network or another program, so `make check` omits it")
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Files with few tests first: those are of whole clusters and take minutes, and the last one to begin is waited for by all other processes."""
     tests_of = Counter(item.path for item in items)

@@ -22,6 +22,7 @@ import weakref
 from dataclasses import dataclass
 from pathlib import Path
 
+from app import linux
 from app.cache.folios import group_of, hole
 from app.cache.hashing import ChunkHash
 from app.cache.layout import (
@@ -179,7 +180,7 @@ class Entry(Pins):
             elif self.scratch_in is not None:
                 held = nameless(self.scratch_in)
             else:
-                held = OpenFile(os.memfd_create("content"))
+                held = OpenFile(linux.memfd_create("content"))
             self._hold(held)
             if self.folder is None:
                 self._kept_open = held

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+from app import linux
 from app.content.source import SourceKind
 
 _FALLOC_FL_KEEP_SIZE = 0x01
@@ -66,7 +67,7 @@ class OpenFile:
         None if there is no data up to the end of the file.
         """
         try:
-            return os.lseek(self._fd, offset, os.SEEK_DATA)
+            return os.lseek(self._fd, offset, linux.SEEK_DATA)
         except OSError as error:
             return None if error.errno == errno.ENXIO else offset
 
@@ -139,7 +140,7 @@ class DataFile(OpenFile):
 def nameless(folder: Path) -> OpenFile:
     """A new unnamed file on the disk of `folder`, deleted when it is closed. Raises OSError."""
     try:
-        return OpenFile(os.open(folder, os.O_RDWR | os.O_TMPFILE | os.O_CLOEXEC, 0o600))
+        return OpenFile(os.open(folder, os.O_RDWR | linux.O_TMPFILE | os.O_CLOEXEC, 0o600))
     except OSError as error:
         # Not every file system supports O_TMPFILE (open(2)), for example overlayfs before Linux 6.6.
         if error.errno not in (errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL):

@@ -8,11 +8,11 @@ read to its end before a range of it can be served.
 import asyncio
 import contextlib
 import logging
-import os
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
 
+from app import linux
 from app.cache.folios import whole_folios
 from app.cache.open_file import OpenFile, Slice, nameless
 from app.content.byte_range import ByteRange
@@ -61,7 +61,7 @@ class UncachedResponse:
             self._file = nameless(folder)
         except OSError as error:
             log.warning("an uncacheable response passes through memory: %s", error)
-            self._file = OpenFile(os.memfd_create("passing"))
+            self._file = OpenFile(linux.memfd_create("passing"))
             self._room = min(room, MEMORY_BYTES_MAX)
 
     async def drive(self, fetch: Callable[["UncachedResponse"], Awaitable[None]]) -> None:

@@ -18,6 +18,7 @@ import socket
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
+from app import linux
 from app.settings import Address
 
 log = logging.getLogger(__name__)
@@ -169,7 +170,7 @@ async def _received(predecessor: socket.socket, ended: asyncio.Event) -> list[in
 @contextlib.contextmanager
 def _reachable(folder: Path) -> Iterator[str]:
     """A short path to the socket in `folder`, because the kernel accepts at most 107 bytes (unix(7))."""
-    number = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    number = os.open(folder, linux.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{number}/handover"
     finally:

@@ -10,6 +10,7 @@ import select
 import ssl
 
 from app.concurrency.buffers import borrowed
+from app.linux import read_without_waiting
 from app.server.parts import FilePart
 
 SMALL_BYTES = 128 << 10
@@ -28,8 +29,8 @@ def is_small(part: FilePart) -> bool:
 def encrypt(part: FilePart, connection: ssl.SSLSocket, *, may_wait: bool) -> bool:
     """Send the next piece. Returns False if the socket accepts no more now.
 
-    Raises OSError, and EOFError if the file is too short. Without `may_wait`, it also raises OSError if a piece is
-    not in memory, or the file system does not support this check (preadv2(2), RWF_NOWAIT).
+    Raises OSError, and EOFError if the file is too short. Without `may_wait`, it also raises the errors of
+    `read_without_waiting`.
     """
     with borrowed() as buffer:
         return _encrypt_piece(part, connection, buffer, may_wait=may_wait)
@@ -39,7 +40,8 @@ def _encrypt_piece(part: FilePart, connection: ssl.SSLSocket, buffer: memoryview
     buffer = buffer[: part.unfinished_bytes or len(part.head) + part.count]
     head = part.head[: len(buffer)]
     buffer[: len(head)] = head
-    got = os.preadv(part.fd, [buffer[len(head) :]], part.offset, 0 if may_wait else os.RWF_NOWAIT)
+    body = buffer[len(head) :]
+    got = os.preadv(part.fd, [body], part.offset) if may_wait else read_without_waiting(part.fd, body, part.offset)
     piece = buffer[: len(head) + got]
     if len(piece) < part.unfinished_bytes or (not got and len(piece) < len(buffer)):
         raise EOFError

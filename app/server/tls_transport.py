@@ -215,7 +215,7 @@ class TlsTransport(asyncio.Transport):
             try:
                 has_space = encrypt(part, self._connection, may_wait=False)
             except OSError:
-                # EAGAIN: the piece is not in memory. EOPNOTSUPP: the file system does not support this check.
+                # EAGAIN: the piece is not in memory. EOPNOTSUPP: this cannot be checked here.
                 # A thread tries again, and raises any other error.
                 pass
             else:

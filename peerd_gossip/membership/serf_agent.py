@@ -130,7 +130,7 @@ async def agent_running(config: AgentConfig) -> AsyncIterator[Agent]:
         missing = config.executable if serf is None else "setpriv"
         raise SerfUnavailable(f"{missing} not found: install Debian's packages serf and util-linux")
     rpc_addr, auth_key = f"127.0.0.1:{_free_port()}", secrets.token_urlsafe(24)
-    with _in_memory(json.dumps(_configuration(config, rpc_addr, auth_key)).encode()) as file:
+    with _in_pipe(json.dumps(_configuration(config, rpc_addr, auth_key)).encode()) as file:
         process = await asyncio.create_subprocess_exec(
             setpriv, "--pdeathsig", "KILL", serf, "agent", "-config-file", f"/proc/self/fd/{file}",
             pass_fds=[file],
@@ -160,14 +160,18 @@ async def ended(agent: Agent) -> None:
 
 
 @contextmanager
-def _in_memory(content: bytes) -> Iterator[int]:
-    """Create a file in memory only. It contains keys, and nothing must remain if this process is killed."""
-    file = os.memfd_create("serf-agent")
+def _in_pipe(content: bytes) -> Iterator[int]:
+    """Yield a pipe to read `content` from. It contains keys, and nothing must remain if this process is killed.
+
+    A pipe takes at least 4 KiB without a reader (pipe(7)), and Serf allows only 512 bytes for the tags.
+    """
+    reading, writing = os.pipe()
     try:
-        os.write(file, content)
-        yield file
+        with os.fdopen(writing, "wb") as pipe:
+            pipe.write(content)
+        yield reading
     finally:
-        os.close(file)
+        os.close(reading)
 
 
 def _configuration(config: AgentConfig, rpc_addr: str, auth_key: str) -> dict[str, object]:

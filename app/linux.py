@@ -1,0 +1,39 @@
+"""Calls and constants of Linux that Python lacks if it was built against an old C library, as conda-forge's builds are.
+
+What a node can do depends on the machine that runs it, not on the one that built its Python. So other modules take
+these names from here, and never from `os` or `socket`.
+"""
+
+import ctypes
+import errno
+import os
+
+# From the kernel's headers. Only Alpha, PA-RISC and SPARC have other values.
+O_PATH = 0o10000000
+O_TMPFILE = 0o20000000 | os.O_DIRECTORY
+SEEK_DATA = 3
+TCP_USER_TIMEOUT = 18
+_MFD_CLOEXEC = 1
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def memfd_create(name: str) -> int:
+    """Open a new file that needs no disk. `name` is only shown in /proc. Raises OSError."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    fd: int = _libc.memfd_create(name.encode(), _MFD_CLOEXEC)
+    if fd < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return fd
+
+
+def read_without_waiting(fd: int, buffer: memoryview, offset: int) -> int:
+    """Read bytes that are in the page cache, and return their number (preadv2(2), RWF_NOWAIT).
+
+    Raises OSError: EAGAIN if they are only on the disk, EOPNOTSUPP if the file system or this Python cannot tell.
+    """
+    if not hasattr(os, "RWF_NOWAIT"):
+        raise OSError(errno.EOPNOTSUPP, "this Python was built without preadv2")
+    return os.preadv(fd, [buffer], offset, os.RWF_NOWAIT)

@@ -1,0 +1,81 @@
+"""A node works on a Python that was built against an old C library."""
+
+import datetime as dt
+import errno
+import os
+import re
+import resource
+import socket
+from pathlib import Path
+
+import pytest
+
+from app import linux
+from app.cli.authority import new_authority
+from tests.support import made
+from tests.support.certificates import written
+from tests.support.nodes import running_nodes, wait_until_agreed
+from tests.support.origin import Origin, file
+
+ROOT = Path(__file__).parents[2]
+
+MISSING = ("memfd_create", "RWF_NOWAIT", "O_PATH", "O_TMPFILE", "SEEK_DATA")
+"""The names of `os` that a node needs and conda-forge's Python 3.11.0 lacks. Its later builds lack the first two."""
+
+# These and their relatives, which glibc has gained since version 2.12.
+_NEWER_NAMES = re.compile(
+    r"\b(?:os|signal)\.(?:memfd_create|MFD_|RWF_|O_PATH|O_TMPFILE|SEEK_DATA|SEEK_HOLE|copy_file_range|getrandom|pidfd_|setns|statx)"
+    r"|\bfcntl\.F_(?:OFD_|SEAL_|\w+_SEALS|\wETPIPE_SZ)"
+)
+
+
+def test_newer_names_are_used_in_one_module() -> None:
+    sources = [*ROOT.glob("app/**/*.py"), *ROOT.glob("peerd_gossip/**/*.py")]
+    users = [path for path in sources if _NEWER_NAMES.search(path.read_text(encoding="utf-8"))]
+    assert users == [ROOT / "app" / "linux.py"]
+
+
+@pytest.mark.parametrize("name", ["O_PATH", "O_TMPFILE", "SEEK_DATA", "TCP_USER_TIMEOUT"])
+def test_constant_has_the_value_of_the_c_library(name: str) -> None:
+    known = vars(os) | vars(socket)
+    if name not in known:
+        pytest.skip(f"this Python has no {name}")
+    assert getattr(linux, name) == known[name]
+
+
+def test_file_in_memory_uses_no_disk_and_is_not_inherited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with os.fdopen(linux.memfd_create("chunk"), "r+b", buffering=0) as chunk:
+        chunk.write(b"bytes")
+        assert os.pread(chunk.fileno(), 9, 0) == b"bytes"
+        assert str(Path(f"/proc/self/fd/{chunk.fileno()}").readlink()).startswith("/memfd:chunk")
+        assert not os.get_inheritable(chunk.fileno())
+
+
+def test_failure_to_open_a_file_in_memory_is_an_os_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        with pytest.raises(OSError, match=os.strerror(errno.EMFILE)):
+            linux.memfd_create("chunk")
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+
+@pytest.mark.system
+def test_nodes_with_serf_share_a_small_file_over_tls(
+    tmp_path: Path, origin: Origin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text(f"import os\nfor name in {MISSING}:\n    vars(os).pop(name, None)\n")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    authority = new_authority(days=10, now=dt.datetime.now(dt.UTC))
+    files = [written(tmp_path / f"tls-{number}", authority, f"node-{number}") for number in (1, 2)]
+    trust = [["--tls-ca", str(one.ca), "--tls-cert", str(one.cert), "--tls-key", str(one.key)] for one in files]
+    data = made.content("small", 5000)
+    origin.at("/small", file(data, ETag='"1"'))
+    with running_nodes(tmp_path, 2, trust=trust, membership="serf") as nodes:
+        for node in nodes:
+            wait_until_agreed(nodes)
+            assert node.ask(f"/blobs/{origin.url}/small").body == data
+        assert sum(node.metric("peerd_received_bytes_total", source="peer") for node in nodes) >= len(data)
