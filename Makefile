@@ -10,6 +10,9 @@ BIN := $(VENV)/bin
 # Arguments for the programs: make demo DEMO="--nodes 5 --keep", make test TESTS="tests/cli -k pull"
 DEMO ?=
 TESTS ?= tests
+# The folders of `make check`, without the simulations of large clusters, which take a minute.
+CHECK ?= tests/api tests/consent tests/content tests/gossip/unit tests/http1 tests/http_range tests/swarm tests/upstream \
+	--ignore tests/swarm/test_simulated_clusters.py
 BENCH ?=
 SOAK ?= tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py
@@ -19,9 +22,10 @@ JOBS ?= 3
 # Overrides the environment, because tests start hundreds of nodes, and each would compile the whole project first.
 export PYTHONDONTWRITEBYTECODE :=
 
+PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help venv demo test soak bench lint generate check-generated lock clean
+.PHONY: help venv demo check test soak bench lint generate check-generated lock clean
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -32,11 +36,14 @@ demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where
 	@$(BIN)/peerd demo $(DEMO)
 	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page. README.md explains how to install peerd in a cluster."
 
+check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
+	$(PYTEST) --quiet -m "not system" $(CHECK)
+
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests
 	scripts/test_requirements.sh
 	scripts/go_programs.sh containerd crane oras
 	$(MAKE) lint check-generated
-	$(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder $(TESTS)
+	$(PYTEST) $(TESTS)
 
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_PULL_ROUNDS ?= 20

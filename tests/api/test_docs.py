@@ -114,6 +114,7 @@ def test_swagger_ui_is_unmodified(root: Path) -> None:
     } == sums
 
 
+@pytest.mark.system
 def test_browser_without_network_displays_all_operations(served: Any, document: dict[str, Any], tmp_path: Path) -> None:
     chromium = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
     assert chromium, "no Chromium: install Debian's package `chromium`, or another one with this name"

@@ -31,6 +31,7 @@ async def manifest(_asked: Asked, wire: Wire) -> None:
     await wire.send(response(200, MANIFEST, Content_Type=TYPE))
 
 
+@pytest.mark.system
 def test_slow_registry_is_asked_once_for_all_nodes(cluster: Cluster, origin: Origin) -> None:
     nodes = cluster(4, "--registry", f"reg.test={origin.url}")
     origin.at(PATH, manifest)

@@ -15,6 +15,8 @@ from app.upstream.config import UpstreamConfig
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.reading import content, fetch
 
+pytestmark = pytest.mark.system
+
 DATA = random.Random(3).randbytes(2 * 1024 * 1024 + 5)
 MEDIA_TYPE = "application/vnd.oci.image.manifest.v1+json"
 MISSING = Digest.of(b"nobody has pushed this")
