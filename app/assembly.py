@@ -15,7 +15,7 @@ from app.cache.name_table import NameTable
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
-from app.consent import ConsentedLibrary, ConsentedManifests, consented
+from app.consent import Access, Gate, Mode, Outages, Records
 from app.containerd.keeping import kept_mirrors
 from app.containerd.shared_blobs import SharedBlobs
 from app.containerd.store import ContainerdStore, store_for
@@ -27,7 +27,7 @@ from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
 from app.hub.hub import Hub, open_hubs
-from app.observability.copies import Copies, host_of, name_of
+from app.observability.copies import NAMES, Copies
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.request import RequestLog
@@ -67,6 +67,7 @@ from app.swarm.peers import Peers
 from app.swarm.ranking import Conduct
 from app.swarm.replaced import ReplacedNotifier, replaced_route
 from app.swarm.swarm import Swarm
+from app.swarm.witnesses import NodeWitnesses, consent_route
 from app.upstream import RegistryNames, UpstreamSource
 from peerd_gossip import Gossip, key_hash
 
@@ -92,7 +93,7 @@ async def running(
         GossipError: the membership service cannot start.
         SettingsError: a file that an option names, or a proxy from the environment, is unusable.
     """
-    metrics, copies = Metrics(settings.node_name), Copies(name_of if settings.consent == "cluster" else host_of)
+    metrics, copies = Metrics(settings.node_name), Copies(NAMES[settings.consent])
     recent_errors = RecentErrors()
     async with AsyncExitStack() as stack:
         stack.enter_context(recent_errors.listening())
@@ -124,6 +125,7 @@ async def running(
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = _peer_client(stack, settings, certificates)
         peers = _peers(gossip, client, threads, metrics) if gossip else None
+        registry_hosts = RegistryNames(config).netlocs()
         core = _core(
             settings,
             cache,
@@ -137,12 +139,12 @@ async def running(
             tasks=tasks,
             metrics=metrics,
             copies=copies,
+            registry_hosts=registry_hosts,
         )
         if gossip is not None:
             advertiser.connect(gossip)
         await stack.enter_async_context(store.running())
 
-        registry_hosts = (registries := RegistryNames(config)).netlocs()
         purger = Purger(cache, core.resolver, threads=threads, registry_hosts=registry_hosts)
         others: OtherNodes = NoOtherNodes()
         if gossip is not None:
@@ -151,8 +153,7 @@ async def running(
             OtherNode(settings.node_name, settings.zone or ""),
             Puller(
                 cache,
-                core.library,
-                core.manifests,
+                core.own_access,
                 core.hubs,
                 registry_hosts=registry_hosts,
                 is_announced=_announced_in(gossip),
@@ -161,14 +162,12 @@ async def running(
             tasks=await stack.enter_async_context(Tasks()),
             rng=_chance(),
         )
-        library, manifests = _for_clients(settings, core, upstream, registries, metrics)
         transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
         node = Node(
             settings=settings,
             version=__version__,
             cache=cache,
-            library=library,
-            manifests=manifests,
+            access=core.access,
             hubs=core.hubs,
             purges=Purges(settings.node_name, purger, others),
             preheats=preheats,
@@ -230,13 +229,21 @@ async def running(
 
 @dataclass(frozen=True, slots=True)
 class _Core:
-    """The objects that find and read content, connected with each other."""
+    """The objects that find and read content, connected with each other.
+
+    Attributes:
+        access: for clients.
+        own_access: for preheating and for other nodes. This node's own credentials always count there.
+    """
 
     flights: Flights
     reader: Reader
     resolver: Resolver
     library: Library
     manifests: Manifests
+    records: Records
+    access: Access
+    own_access: Access
     hubs: Mapping[str, Hub]
     delegate: NameDelegate | Nobody
     leases: Leases
@@ -256,21 +263,27 @@ def _core(
     tasks: Tasks,
     metrics: Metrics,
     copies: Copies,
+    registry_hosts: frozenset[str],
 ) -> _Core:
     catalogues: list[Catalogue] = [store] if peers is None else [store, peers]
     asker: Asker = InOrder([shared, upstream])
     delegate: NameDelegate | Nobody = Nobody()
-    leases, announce = Leases(), None
+    leases, announce, witnesses = Leases(), None, None
     if peers is not None:
         asker = swarm = Swarm(
             peers, [shared], upstream, leases, chunk_size=settings.chunk_size, rng=_chance(), metrics=metrics
         )
         delegate = NameDelegate(swarm.roster, client, threads.peers)
         announce = ReplacedNotifier(peers.gossip, swarm.roster, client, threads.peers, tasks).tell
+        witnesses = NodeWitnesses(peers, swarm.roster, client, threads.peers)
     resolver = Resolver(
-        NameTable(cache.layout), catalogues, ttl_seconds=settings.tag_ttl, tasks=tasks, listener=advertiser.holder()
+        NameTable(cache.layout),
+        catalogues,
+        ttl_seconds=settings.tag_ttl,
+        credential_ttl_seconds=settings.consent_ttl,
+        listener=advertiser.holder(),
     )
-    replaced = Replaced(cache.clock, resolver.disbelieve, announce)
+    replaced = Replaced(cache.clock, resolver.expire, announce)
     flights = Flights(
         cache,
         asker,
@@ -285,31 +298,39 @@ def _core(
     reader = Reader(cache, flights, proofs, prefetcher, replaced)
     parts = (cache, reader, resolver, catalogues, upstream)
     sizes, through = KnownSizes(), settings.pull_through
-    library = Library(*parts, delegate=delegate, known_sizes=sizes, pull_through=through, came_in=metrics.came_in)
-    hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, settings.consent_ttl)
-    return _Core(
-        flights,
-        reader,
-        resolver,
-        library,
-        Manifests(*parts, delegate=delegate, known_sizes=sizes, pull_through=through),
-        hubs,
-        delegate,
-        leases,
+    mode = Mode(settings.consent)
+    library = Library(
+        *parts,
+        delegate=delegate,
+        known_sizes=sizes,
+        pull_through=through,
+        came_in=metrics.came_in,
+        checks_signatures=mode is not Mode.CLUSTER,
+    )
+    manifests = Manifests(*parts, delegate=delegate, known_sizes=sizes, pull_through=through)
+    records = Records(cache, store.repositories)
+    outages = Outages(
+        upstream.is_down, tasks=tasks, ttl_seconds=min(settings.tag_ttl, settings.consent_ttl), clock=time.monotonic
     )
 
+    def gated(mode: Mode) -> Access:
+        gate = Gate(
+            mode,
+            records,
+            outages,
+            witnesses=witnesses,
+            delegate=delegate,
+            fingerprints=library.fingerprints,
+            tally=metrics,
+            ttl_seconds=settings.consent_ttl,
+            clock=time.monotonic,
+        )
+        return Access(gate, outages, library, manifests, upstream, registry_hosts=registry_hosts)
 
-def _for_clients(
-    settings: Settings, core: _Core, upstream: UpstreamSource, registries: RegistryNames, metrics: Metrics
-) -> tuple[Library | ConsentedLibrary, Manifests | ConsentedManifests]:
-    """The readers for clients' requests.
-
-    With `--consent upstream` they first check the client's permission upstream.
-    """
-    if settings.consent == "cluster":
-        return core.library, core.manifests
-    listed, told = registries.listed(), metrics.consent
-    return consented(core.library, core.manifests, upstream, listed=listed, ttl_seconds=settings.consent_ttl, told=told)
+    access = gated(mode)
+    own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else access
+    hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, own_access)
+    return _Core(flights, reader, resolver, library, manifests, records, access, own_access, hubs, delegate, leases)
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:
@@ -357,8 +378,8 @@ def _peer_listener(
 
     names = []
     if isinstance(core.delegate, NameDelegate):
-        names = NameRoutes(core.library, core.manifests, core.hubs.values(), core.delegate).routes
-        names.append(replaced_route(core.reader.replaced.add))
+        names = NameRoutes(core.library, core.manifests, core.hubs.values(), core.own_access, core.delegate).routes
+        names += [replaced_route(core.reader.replaced.add), consent_route(core.records)]
     listener = PeerListener(
         node.cache,
         core.flights,

@@ -29,7 +29,7 @@ PAGE = HERE.parent / "docs" / "benchmarks.md"
 LINES = {
     "memory": "peak memory of a node while it serves a large file",
     "dataplane": "throughput with hot and cold caches, compared with nginx and Go's net/http",
-    "consent": "cost of a remembered `--consent upstream` decision, compared with no check",
+    "consent": "cost of a remembered permission to read a private blob, compared with no check",
     "gossip": "index and replication, simulated with 1,000 and 3,000 members",
     "node": "memory and idle CPU time of a node in a cluster of 3,000",
     "swarm": "simulated flash crowds of 100 to 3,000 nodes",

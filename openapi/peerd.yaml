@@ -127,8 +127,8 @@ paths:
       tags: [mirror]
       summary: Get a manifest by tag or digest
       description: |
-        OCI distribution-spec, end-3. The node asks the registry for a tag's digest and remembers it for `--tag-ttl`, or longer while the
-        registry is unreachable. It verifies the manifest's digest before it sends the first byte. The manifest is always the one that
+        OCI distribution-spec, end-3. The node asks the registry for a tag's digest and remembers it for `--tag-ttl`; `Cache-Control`
+        says when an older one may be served. It verifies the manifest's digest before it sends the first byte. The manifest is always the one that
         the registry sent, whatever `Accept` allows.
       parameters: &manifest_parameters
         - $ref: "#/components/parameters/Name"
@@ -136,6 +136,8 @@ paths:
         - $ref: "#/components/parameters/Registry"
         - $ref: "#/components/parameters/OciNamespace"
         - $ref: "#/components/parameters/Accept"
+        - $ref: "#/components/parameters/CacheControl"
+        - $ref: "#/components/parameters/Prefer"
         - $ref: "#/components/parameters/IfNoneMatch"
         - $ref: "#/components/parameters/IfMatch"
         - $ref: "#/components/parameters/Authorization"
@@ -204,6 +206,7 @@ paths:
                     size: 386
                     platform: { architecture: amd64, os: linux }
         "304": { $ref: "#/components/responses/NotModified" }
+        "307": { $ref: "#/components/responses/AtRegistry" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
         "404": { $ref: "#/components/responses/OciManifestUnknown" }
@@ -222,6 +225,7 @@ paths:
           description: The manifest exists. `Content-Type` is its media type.
           headers: *manifest_headers
         "304": { $ref: "#/components/responses/NotModified" }
+        "307": { $ref: "#/components/responses/AtRegistry" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
         "404": { $ref: "#/components/responses/OciManifestUnknown" }
@@ -1235,6 +1239,20 @@ components:
       x-read-from-request: true
       schema: { type: string }
       example: Wed, 21 Oct 2015 07:28:00 GMT
+    CacheControl:
+      name: Cache-Control
+      in: header
+      description: |
+        When a tag that is older than `--tag-ttl` may be served. `max-stale=0`: never, because the client asks the registry next.
+        `max-stale`: whenever the registry does not answer this node, because the client has failed too. Without either: only if the
+        registry accepts no connection, does not respond, or answers 5xx.
+      schema: { type: string }
+      example: max-stale=0
+    Prefer:
+      name: Prefer
+      in: header
+      description: "`redirect`: if the registry does not answer this node about a tag, respond 307 instead of 404."
+      schema: { type: string }
     Authorization:
       name: Authorization
       in: header
@@ -1348,6 +1366,14 @@ components:
       example: default-src 'self'
 
   responses:
+    AtRegistry:
+      description: "Only with `Prefer: redirect`: the registry does not answer this node, but it may answer the client."
+      headers:
+        Location:
+          description: The tag's URL at the registry.
+          schema: { type: string }
+        X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
+        X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
     NotModified:
       description: The client's copy is up to date.
       headers:
@@ -2037,7 +2063,7 @@ components:
       description: Bytes of one image or file that upstream has sent to all members.
       required: [name, size_bytes, upstream_bytes, distinct_bytes, copies, last_at]
       properties:
-        name: { type: string, description: "`<registry>/<repository>`, `<hub>/<repository>`, or host and path of a URL. Only the host with `--consent upstream` and for gated models." }
+        name: { type: string, description: "`<registry>/<repository>`, `<hub>/<repository>`, or host and path of a URL. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`." }
         size_bytes: { type: integer, minimum: 0, description: Total size of its blobs and files of which upstream has sent anything. }
         upstream_bytes: { type: integer, minimum: 0, description: Bytes sent by upstream. }
         distinct_bytes: { type: integer, minimum: 0, description: Distinct bytes among them. }

@@ -47,6 +47,7 @@ OPTIONS = [
     "upstream-allow",
     "upstream-deny-unlisted",
     "upstream-ca",
+    "air-gapped",
     "consent",
     "consent-ttl",
     "containerd-socket",

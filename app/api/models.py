@@ -178,7 +178,7 @@ class Image(BaseModel):
     name: Annotated[
         str,
         Field(
-            description="`<registry>/<repository>`, `<hub>/<repository>`, or host and path of a URL. Only the host with `--consent upstream` and for gated models."
+            description="`<registry>/<repository>`, `<hub>/<repository>`, or host and path of a URL. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`."
         ),
     ]
     size_bytes: Annotated[

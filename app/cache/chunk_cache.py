@@ -276,7 +276,7 @@ class ChunkCache:
             self._listener.gone(gone)
 
     def promote(self, entry: Entry) -> Entry:
-        """Mark an entry as verified, and share it under its digest unless its key is private.
+        """Mark an entry as verified, and share it under its digest if its key allows that.
 
         Returns the entry that now has the digest: another one if that was complete first.
         """
@@ -285,7 +285,7 @@ class ChunkCache:
             raise ValueError(f"{entry} has no digest to be promoted to")
         if entry.verified:
             return entry
-        key = entry.meta.key if entry.meta.key.is_private else ContentKey.of_digest(digest)
+        key = ContentKey.of_digest(digest) if entry.meta.key.is_promoted else entry.meta.key
         meta = replace(entry.meta, key=key, verified=True, proof=entry.proof())
         if self._entries.get(entry.meta.key) is not entry:
             entry.meta = meta  # Removed meanwhile; only its current readers still use it.

@@ -10,6 +10,7 @@
             chunks                  one record of 37 bytes per chunk: state, checksum, and a CRC-32 of both
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
+        v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
         v2/trash/                   what is being deleted; emptied at start
 
 A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks needs one sendfile call.
@@ -162,6 +163,14 @@ class Layout:
     def name(self, identity: str) -> Path:
         """The file of one name; `identity` is hexadecimal."""
         return self._base / "names" / identity[:2] / f"{identity}.json"
+
+    def consent(self, identity: str) -> Path:
+        """The file of one record of consent; `identity` is hexadecimal."""
+        return self._base / "consent" / identity[:2] / f"{identity}.json"
+
+    def consents(self) -> Iterator[Path]:
+        """The files of all records of consent."""
+        yield from (self._base / "consent").glob("??/*.json")
 
     def contents(self) -> Iterator[Path]:
         """The folders of all entries. Others were not created by peerd."""

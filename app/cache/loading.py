@@ -60,7 +60,7 @@ def _demote(layout: Layout, entry: Entry) -> None:
     digest = entry.meta.digest
     if digest is None:
         raise ValueError("it is marked as verified but has no digest")
-    key = entry.meta.key if entry.meta.key.is_private else ContentKey.of_unverified(digest, entry.meta.source)
+    key = ContentKey.of_unverified(digest, entry.meta.source) if entry.meta.key.is_promoted else entry.meta.key
     _move(entry, layout.content(key))
     entry.replace_meta(replace(entry.meta, key=key, verified=False, proof=None))
 

@@ -3,13 +3,11 @@
 The names themselves are stored only as hashes, because the path of a URL may be confidential.
 """
 
-import contextlib
 import logging
-from collections import OrderedDict
 from collections.abc import Iterator
-from pathlib import Path
 
-from app.cache.layout import Layout, read_whole, write_whole
+from app.cache.layout import Layout
+from app.cache.table import Table
 from app.content.names import Name, Resolution
 
 log = logging.getLogger(__name__)
@@ -22,17 +20,16 @@ class NameTable:
     """Resolutions on disk, at most `limit`."""
 
     def __init__(self, layout: Layout, *, limit: int = NAMES_MAX) -> None:
-        self._layout = layout
+        self._table = Table(layout.names(), layout.name)
         self._limit = limit
-        by_age = sorted(layout.names(), key=_written_at)
-        self._oldest_first: OrderedDict[str, None] = OrderedDict((path.stem, None) for path in by_age)
 
     def get(self, name: Name) -> Resolution | None:
         """The stored resolution of `name`, if there is one."""
-        if name.identity in self._oldest_first:
-            with contextlib.suppress(OSError, ValueError):
-                return Resolution.from_json(read_whole(self._layout.name(name.identity)))
-        return None
+        try:
+            text = self._table.read(name.identity)
+            return None if text is None else Resolution.from_json(text)
+        except (OSError, ValueError):
+            return None
 
     def put(self, name: Name, resolution: Resolution) -> list[Name]:
         """Store a resolution. Returns the names that were deleted to stay within the limit.
@@ -40,39 +37,17 @@ class NameTable:
         If the disk refuses it, the resolution is lost, but that is not an error.
         """
         try:
-            write_whole(self._layout.name(name.identity), resolution.to_json())
+            self._table.write(name.identity, resolution.to_json())
         except OSError as error:
             log.warning("could not save the resolution of a tag or URL: %s", error)
-            return []
-        self._oldest_first[name.identity] = None
-        self._oldest_first.move_to_end(name.identity)
-        forgotten = []
-        while len(self._oldest_first) > self._limit:
-            oldest = Name(next(iter(self._oldest_first)))
-            self.forget(oldest)
-            forgotten.append(oldest)
-        return forgotten
+        return list(map(Name, self._table.trim(self._limit)))
 
     def forget(self, name: Name) -> bool:
         """Delete a resolution. Returns whether there was one."""
-        if name.identity not in self._oldest_first:
-            return False
-        del self._oldest_first[name.identity]
-        with contextlib.suppress(OSError):
-            self._layout.name(name.identity).unlink()
-        return True
+        return self._table.delete(name.identity)
 
     def __len__(self) -> int:
-        return len(self._oldest_first)
+        return len(self._table)
 
     def __iter__(self) -> Iterator[Name]:
-        for identity in list(self._oldest_first):
-            yield Name(identity)
-
-
-def _written_at(path: Path) -> float:
-    """When a file was written; 0 if a former owner of the folder has just deleted it (`ownership`)."""
-    try:
-        return path.stat().st_mtime
-    except FileNotFoundError:
-        return 0.0
+        return map(Name, self._table)

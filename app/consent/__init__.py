@@ -1,9 +1,27 @@
-"""Consent (`--consent upstream`): private content only for clients that upstream itself would serve.
+"""Consent: a client gets from peerd what upstream would give it. docs/security.md states the rule.
 
-Before the cache looks anything up, this package asks upstream whether it would give this blob, file or manifest to this client. It sends only the
-client's own credential. Copies on this node or its peers do not count as permission, and neither do the node's own credentials.
+`gate` applies the rule to all content, in front of every source. `access` describes blobs, manifests and files to it,
+and `app.hub` models. `rule` has the decisions without I/O, `records` and `memory` what upstream has answered, and
+`outages` decides how long to wait for an answer.
 """
 
-from app.consent.wrappers import ConsentedLibrary, ConsentedManifests, consented
+from app.consent.access import Access, Staleness
+from app.consent.gate import Gate, Subject, Version
+from app.consent.outages import Outages
+from app.consent.records import Records
+from app.consent.rule import ANONYMOUS, Identity, Mode, Report, Standing
 
-__all__ = ["ConsentedLibrary", "ConsentedManifests", "consented"]
+__all__ = [
+    "ANONYMOUS",
+    "Access",
+    "Gate",
+    "Identity",
+    "Mode",
+    "Outages",
+    "Records",
+    "Report",
+    "Staleness",
+    "Standing",
+    "Subject",
+    "Version",
+]

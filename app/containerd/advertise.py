@@ -1,4 +1,4 @@
-"""What this node advertises of containerd's content: digests of complete blobs, and tags."""
+"""What this node advertises of containerd's content: digests of complete blobs, tags and repositories."""
 
 from collections.abc import Iterable
 
@@ -12,13 +12,15 @@ from app.content.names import Name, Resolution
 def added_keys(change: Change) -> list[str]:
     """The keys, as other nodes look them up, for what can be served from now on."""
     blobs = [advertised.whole(ContentKey.of_digest(blob.digest)) for blob in change.added]
-    return blobs + _names(change.tags_added)
+    return blobs + _names(change.tags_added) + [advertised.name(name.identity) for name in change.repositories_added]
 
 
 def removed_keys(change: Change) -> list[str]:
     """The keys for what can no longer be served."""
     blobs = [advertised.whole(ContentKey.of_digest(digest)) for digest in change.removed]
-    return blobs + _names(change.tags_removed)
+    return (
+        blobs + _names(change.tags_removed) + [advertised.name(name.identity) for name in change.repositories_removed]
+    )
 
 
 def resolutions(inventory: Inventory) -> dict[Name, Resolution]:
@@ -26,7 +28,9 @@ def resolutions(inventory: Inventory) -> dict[Name, Resolution]:
     by_name: dict[Name, Resolution] = {}
     for reference, digest in inventory.tags.items():
         blob = inventory.blobs[digest]
-        by_name[_name(reference)] = Resolution(blob.size, digest, blob.media_type)
+        by_name[_name(reference)] = Resolution(
+            blob.size, digest, blob.media_type, seen_at=inventory.updated_at.get(reference, 0.0)
+        )
     return by_name
 
 

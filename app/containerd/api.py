@@ -102,7 +102,7 @@ class ContainerdApi:
             digest = _digest(image.target.digest)
             if digest is not None:
                 target = BlobDescriptor(image.target.media_type, digest, image.target.size)
-                images.append(Image(image.name, target))
+                images.append(Image(image.name, target, image.updated_at.seconds + image.updated_at.nanos / 1e9))
         return images
 
     async def blobs(self) -> dict[Digest, HeldBlob]:

@@ -20,10 +20,11 @@ _NAME = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """An image's name and the content that it points to, as in containerd."""
+    """An image's name and the content that it points to, as in containerd. `updated_at` in seconds since the epoch."""
 
     name: str
     target: BlobDescriptor
+    updated_at: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

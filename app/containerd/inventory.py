@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from app.containerd.image import Image, ImageName, ShareRule
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
+from app.content.names import Name
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +43,14 @@ class Inventory:
     Attributes:
         blobs: by digest.
         tags: digests by `registry/repository:tag`.
+        updated_at: when containerd stored each tag, in seconds since the epoch.
+        repositories: the blobs of each repository's images, by `Name.of_scope`.
     """
 
     blobs: Mapping[Digest, SharedBlob] = field(default_factory=dict)
     tags: Mapping[str, Digest] = field(default_factory=dict)
+    updated_at: Mapping[str, float] = field(default_factory=dict)
+    repositories: Mapping[Name, set[Digest]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +61,11 @@ class Change:
     removed: tuple[Digest, ...] = ()
     tags_added: Mapping[str, Digest] = field(default_factory=dict)
     tags_removed: tuple[str, ...] = ()
+    repositories_added: tuple[Name, ...] = ()
+    repositories_removed: tuple[Name, ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.added or self.removed or self.tags_added or self.tags_removed)
+        return self != Change()
 
 
 def difference(before: Inventory, after: Inventory) -> Change:
@@ -68,6 +75,8 @@ def difference(before: Inventory, after: Inventory) -> Change:
         removed=tuple(digest for digest in before.blobs if digest not in after.blobs),
         tags_added={tag: digest for tag, digest in after.tags.items() if before.tags.get(tag) != digest},
         tags_removed=tuple(tag for tag in before.tags if tag not in after.tags),
+        repositories_added=tuple(name for name in after.repositories if name not in before.repositories),
+        repositories_removed=tuple(name for name in before.repositories if name not in after.repositories),
     )
 
 
@@ -91,19 +100,23 @@ async def take_inventory(
     """
     blobs: dict[Digest, SharedBlob] = {}
     tags: dict[str, Digest] = {}
+    updated_at: dict[str, float] = {}
+    repositories: dict[Name, set[Digest]] = {}
     for image in images:
-        if not rule.allows(image.name):
+        name = ImageName.parse(image.name)
+        if name is None or not rule.allows(image.name):
             continue
+        found = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), set())
         pending = [image.target]
         while pending:
             descriptor = pending.pop()
             blob = held.get(descriptor.digest)
-            if blob is None or blob.size != descriptor.size or descriptor.digest in blobs:
+            if blob is None or blob.size != descriptor.size or descriptor.digest in found:
                 continue
-            blobs[descriptor.digest] = SharedBlob(descriptor.digest, blob.size, descriptor.media_type)
+            found.add(descriptor.digest)
+            blobs.setdefault(descriptor.digest, SharedBlob(descriptor.digest, blob.size, descriptor.media_type))
             if descriptor.is_document:
                 pending.extend(child for child in await children_of(descriptor) if child.digest in blob.protects)
-        name = ImageName.parse(image.name)
-        if name is not None and name.reference is not None and image.target.digest in blobs:
-            tags[name.reference] = image.target.digest
-    return Inventory(blobs, tags)
+        if name.reference is not None and image.target.digest in blobs:
+            tags[name.reference], updated_at[name.reference] = image.target.digest, image.updated_at
+    return Inventory(blobs, tags, updated_at, repositories)

@@ -12,10 +12,10 @@ Owns the connection, as containerd may restart at any time or be missing, and th
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
@@ -124,6 +124,10 @@ class ContainerdStore:
         """The blob of this digest, if it is shared."""
         return self._shared.blobs.get(digest)
 
+    def repositories(self) -> Mapping[Name, set[Digest]]:
+        """The blobs of each repository's shared images, by `Name.of_scope`."""
+        return self._shared.repositories
+
     def remembered(self, name: Name) -> Resolution | None:
         """What a name resolves to, in the form that nodes use among each other."""
         return self._names.get(name)
@@ -143,7 +147,7 @@ class ContainerdStore:
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:  # noqa: ARG002 -- complete blobs have all chunks
         """One offer for a shared digest of the same size; none for anything else, or while nothing can be read."""
-        if content.digest is None:
+        if content.digest is None or not content.key.names_digest:
             return
         blob = self.shared(content.digest)
         if blob is not None and blob.size == content.size and (self._reader.reads_files or self._api is not None):
@@ -343,9 +347,10 @@ class ContainerdStore:
         """Stop sharing one blob now. The next listing handles the rest."""
         self._events.notify()
         self._set_shared(
-            Inventory(
-                {held: blob for held, blob in self._shared.blobs.items() if held != digest},
-                {tag: target for tag, target in self._shared.tags.items() if target != digest},
+            replace(
+                self._shared,
+                blobs={held: blob for held, blob in self._shared.blobs.items() if held != digest},
+                tags={tag: target for tag, target in self._shared.tags.items() if target != digest},
             )
         )
 

@@ -3,13 +3,15 @@
 Two requests share chunks exactly if their keys are equal. So the choice of the key decides which client could give
 wrong data to which others:
 
-- Content that was verified has its digest as the key, and every client may read it.
+- Content that was verified has its digest as the key. `app.consent` decides which clients may read it.
 - Before that, single chunks cannot be verified, and any client can put a digest into a URL of its own server. So the
   key is the digest *and the upstream host*, and only clients that name the same host share chunks.
 - Content that upstream gives only to some clients keeps a private key, even after it was verified. Requests for the
   same digest at another host do not find it.
 - For any other URL, the key is a hash of scheme, host, path and query, without the parameters that only sign the URL or
   limit its validity, and of the upstream's validator. A changed file gets a new key.
+- A server may send each of its users other bytes under the same URL and validator. Such a key also names the user.
+- A server that any client may have set up could claim a digest of other clients' content. What it sends is kept apart.
 """
 
 import hashlib
@@ -45,16 +47,35 @@ class ContentKey:
         """
         return cls(f"{digest}@!{host.lower()}")
 
-    @property
-    def is_private(self) -> bool:
-        """Whether only clients that upstream accepted may read the content, even after it was verified."""
-        return "@!" in self.text
+    @classmethod
+    def apart(cls, digest: Digest, host: str) -> Self:
+        """Content that must come from `host` itself, even if nodes have other content with this digest."""
+        return cls("url:" + hashlib.sha256(f"{digest} {host.lower()}".encode()).hexdigest())
 
     @classmethod
     def of_url(cls, url: str, validator: Validator, encoding: str | None = None) -> Self:
         """The version of `url` that `validator` identifies, in its `Content-Encoding`."""
         text = f"{canonical_url(url)}\n{validator}" + (f"\n{encoding}" if encoding else "")
         return cls("url:" + hashlib.sha256(text.encode()).hexdigest())
+
+    def personal(self, fingerprint: str) -> "ContentKey":
+        """This version of a URL as upstream sends it to the credential with this fingerprint."""
+        return ContentKey(f"{self.text}~{hashlib.sha256(f'{self.text} {fingerprint}'.encode()).hexdigest()[:32]}")
+
+    @property
+    def impersonal(self) -> "ContentKey":
+        """The key from which `personal` made this one; otherwise this key."""
+        return ContentKey(self.text.partition("~")[0])
+
+    @property
+    def names_digest(self) -> bool:
+        """Whether any content with the same digest may provide the chunks."""
+        return not self.text.startswith("url:")
+
+    @property
+    def is_promoted(self) -> bool:
+        """Whether the content moves to the key `of_digest` when it is verified."""
+        return self.names_digest and "@!" not in self.text
 
     def __str__(self) -> str:
         return self.text

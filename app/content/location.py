@@ -44,6 +44,11 @@ class ManifestInRegistry:
     authorization: str | None = field(default=None, repr=False, compare=False)
     tag: str | None = field(default=None, repr=False, compare=False)
 
+    @property
+    def host(self) -> str:
+        """The upstream host."""
+        return self.registry
+
     def __str__(self) -> str:
         separator = "@" if isinstance(self.reference, Digest) else ":"
         return f"{self.registry}/{self.repository}{separator}{self.reference}"
@@ -58,7 +63,7 @@ class FileAtUrl:
     Attributes:
         size: in bytes, if the server that named the digest also named the size.
         repository: the model hub's repository that has the file; only for display.
-        is_private: whether only clients that upstream accepted may read it. Requires a digest.
+        is_private: whether only clients that upstream accepted may read it, so that its digest is no key.
     """
 
     url: str = field(repr=False)
@@ -102,6 +107,9 @@ class HubRequest:
 
 
 Location = BlobInRegistry | FileAtUrl
+
+Requested = BlobInRegistry | ManifestInRegistry | FileAtUrl
+"""Any location that clients may name."""
 
 
 def same_access(one: Location | None, other: Location | None) -> bool:

@@ -33,6 +33,11 @@ class Name:
         return cls(hashlib.sha256(f"hub:{hub} {audience} {what}".encode()).hexdigest())
 
     @classmethod
+    def of_scope(cls, scope: str) -> Self:
+        """What upstream makes public or private as a whole: `registry/repository`, or the URL of a file."""
+        return cls(hashlib.sha256(f"scope:{scope}".encode()).hexdigest())
+
+    @classmethod
     def of_url(cls, url: str) -> Self:
         """A URL. Those that differ only in interchangeable signatures have the same name (`named_url`)."""
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())
@@ -48,7 +53,7 @@ class Resolution:
         validator: identifies the version of a URL; None for a tag, or if upstream gives none.
         ranged: whether upstream supports `Range`.
         encoding: see `Stat`.
-        seen_at: when upstream sent it, in seconds since the epoch; 0 if it came from another node.
+        seen_at: when upstream sent it, or containerd stored it, in seconds since the epoch; 0 if that is unknown.
     """
 
     size: int | None

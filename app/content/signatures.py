@@ -85,10 +85,15 @@ def canonical_url(url: str) -> str:
 def named_url(url: str) -> str:
     """The form of `url` under which nodes remember the version that its store reported.
 
-    Unlike `canonical_url`, it contains signatures that are not `shared`. So a URL with another such signature is sent to
-    the store before cached content is served for it, and the store can refuse wrong and expired signatures.
+    Unlike `canonical_url`, it contains signatures that are not `shared`. So even with `--consent cluster`, the store is
+    asked about each such signature.
     """
     return _without(url, _SHARED)
+
+
+def is_signed(url: str) -> bool:
+    """Whether `url` has a complete signature of a known scheme."""
+    return _without(url, _SCHEMES) != _without(url, ())
 
 
 def _without(url: str, schemes: Iterable[_Scheme]) -> str:

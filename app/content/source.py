@@ -13,7 +13,7 @@ from typing import Protocol
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, HubRequest, Location, ManifestInRegistry
+from app.content.location import FileAtUrl, HubRequest, Location, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.validator import Validator
 
@@ -235,6 +235,12 @@ class Delegate(Protocol):
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
         """An unverified manifest by digest, and its media type. None: this node must ask upstream itself."""
 
+    async def public_size(self, location: Requested) -> int | None:
+        """The size of content with a digest, if upstream gives it to anonymous requests.
+
+        None: this node must ask upstream itself.
+        """
+
 
 @dataclass(frozen=True, slots=True)
 class Nobody:
@@ -248,5 +254,9 @@ class Nobody:
         return None
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:  # noqa: ARG002
+        """Return None."""
+        return None
+
+    async def public_size(self, location: Requested) -> int | None:  # noqa: ARG002
         """Return None."""
         return None

@@ -62,6 +62,12 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
     return _parsed(claims[0]) if len(set(claims)) == 1 else None
 
 
+def is_registry_host(host: str, *, registry_hosts: Collection[str]) -> bool:
+    """Whether only a registry stores content at a host of `digest_in_url`. Any client may own a storage account."""
+    host = host.lower()
+    return host in registry_hosts or any(known.fullmatch(host) for known in (_AZURE_REGISTRY, _MICROSOFT_REGISTRY))
+
+
 def _in_blob_path(parts: SplitResult) -> Iterator[str]:
     if match := _BLOB_PATH.fullmatch(parts.path):
         yield match[1]

@@ -1,8 +1,12 @@
 """Identifies versions of a file by the response headers `ETag` and `Last-Modified` (RFC 9110, section 8.8)."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Self
+
+# MD5 at S3 and Google Cloud Storage, SHA-1 at Artifactory and Nexus, SHA-256 at registries.
+_HASH = re.compile(r"[0-9a-fA-F]{32}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +33,11 @@ class Validator:
         if last_modified and size is not None:
             return cls(None, last_modified, size)
         return None
+
+    @property
+    def is_hash(self) -> bool:
+        """Whether the ETag is a hash of the bytes. Others, such as nginx's time and size, can be equal by chance."""
+        return self.etag is not None and _HASH.search(self.etag) is not None
 
     def __str__(self) -> str:
         return self.etag if self.etag is not None else f"{self.last_modified}/{self.size}"

@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from app.content.digest import Digest
 from app.content.json_text import parsed
-from app.errors import PeerdError
+from app.errors import UpstreamRefused
 from app.upstream.hub_api import BODY_BYTES_MAX
 
 MEDIA_TYPE = "application/vnd.peerd.hub-response"
@@ -105,11 +105,12 @@ class HubResponse:
         return self.status in (401, 403, 404) and self.headers.get("x-error-code") not in _ERRORS_WITH_ACCESS
 
 
-class HubRefused(PeerdError):
+class HubRefused(UpstreamRefused):
     """The hub answered with an error, which clients receive unchanged."""
 
     def __init__(self, response: HubResponse) -> None:
-        super().__init__(f"the hub answers {response.status} {response.headers.get('x-error-code', '')}".rstrip())
+        message = f"the hub answers {response.status} {response.headers.get('x-error-code', '')}".rstrip()
+        super().__init__(message, status=response.status)
         self.response = response
 
 

@@ -37,15 +37,6 @@ class HubSource:
                 return commit
         raise SourceLied(f"{self.url} names no commit for {target}, so it does not seem to be a model hub")
 
-    async def check_access(self, target: Target, authorization: str) -> None:
-        """Raise HubRefused unless the hub permits this client to read the target.
-
-        A missing file proves nothing: some hubs also answer 404 for files that a client may not read.
-        """
-        response = await self.ask("HEAD" if target.is_file else "GET", str(target), authorization)
-        if response.status != 200:
-            raise HubRefused(response)
-
     async def page(self, target: Target, authorization: str | None) -> HubResponse:
         """A page of the API. Raises SourceLied if it is not JSON: a login page would be remembered for as long as the commit."""
         response = await self.ask("GET", str(target), authorization)
@@ -57,10 +48,13 @@ class HubSource:
             raise SourceLied(f"{self.url}/{target} is not JSON, so this does not seem to be a model hub") from error
         return response
 
-    async def file(self, target: Target, authorization: str | None) -> tuple[HubResponse, bytes | None]:
+    async def file(
+        self, target: Target, authorization: str | None, known: HubResponse | None
+    ) -> tuple[HubResponse, bytes | None]:
         """The hub's response about a file at a commit, and the file's bytes if they are needed to compute its SHA-256.
 
         A commit never changes, so 404 for a missing file is returned like other responses. Other errors may be temporary, and are raised.
+        `known` is an earlier response, whose SHA-256 is still valid if the ETag is the same.
         """
         answer = await self._api.ask("HEAD", f"{self.url}/{target}", authorization)
         response = HubResponse.of(answer.status, answer.headers, b"")
@@ -71,6 +65,8 @@ class HubSource:
         etag = (answer.headers.get("X-Linked-Etag") or answer.headers.get("ETag", "")).removeprefix("W/").strip('"')
         size, data = _size(answer.headers), None
         digest = Digest("sha256", etag) if _SHA256.fullmatch(etag) else None
+        if digest is None and etag and known is not None and known.headers.get("etag") == f'"{etag}"':
+            return known, None
         if digest is None:
             answer = await self._api.ask("GET", f"{self.url}/{target}", authorization)
             if answer.status != 200:

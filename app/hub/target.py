@@ -51,6 +51,11 @@ class Target:
         return self.service == "/resolve/"
 
     @property
+    def is_description(self) -> bool:
+        """Whether this is the page that describes a repository."""
+        return self.service == "/revision/"
+
+    @property
     def description(self) -> Self:
         """The page that describes the repository at this revision."""
         path = self.repository

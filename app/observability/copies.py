@@ -7,7 +7,7 @@ read is also at 1. Distinct bytes are counted in whole pieces, but never exceed 
 downloaded several times, the real number of copies can therefore be higher than the result, but never lower.
 
 An image is named `<registry>/<repository>`, a model `<hub>/<repository>`, and a file by host and path, without the query, which may
-contain a signature. With `--consent upstream`, names consist of the registry or host only, and so do those of gated and private models. A
+contain a signature. Names that not every client may know consist of the registry or host only (`NAMES`). A
 blob that several images share counts for the image through which it was downloaded. Manifests are not counted, and neither are responses
 that are not cached, because it is unknown whether two of them are copies of each other.
 """
@@ -88,6 +88,12 @@ def name_of(location: Location) -> str:
     return f"{host_of(location)}{urlsplit(location.url).path}"
 
 
+def public_name_of(location: Location) -> str:
+    """Return the name, or only the host if the client presented a credential or a query, which may be a signature."""
+    has_query = not isinstance(location, BlobInRegistry) and "?" in location.url
+    return host_of(location) if location.authorization is not None or has_query else name_of(location)
+
+
 def host_of(location: Location) -> str:
     """Return only the registry or host, for clusters where not every client may know what others download."""
     return location.host.rpartition("@")[2]
@@ -105,6 +111,10 @@ class _Sum:
     count: int = 0
     pieces: int = 0
     at: float = 0.0
+
+
+NAMES = {"cluster": name_of, "auto": public_name_of, "upstream": host_of}
+"""How content is named for each value of `--consent`."""
 
 
 class Copies:

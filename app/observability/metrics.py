@@ -21,6 +21,7 @@ _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 45
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
 FILTER_REFUSALS = ("claims_everything", "impostor", "index_full", "malformed", "member", "oversize", "protocol")
 MIRROR_FAULTS = ("containerd", "config_path", "mirror_file")
+STALE_KINDS = ("file", "model", "tag")
 UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
 
 
@@ -144,10 +145,18 @@ class Metrics:
             self.upstream_refused.labels(reason)
         self._consents = Counter(
             "peerd_consents_total",
-            "Checks whether a client may read a blob (--consent upstream), by result and by the source of the answer.",
+            "Checks whether a client may read some content (--consent), by result and by the source of the answer.",
             ["answer", "source"],
             registry=registry,
         )
+        self._stale = Counter(
+            "peerd_stale_responses_total",
+            "Responses with the last known version of a tag, file or model, because upstream did not answer.",
+            ["kind"],
+            registry=registry,
+        )
+        for stale_kind in STALE_KINDS:
+            self._stale.labels(stale_kind)
         self.certificate_expiry = Gauge(
             "peerd_certificate_expiry_timestamp_seconds",
             "Expiry time of this node's certificate, in seconds since the epoch; 0 without a certificate.",
@@ -200,9 +209,13 @@ class Metrics:
     def consent(self, answer: str, source: str) -> None:
         """Count a check whether upstream lets a client read a blob.
 
-        `answer` is `given`, `refused` or `unknown`; `source` is `memory` or `upstream`.
+        `answer` is `given`, `refused` or `unknown`; `source` is `memory`, `peer` or `upstream`.
         """
         self._consents.labels(answer, source).inc()
+
+    def served_stale(self, kind: str) -> None:
+        """Count a response with an old version; `kind` is one of STALE_KINDS."""
+        self._stale.labels(kind).inc()
 
     def came_in(self, kind: SourceKind, count: int) -> None:
         """Count received bytes, including those of incomplete chunks and of responses that are not cached."""

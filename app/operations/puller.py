@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
 from app.client.model_reference import ModelReference
+from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -27,8 +28,7 @@ from app.hub.hub import Hub
 from app.hub.target import parse_target
 from app.operations.pull_job import PullJob
 from app.operations.targets import File, Image, Reference, parse_reference
-from app.reading.library import Found, Library
-from app.reading.manifests import Manifests
+from app.reading.library import Found
 
 log = logging.getLogger(__name__)
 
@@ -66,8 +66,7 @@ class Puller:
     def __init__(
         self,
         cache: ChunkCache,
-        library: Library,
-        manifests: Manifests,
+        access: Access,
         hubs: Mapping[str, Hub],
         *,
         registry_hosts: Collection[str],
@@ -75,8 +74,7 @@ class Puller:
     ) -> None:
         """`is_announced` returns whether another live node is known to hold a key of `advertised`."""
         self._cache = cache
-        self._library = library
-        self._manifests = manifests
+        self._access = access
         self._hubs = hubs
         self._registry_hosts = registry_hosts
         self._is_announced = is_announced
@@ -129,7 +127,7 @@ class Puller:
         location = FileAtUrl(file.url, digest_in_url(file.url, registry_hosts=self._registry_hosts))
         if job.order.from_members and location.digest is not None:  # Otherwise, only upstream knows the size.
             await self._wait_until_announced(ContentKey.of_digest(location.digest))
-        found = await self._library.find(location)
+        found = await self._access.find(location)
         if found.entry is None:
             raise ContentError(
                 f"{location.host} sends neither ETag nor Last-Modified, or no length, for this file, so peerd can serve it"
@@ -156,7 +154,7 @@ class Puller:
         location = image.location if digest is None else image.at(digest)
         if job.order.from_members and digest is not None:
             await self._wait_until_announced(ContentKey.of_digest(digest))
-        found = await self._manifests.find(location)
+        found = await self._access.find_manifest(location)
         found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
         job.add_cached(len(found.data))
         return read_document(found.data, found.media_type)
@@ -169,7 +167,7 @@ class Puller:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
                 elif not job.order.from_members or not await self._fetch_from_nodes(job, planned):
-                    found = await self._library.find(planned.location)
+                    found = await self._access.find(planned.location)
                     await self._read_through(job, found)
                     await self._check_cached(planned, found)
             except (PeerdError, OSError) as error:
@@ -182,7 +180,7 @@ class Puller:
         digest = planned.location.digest
         for location in (planned.location, *(FileAtUrl(url, digest) for url in planned.urls)):
             try:
-                found = await self._library.find(location)
+                found = await self._access.find(location)
                 await self._read_through(job, found)
             except PeerdError as error:
                 problems.append(str(error))
@@ -204,7 +202,7 @@ class Puller:
             await self._wait_until_announced(ContentKey.of_digest(digest))
         held, deadline = -1, clock() + NODES_TIMEOUT_SECONDS
         while clock() < deadline:
-            found = await self._library.find(planned.location)
+            found = await self._access.find(planned.location)
             if digest is None:
                 await self._wait_until_announced(found.content.key)
             try:
@@ -225,7 +223,7 @@ class Puller:
         """Read a blob to the end, as a client would; the reader downloads, verifies and caches it."""
         size = found.content.size
         async with (
-            self._library.reading(found, [ByteRange(0, size)] if size else []) as readable,
+            self._access.reading(found, [ByteRange(0, size)] if size else []) as readable,
             job.reading(readable, size),
             aclosing(readable.slices(None)) as slices,
         ):
@@ -234,7 +232,7 @@ class Puller:
                     pass
 
     async def _check_cached(self, planned: _Download, found: Found) -> None:
-        await self._library.at_rest(found)
+        await self._access.at_rest(found)
         self._check_whole(found.content)
         planned.cached.append(found.content)
 

@@ -81,7 +81,7 @@ class Purger:
         for entry in self._cache:
             validator = entry.meta.validator
             is_version = validator is not None and any(
-                entry.meta.key == ContentKey.of_url(file.url, validator, encoding) for encoding in encodings
+                entry.meta.key.impersonal == ContentKey.of_url(file.url, validator, encoding) for encoding in encodings
             )
             if is_version or (digest is not None and entry.meta.digest == digest):
                 yield entry

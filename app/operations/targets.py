@@ -17,7 +17,7 @@ from app.content.names import Name
 from app.errors import BadRequest
 
 _URL_LENGTH_MAX = 16 << 10
-_URL_KEY = re.compile(r"url:[0-9a-f]{64}")
+_URL_KEY = re.compile(r"url:[0-9a-f]{64}(?:~[0-9a-f]{32})?")
 _UNSENDABLE = re.compile(r"[^\x21-\x7e]")
 
 

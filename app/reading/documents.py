@@ -1,7 +1,7 @@
 """Stores and fetches documents by digest: small content that is cached, verified and read as a whole.
 
 Nodes exchange documents chunk by chunk, like all content. This module never asks upstream, because only its callers
-know where a document comes from.
+know where a document comes from. A private document keeps a private key, so that no request for its digest finds it.
 """
 
 import logging
@@ -51,21 +51,32 @@ class Documents:
         self._size_max = size_max
         self._is_type = is_type
 
+    async def held(self, digest: Digest, source: str, *, is_private: bool = False) -> Entry | None:
+        """The document from this node, or else from another one. Arguments as for `fetched`."""
+        entry = await self.cached(digest)
+        if entry is None and is_private:
+            entry = await self._complete(ContentKey.of_private(digest, source))
+        return entry or await self.fetched(digest, source, is_private=is_private)
+
     async def cached(self, digest: Digest) -> Entry | None:
         """The document, if this node has all of it and it is not corrupt."""
-        entry = self._cache.get(ContentKey.of_digest(digest))
+        return await self._complete(ContentKey.of_digest(digest))
+
+    async def _complete(self, key: ContentKey) -> Entry | None:
+        entry = self._cache.get(key)
         # Other content is not read here, because it can be large, even if its bytes are a document.
         if entry is None or entry.meta.kind != self._kind or not entry.verified or entry.meta.size > self._size_max:
             return None
         is_right = all([await self._cache.check(entry, index) for index in range(entry.meta.chunks)])
         return entry if is_right else None
 
-    async def fetched(self, digest: Digest, source: str) -> Entry | None:
+    async def fetched(self, digest: Digest, source: str, *, is_private: bool = False) -> Entry | None:
         """Fetch the document from another node or containerd; None if none has it. `source` as in `Meta`."""
-        stat = await self._known_to_others(ContentKey.of_digest(digest))
+        key = _key(digest, source, is_private=is_private)
+        stat = await self._known_to_others(list(dict.fromkeys([key, ContentKey.of_digest(digest)])))
         if stat is None or stat.size is None or stat.media_type is None:
             return None
-        claimed = ContentKey.of_unverified(digest, source)
+        claimed = key if is_private else ContentKey.of_unverified(digest, source)
         try:
             entry = self._cache.create(self._meta(claimed, digest, stat.size, stat.media_type, source))
             content = _local(entry)
@@ -74,11 +85,11 @@ class Documents:
         except (PeerdError, OSError) as error:
             log.warning("could not fetch document %s from other nodes: %s", digest, error)
             return None
-        return self._cache.get(ContentKey.of_digest(digest))
+        return self._cache.get(key)
 
-    def keep(self, digest: Digest, data: bytes, media_type: str, source: str) -> Entry:
+    def keep(self, digest: Digest, data: bytes, media_type: str, source: str, *, is_private: bool = False) -> Entry:
         """Store a document whose digest the caller has verified. If the disk refuses it, it is only held in memory."""
-        meta = self._meta(ContentKey.of_digest(digest), digest, len(data), media_type, source)
+        meta = self._meta(_key(digest, source, is_private=is_private), digest, len(data), media_type, source)
         try:
             return store(self._cache, meta, data)
         except OSError as error:
@@ -89,10 +100,10 @@ class Documents:
         """Delete an entry that is not such a document."""
         self._cache.forget(entry)
 
-    async def _known_to_others(self, key: ContentKey) -> Stat | None:
+    async def _known_to_others(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Size and type of a document that other nodes or containerd have."""
         for catalogue in self._catalogues:
-            stat = await catalogue.find([key])
+            stat = await catalogue.find(keys)
             if stat is not None and self._is_type(stat.media_type) and 0 < (stat.size or 0) <= self._size_max:
                 return stat
         return None
@@ -105,6 +116,10 @@ def bytes_of(entry: Entry) -> bytes:
     """The bytes of a document that `Documents` returned. Raises OSError."""
     file = entry.file()  # The variable keeps the file open.
     return os.pread(file.fileno(), entry.meta.size, 0)
+
+
+def _key(digest: Digest, source: str, *, is_private: bool) -> ContentKey:
+    return ContentKey.of_private(digest, source) if is_private else ContentKey.of_digest(digest)
 
 
 def _local(entry: Entry) -> Content:

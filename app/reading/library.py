@@ -24,12 +24,14 @@ from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
-from app.content.source import Catalogue, Content, Delegate, SourceKind, Stat, Upstream
+from app.content.signatures import is_signed
+from app.content.source import Catalogue, Content, Delegate, Nobody, SourceKind, Stat, Upstream
 from app.errors import ContentUnknown, SourceError, Unobtainable
 from app.fetching.uncached import UncachedResponse
+from app.reading.fingerprints import Fingerprints
 from app.reading.known_sizes import KnownSizes
 from app.reading.reader import Reader
-from app.reading.resolver import Resolver, Told
+from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +70,11 @@ class Found:
 
 
 class Library:
-    """All blobs and files that can be read through this node."""
+    """All blobs and files that can be read through this node, by any client: `app.consent` stands in front of it.
+
+    `checks_signatures`: whether upstream is asked about each signature of a URL. Otherwise its response to one is
+    reused for the others.
+    """
 
     def __init__(
         self,
@@ -82,7 +88,10 @@ class Library:
         known_sizes: KnownSizes,
         pull_through: bool,
         came_in: Callable[[SourceKind, int], None],
+        checks_signatures: bool = True,
     ) -> None:
+        self.fingerprints = Fingerprints()
+        self._checks_signatures = checks_signatures
         self._delegate = delegate
         self._came_in = came_in
         self._known_sizes = known_sizes
@@ -97,48 +106,55 @@ class Library:
 
     # Blobs and files
 
-    async def find(self, location: Location) -> Found:
+    async def find(self, location: Location, *, reported: Stat | None = None, apart: bool = False) -> Found:
         """Find the size and version of the blob or file at `location`.
+
+        Args:
+            location: with the client's credential.
+            reported: what upstream has just reported about a location with a digest, so that it is not asked again.
+            apart: whether the bytes must come from this location's host (`ContentKey.apart`).
 
         Raises:
             ContentUnknown, UpstreamError: it was not found; or the error that upstream reported.
         """
         if location.digest is not None:
-            return await self._find_by_digest(location, location.digest)
+            return await self._find_by_digest(location, location.digest, reported, apart=apart)
         if isinstance(location, FileAtUrl):
             return await self._find_by_url(location)
         raise TypeError(f"{location} names neither a digest nor a URL")
 
-    async def _find_by_digest(self, location: Location, digest: Digest) -> Found:
+    async def _find_by_digest(self, location: Location, digest: Digest, reported: Stat | None, *, apart: bool) -> Found:
         is_private = isinstance(location, FileAtUrl) and location.is_private
         claimed = (ContentKey.of_private if is_private else ContentKey.of_unverified)(digest, location.host)
-        proved = ContentKey.of_digest(digest)
-        for key in (proved, claimed):
+        keys = [ContentKey.apart(digest, location.host)] if apart else [ContentKey.of_digest(digest), claimed]
+        for key in keys:
             entry = self.cache.get(key)
             if entry is not None and entry.is_deleted():
                 self.cache.forget(entry)
             elif entry is not None and not (entry.meta.kind == "manifest" and isinstance(location, BlobInRegistry)):
                 return Found(self._content(entry, location), entry)
         # The refusal of one client's credentials does not apply to others.
-        access = (claimed, location, location.authorization)
-        stat = await self._asking.ask(access, lambda: self._look_up_digest(location, digest, claimed))
+        access = (keys[-1], location, location.authorization)
+        stat = await self._asking.ask(access, lambda: self._look_up_digest(location, digest, keys, reported))
         if stat.encoding is None:
-            return self._shelve(claimed, digest, stat, location)
+            return self._shelve(keys[-1], digest, stat, location)
         # Nothing tells whether the digest is that of the encoded or of the decoded bytes.
         if isinstance(location, FileAtUrl):
             return await self._find_by_url(replace(location, digest=None))
         raise ContentUnknown(f"{location.registry} sends {digest} with Content-Encoding {stat.encoding[:32]!r}")
 
-    async def _look_up_digest(self, location: Location, digest: Digest, claimed: ContentKey) -> Stat:
+    async def _look_up_digest(
+        self, location: Location, digest: Digest, keys: Sequence[ContentKey], reported: Stat | None
+    ) -> Stat:
         stat = self._known(location, digest)
-        if stat is None and not self._reader.flights.is_suspect(claimed):
-            stat = await self._ask_others([ContentKey.of_digest(digest), claimed])
+        if stat is None and not self._reader.flights.is_suspect(keys[-1]):
+            stat = await self._ask_others(keys)
             # Registries store manifests and blobs separately, even if their bytes are equal. So only upstream knows
             # whether it also has this manifest as a blob.
             if stat is not None and isinstance(location, BlobInRegistry) and is_document_type(stat.media_type):
                 stat = None
-        if stat is None:
-            stat = await self._upstream.stat(location) if self._may_ask(location) else None
+        if stat is None and self._may_ask(location):
+            stat = reported or await self._upstream.stat(location)
         if stat is None:
             raise ContentUnknown(f"no node has {digest}, and this node does not ask registries (--no-pull-through)")
         # The digest identifies the content better than the host's validator, which can change with each redirect of a
@@ -153,27 +169,22 @@ class Library:
             size = self._known_sizes.get(location.registry, location.repository, digest)
         return None if size is None else Stat(size, None)
 
-    async def resolve(self, location: FileAtUrl, delegate: Delegate | None = None) -> Resolution:
-        """The current version of a URL.
+    async def resolve(
+        self, location: FileAtUrl, delegate: Delegate | None = None, *, ttl_seconds: float | None = None
+    ) -> Resolution:
+        """The current version of a URL, as upstream reports it to this client.
 
-        `delegate` replaces the usual one if another node asks this node as a delegate.
+        `delegate` replaces the usual one, for example if another node asks this node as a delegate. `ttl_seconds`
+        replaces `--tag-ttl`.
         """
         name, replaced = Name.of_url(location.url), self._reader.replaced
-
-        async def ask() -> Told:
-            told = None if replaced.is_restless(name) else await (delegate or self._delegate).resolve(name, location)
-            if told is not None and told.validator is not None:
-                if ContentKey.of_url(location.url, told.validator, told.encoding) not in replaced:
-                    return told, None
-                log.debug("%s: another node names a version that upstream has replaced", location)
-            return await self.resolver.ask_upstream(name, (location, location.authorization), ask_upstream), None
+        signature = (location.url if self._checks_signatures else "any") if is_signed(location.url) else None
+        is_personal = location.authorization is not None or (signature is not None and self._checks_signatures)
 
         async def ask_upstream() -> Resolution:
             is_restless = replaced.is_restless(name)
             stat = await self._upstream.stat(location)
-            if stat.validator is not None and not is_restless:
-                replaced.discard(ContentKey.of_url(location.url, stat.validator, stat.encoding))
-            return Resolution(
+            found = Resolution(
                 stat.size,
                 media_type=stat.media_type,
                 # Files without a validator are not cached. Each client gets them from a separate response of upstream.
@@ -182,15 +193,49 @@ class Library:
                 ranged=stat.ranged,
                 encoding=stat.encoding,
             )
+            if (key := await self.key_of(location, found)) is not None:
+                replaced.discard(key)
+            return found
 
-        return await self.resolver.resolve(name, ask, access=(location, location.authorization, delegate))
+        async def is_current(found: Resolution) -> bool:
+            key = await self.key_of(location, found)
+            return key is not None and key not in replaced
+
+        return await self.resolver.resolve(
+            name,
+            location,
+            ask_upstream,
+            delegate=Nobody() if is_personal or replaced.is_restless(name) else delegate or self._delegate,
+            credential=repr((location.authorization, signature)) if is_personal or signature else None,
+            usable=is_current,
+            ttl_seconds=ttl_seconds,
+        )
+
+    async def key_of(self, location: FileAtUrl, version: Resolution) -> ContentKey | None:
+        """The key of a version of a URL for this client; None if it cannot be cached.
+
+        A response to a request with `Authorization` is for that credential only (RFC 9111, section 3.5), unless its
+        ETag is a hash of its bytes.
+        """
+        if version.validator is None:
+            return None
+        key = ContentKey.of_url(location.url, version.validator, version.encoding)
+        if location.authorization is None or version.validator.is_hash:
+            return key
+        return key.personal(await self.fingerprints.of(location.authorization, location.host))
+
+    def file(self, location: FileAtUrl, version: Resolution, key: ContentKey | None) -> Found:
+        """A version of a URL, under the key from `key_of`."""
+        stat = Stat(
+            version.size, version.validator, version.media_type, version.ranged, version.last_modified, version.encoding
+        )
+        if key is None:
+            return Found(Content(ContentKey("passing"), None, stat.size or 0, stat, location), None)
+        return self._shelve(key, None, stat, location)
 
     async def _find_by_url(self, location: FileAtUrl) -> Found:
-        known = await self.resolve(location)
-        stat = Stat(known.size, known.validator, known.media_type, known.ranged, known.last_modified, known.encoding)
-        if stat.validator is None:
-            return Found(Content(ContentKey("passing"), None, stat.size or 0, stat, location), None)
-        return self._shelve(ContentKey.of_url(location.url, stat.validator, stat.encoding), None, stat, location)
+        version = await self.resolve(location)
+        return self.file(location, version, await self.key_of(location, version))
 
     async def _ask_others(self, keys: Sequence[ContentKey]) -> Stat | None:
         for catalogue in self._catalogues:

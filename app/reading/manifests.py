@@ -11,6 +11,7 @@ returned, from this node or from the registry. A digest without a manifest would
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -26,12 +27,12 @@ from app.content.manifest_document import (
     manifest_type,
 )
 from app.content.names import Name, Resolution
-from app.content.source import Catalogue, Delegate, SourceKind, Upstream
+from app.content.source import Catalogue, Delegate, ManifestStat, Nobody, SourceKind, Upstream
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
 from app.reading.documents import Documents, bytes_of
 from app.reading.known_sizes import KnownSizes
 from app.reading.reader import Reader
-from app.reading.resolver import Resolver, Told
+from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
 
@@ -72,65 +73,75 @@ class Manifests:
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
     async def resolve(self, location: ManifestInRegistry, delegate: Delegate | None = None) -> Resolution:
-        """Resolve a tag. `delegate` replaces the usual one if another node asks this node as a delegate."""
-        name = _name(location)
+        """The current resolution of a tag. `delegate` replaces the usual one if another node asks this one as such.
 
-        async def ask() -> Told:
-            # Clients' credentials are not sent to other nodes, which can only resolve public tags.
-            if location.authorization is None:
-                told = await (delegate or self._delegate).resolve(name, location)
-                if told is not None and await usable(told):
-                    return told, None
-            return await self._resolver.ask_upstream(name, location.authorization, ask_upstream), location.authorization
+        Raises the same errors as `find`.
+        """
+        if not self._pull_through:
+            raise ContentUnknown(
+                "only upstream can resolve a tag, and this node does not ask registries (--no-pull-through)"
+            )
+        name = _name(location)
+        if location.authorization is not None:
+            if (public := await self._resolver.fresh(name)) is not None:
+                return public
+            delegate = Nobody()
 
         async def ask_upstream() -> Resolution:
             stat = await self._upstream.manifest_stat(location)
-            by_digest = _by_digest(location, stat.digest)
-            if stat.data is None:
-                found = await self.find(by_digest)
-            else:
-                found = self._keep(by_digest, stat.digest, stat.data, stat.media_type)
+            found = await self.find(by_digest(location, stat.digest), reported=stat)
             return Resolution(len(found.data), digest=found.digest, media_type=found.media_type)
-
-        async def usable(resolution: Resolution) -> bool:
-            if resolution.digest is None:
-                return False
-            try:
-                await self.find(_by_digest(location, resolution.digest))
-            except PeerdError as error:
-                log.warning(
-                    "other nodes resolve %s to %s, which is not accepted: %s", location, resolution.digest, error
-                )
-                return False
-            return True
 
         return await self._resolver.resolve(
             name,
-            ask if self._pull_through else None,
+            location,
+            ask_upstream,
+            delegate=delegate or self._delegate,
             credential=location.authorization,
-            access=(location.authorization, delegate),
-            usable=usable,
+            usable=partial(self._is_usable, location, may_ask=True),
         )
 
-    async def find(self, location: ManifestInRegistry, delegate: Delegate | None = None) -> FoundManifest:
-        """Find a manifest, whose bytes this node then has and has verified. `delegate` as in `resolve`.
+    async def last_known(self, location: ManifestInRegistry) -> Resolution | None:
+        """The newest resolution of a tag whose manifest a node has, however old it is. Does not ask upstream."""
+        if not self._pull_through:
+            return None
+        return await self._resolver.last_known(_name(location), partial(self._is_usable, location, may_ask=False))
+
+    async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution, *, may_ask: bool) -> bool:
+        """Whether the manifest of a resolution can be obtained: from nodes, or if `may_ask` also from upstream."""
+        if (digest := resolution.digest) is None:
+            return False
+        if not may_ask:
+            entry = await self._documents.held(digest, location.registry)
+            return entry is not None and self._read(location, digest, entry) is not None
+        try:
+            await self.find(by_digest(location, digest))
+        except PeerdError as error:
+            log.warning("other nodes resolve %s to %s, which is not accepted: %s", location, digest, error)
+            return False
+        return True
+
+    async def find(
+        self, location: ManifestInRegistry, delegate: Delegate | None = None, *, reported: ManifestStat | None = None
+    ) -> FoundManifest:
+        """Find a manifest by digest, whose bytes this node then has and has verified.
+
+        `delegate` as in `resolve`. `reported` is upstream's response about it, which may have the bytes.
 
         Raises:
             ContentUnknown, UpstreamError: it was not found; or the error that upstream reported.
             SourceLied, DigestMismatch: upstream sent something else.
         """
-        if isinstance(location.reference, Digest):
-            return await self._find(location, location.reference, delegate or self._delegate)
-        resolution = await self.resolve(location, delegate)
-        if resolution.digest is None:
-            raise ContentUnknown(f"{location} was resolved without a digest")
+        digest = location.reference
+        if not isinstance(digest, Digest):
+            raise TypeError(f"{location} names no digest")
+        if reported is not None and reported.data is not None:
+            return self._keep(location, digest, reported.data, reported.media_type)
         try:
-            return await self._find(
-                _by_digest(location, resolution.digest), resolution.digest, delegate or self._delegate
-            )
+            return await self._find(location, digest, delegate or self._delegate)
         except PeerdError:
-            # The manifest was evicted and cannot be fetched again. The tag may refer to another one by now.
-            await self._resolver.disbelieve(_name(location))
+            if location.tag is not None:  # The tag may refer to another manifest by now.
+                await self._resolver.expire(_name(replace(location, reference=location.tag)))
             raise
 
     async def _find(self, location: ManifestInRegistry, digest: Digest, delegate: Delegate) -> FoundManifest:
@@ -209,6 +220,6 @@ def _name(location: ManifestInRegistry) -> Name:
     return Name.of_tag(location.registry, location.repository, str(location.reference))
 
 
-def _by_digest(location: ManifestInRegistry, digest: Digest) -> ManifestInRegistry:
+def by_digest(location: ManifestInRegistry, digest: Digest) -> ManifestInRegistry:
     """The manifest to which a tag was resolved."""
     return replace(location, reference=digest, tag=str(location.reference))

@@ -1,11 +1,9 @@
-"""Resolves tags and URLs to their current versions.
+"""Resolves tags, URLs and requests to model hubs to their current versions.
 
-Upstream's response is cached for a while, and also stored for times when upstream is unavailable. A response to a
-request with credentials is cached for the same credentials only. These are not stored, only a keyed hash of them.
+Upstream's response is reused for a while, for the same credential only. Of a credential, only a keyed hash is kept. The
+last response is also stored, but `resolve` never falls back to it: `app.consent` decides who may get an old version.
 """
 
-import asyncio
-import logging
 import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
@@ -15,29 +13,14 @@ from aiocache import SimpleMemoryCache
 from app.cache import advertised
 from app.cache.advertised import HeldListener
 from app.cache.name_table import NameTable
-from app.concurrency.single_flight import SingleFlight, look_at
-from app.concurrency.tasks import Tasks
+from app.concurrency.single_flight import SingleFlight
 from app.content.keyed_hash import KeyedHash
 from app.content.names import Name, Resolution
-from app.content.source import Catalogue
-from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamUnavailable
-
-log = logging.getLogger(__name__)
-
-UPSTREAM_PATIENCE_SECONDS = 2.0
-"""How long to wait for upstream if an earlier resolution is known. It is less than `--mirror-timeout`, so that a
-registry whose packets are dropped delays clients little more than one that refuses connections."""
-
-UPSTREAM_AWAY_SECONDS = 5.0
-"""After a failure of upstream, known resolutions are used immediately for this time, before upstream is asked again."""
-
-
-Told = tuple[Resolution, str | None]
-"""A resolution, and the credentials for which upstream gave it; None if it applies to all clients."""
-
-Ask = Callable[[], Awaitable[Told]]
+from app.content.source import Catalogue, Delegate, Named
+from app.errors import ContentUnknown
 
 Usable = Callable[[Resolution], Awaitable[bool]]
+"""Whether the content of a resolution that this node has not just got from upstream can be obtained."""
 
 
 async def _always(_resolution: Resolution) -> bool:
@@ -45,7 +28,16 @@ async def _always(_resolution: Resolution) -> bool:
 
 
 class Resolver:
-    """Resolves names, and remembers the results."""
+    """Resolves names, and remembers the results.
+
+    Args:
+        table: stores the last resolutions.
+        catalogues: containerd and other nodes, which know theirs.
+        ttl_seconds: how long a resolution is reused (`--tag-ttl`).
+        credential_ttl_seconds: how long at most, if upstream gave it to a credential (`--consent-ttl`).
+        listener: advertises the stored names.
+        clock: in seconds since the epoch, because nodes exchange these times.
+    """
 
     def __init__(
         self,
@@ -53,163 +45,126 @@ class Resolver:
         catalogues: Sequence[Catalogue],
         *,
         ttl_seconds: float,
-        tasks: Tasks,
+        credential_ttl_seconds: float = float("inf"),
         listener: HeldListener = advertised.NO_LISTENER,
+        clock: Callable[[], float] = time.time,
     ) -> None:
+        self.ttl_seconds = ttl_seconds
         self._table = table
         self._catalogues = catalogues
-        self._ttl_seconds = ttl_seconds
-        self._tasks = tasks
-        # Each name has a namespace, with a key for each client's credentials (`_for`). No timeout, because that would
-        # create a task for each lookup.
-        self._believed = SimpleMemoryCache(timeout=0)
+        self._credential_ttl_seconds = credential_ttl_seconds
+        self._clock = clock
+        # Each name has a namespace, with a key for each credential (`_for`). No timeout, because that would create a
+        # task for each lookup.
+        self._fresh = SimpleMemoryCache(timeout=0)
         self._hash = KeyedHash()
-        self._asking: SingleFlight[tuple[Name, Hashable], Resolution] = SingleFlight()
-        self._asking_upstream: SingleFlight[tuple[Name, Hashable], Resolution] = SingleFlight()
+        self._asking_nodes: SingleFlight[Hashable, Resolution | None] = SingleFlight()
+        self._asking_upstream: SingleFlight[Hashable, Resolution] = SingleFlight()
         self._listener = listener
         listener.held(advertised.name(name.identity) for name in table)
-
-    def remembered(self, name: Name) -> Resolution | None:
-        """The stored resolution, however old it is, for other nodes."""
-        return self._table.get(name)
 
     async def resolve(
         self,
         name: Name,
-        ask: Ask | None,
+        location: Named,
+        ask_upstream: Callable[[], Awaitable[Resolution]],
         *,
+        delegate: Delegate,
         credential: str | None = None,
-        access: Hashable = None,
         usable: Usable = _always,
-        is_fixed: bool = False,
+        ttl_seconds: float | None = None,
     ) -> Resolution:
-        """The current resolution of `name`.
+        """A resolution of `name` that upstream gave to this credential within the time to live.
 
         Args:
-            name: a tag or a URL.
-            ask: asks other nodes and upstream; None if upstream must not be asked.
-            credential: of the client. Cached responses to other credentials are not used.
-            access: identifies how `ask` asks, such as its credentials. Concurrent requests with the same value are
-                combined, and share an error.
-            usable: whether the content of a stored resolution, from this or another node, can still be obtained.
-            is_fixed: whether the name never changes its meaning, so that a stored resolution is sufficient.
-
-        Raises:
-            ContentUnknown: upstream does not know the name, or must not be asked.
-            UpstreamError, SourceLied: upstream's error, if there is no stored resolution either.
+            name: under which it is remembered.
+            location: what upstream is asked for.
+            ask_upstream: asks this node's own upstream, and raises its errors.
+            delegate: the nodes to ask first. They do not get the client's `Authorization`.
+            credential: identifies all that `ask_upstream` presents; None for an anonymous request.
+            usable: checks the resolution of other nodes.
+            ttl_seconds: replaces `--tag-ttl`.
         """
-        for known in (None,) if credential is None else (None, credential):
-            believed: Resolution | None = await self._believed.get(self._for(known), namespace=name.identity)
-            if believed is not None:
-                return believed
-        if is_fixed and (remembered := self._table.get(name)) is not None and await usable(remembered):
-            return remembered
-        return await self._asking.ask((name, access), lambda: self._resolve(name, ask, usable))
+        seconds = self.ttl_seconds if ttl_seconds is None else ttl_seconds
+        if credential is not None:
+            seconds = min(seconds, self._credential_ttl_seconds)
+        since = self._clock() - seconds
+        found = await self.fresh(name, credential)
+        if found is not None and found.seen_at > since:
+            return found
 
-    async def ask_upstream(self, name: Name, access: Hashable, ask: Callable[[], Awaitable[Resolution]]) -> Resolution:
-        """Ask this node's own upstream, only once for concurrent requests of clients and other nodes."""
-        return await self._asking_upstream.ask((name, access), ask)
+        async def from_nodes() -> Resolution | None:
+            # Older versions of peerd also answer with what they remember, if their upstream fails.
+            found = await delegate.resolve(name, location)
+            if found is None or found.seen_at < since or not await usable(found):
+                return None
+            return await self._remember(name, found, credential, seconds)
 
-    def _for(self, credential: str | None) -> str:
-        """The cache key for a client's credentials, which does not reveal them."""
-        return "" if credential is None else self._hash.of(credential).hex()
-
-    async def _resolve(self, name: Name, ask: Ask | None, usable: Usable) -> Resolution:
-        if ask is None:
-            raise ContentUnknown(
-                "only upstream can resolve a tag, and this node does not ask registries (--no-pull-through)"
-            )
-        asking = asyncio.get_running_loop().create_task(_answer(ask), name=f"ask upstream for {name.identity}")
-        # If a connection fails at the moment of `cancel`, the task ends with that error, which asyncio would log.
-        asking.add_done_callback(look_at)
-        is_left = False
-        try:
-            done, _ = await asyncio.wait({asking}, timeout=UPSTREAM_PATIENCE_SECONDS)
-            if not done:
-                silent = UpstreamUnavailable(f"upstream has not responded for {UPSTREAM_PATIENCE_SECONDS:g} s")
-                remembered = await self._from_memory(name, silent, usable)
-                if remembered is not None:
-                    is_left = True
-                    late = self._tasks.create_task(self._learn_late(name, asking), name=f"late {name.identity}")
-                    late.add_done_callback(lambda _: asking.cancel())
-                    return remembered
-            return await self._learn(name, asking)
-        except (UpstreamUnavailable, SourceLied) as error:
-            remembered = await self._from_memory(name, error, usable)
-            if remembered is None:
+        async def from_upstream() -> Resolution:
+            try:
+                found = await ask_upstream()
+            except ContentUnknown:
+                if credential is None:  # Upstream may hide from one credential what it gives to others.
+                    await self.forget(name)
                 raise
-            return remembered
-        finally:
-            if not is_left:
-                asking.cancel()
+            return await self._remember(name, replace(found, seen_at=self._clock()), credential, seconds)
 
-    async def _learn(self, name: Name, asking: "asyncio.Task[Told]") -> Resolution:
-        """Wait for upstream's answer, and remember it."""
-        try:
-            told, credential = await asking
-        except ContentUnknown:
-            await self.forget(name)
-            raise
-        found = replace(told, seen_at=time.time())
-        await self._remember(name, found, credential)
+        request = name, location, credential
+        found = await self._asking_nodes.ask((*request, delegate), from_nodes)
+        return found or await self._asking_upstream.ask(request, from_upstream)
+
+    async def fresh(self, name: Name, credential: str | None = None) -> Resolution | None:
+        """The resolution for this credential whose time to live has not ended, if there is one."""
+        found: Resolution | None = await self._fresh.get(self._for(credential), namespace=name.identity)
         return found
 
-    async def _learn_late(self, name: Name, asking: "asyncio.Task[Told]") -> None:
-        """Remember an answer for which no client waits any more. Otherwise a new version at a slow upstream would never be noticed."""
-        try:
-            await self._learn(name, asking)
-        except PeerdError as error:
-            log.debug("%s: %s", name.identity, error)
+    def remembered(self, name: Name) -> Resolution | None:
+        """The stored resolution, however old it is."""
+        return self._table.get(name)
 
-    async def _from_memory(self, name: Name, away: PeerdError, usable: Usable) -> Resolution | None:
-        """The stored resolution of this or another node, while upstream is unavailable; None if none is usable."""
-        remembered = self._table.get(name)
-        if remembered is None or not await usable(remembered):
-            remembered = await self._ask_others(name, usable)
-        if remembered is not None:
-            log.warning("%s; using the last known resolution", away)
-            await self._believe(name, remembered, None, min(self._ttl_seconds, UPSTREAM_AWAY_SECONDS))
-        return remembered
-
-    async def _ask_others(self, name: Name, usable: Usable) -> Resolution | None:
-        for catalogue in self._catalogues:
-            found = await catalogue.resolve(name)
-            if found is not None and await usable(found):
-                await self._keep(name, found)
+    async def last_known(self, name: Name, usable: Usable = _always) -> Resolution | None:
+        """The newest usable resolution of this node, its containerd and other nodes, however old it is."""
+        own = self._table.get(name)
+        known = [own, *[await catalogue.resolve(name) for catalogue in self._catalogues]]
+        for found in sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True):
+            if await usable(found):
+                if found != self._table.get(name) == own:  # Unless upstream has answered meanwhile.
+                    await self._keep(name, found)
                 return found
         return None
 
-    async def _remember(self, name: Name, found: Resolution, credential: str | None) -> None:
-        known = self._table.get(name)
-        # Files without a validator are not cached, so their resolution would be useless while upstream is unavailable.
-        if found.digest is not None or found.validator is not None:
-            if known is None or known != found or found.seen_at - known.seen_at > self._ttl_seconds:
-                await self._keep(name, found)
-            await self._believe(name, found, credential, self._ttl_seconds)
+    def age_seconds(self, resolution: Resolution) -> float:
+        """How long ago upstream gave a resolution. The clock of another node may be ahead."""
+        return max(0.0, self._clock() - resolution.seen_at)
 
-    async def _believe(self, name: Name, found: Resolution, credential: str | None, seconds: float) -> None:
-        """Use a resolution for this time without asking."""
-        if seconds:  # aiocache would keep it forever.
-            await self._believed.set(self._for(credential), found, ttl=seconds, namespace=name.identity)
+    async def forget(self, name: Name) -> None:
+        """Delete the resolution of a name that upstream does not know any more."""
+        await self.expire(name)
+        if self._table.forget(name):
+            self._listener.gone([advertised.name(name.identity)])
+
+    async def expire(self, name: Name) -> None:
+        """Ask upstream at the next request. The stored resolution remains."""
+        await self._fresh.clear(namespace=name.identity)
+
+    def _for(self, credential: str | None) -> str:
+        """The cache key for a credential, which does not reveal it."""
+        return "" if credential is None else self._hash.of(credential).hex()
+
+    async def _remember(self, name: Name, found: Resolution, credential: str | None, seconds: float) -> Resolution:
+        # Files without a validator are not cached, so their resolution would be useless.
+        if found.digest is not None or found.validator is not None:
+            known = self._table.get(name)
+            if known is None or known != found or found.seen_at - known.seen_at > self.ttl_seconds:
+                await self._keep(name, found)
+            if (left := seconds - self.age_seconds(found)) > 0:  # aiocache takes 0 for no limit.
+                await self._fresh.set(self._for(credential), found, ttl=left, namespace=name.identity)
+        return found
 
     async def _keep(self, name: Name, found: Resolution) -> None:
         forgotten = self._table.put(name, found)
         for old in forgotten:
-            await self._believed.delete(self._for(None), namespace=old.identity)
+            await self._fresh.delete(self._for(None), namespace=old.identity)
         self._listener.held([advertised.name(name.identity)])
         if forgotten:
             self._listener.gone([advertised.name(old.identity) for old in forgotten])
-
-    async def forget(self, name: Name) -> None:
-        """Delete the resolution of a name that upstream does not know any more."""
-        await self.disbelieve(name)
-        if self._table.forget(name):
-            self._listener.gone([advertised.name(name.identity)])
-
-    async def disbelieve(self, name: Name) -> None:
-        """Ask upstream at the next request. The stored resolution is still used while upstream is unavailable."""
-        await self._believed.clear(namespace=name.identity)
-
-
-async def _answer(ask: Ask) -> Told:
-    return await ask()

@@ -103,11 +103,10 @@ def _asked_for(request: Request) -> str:
 
 
 def _is_ordinary(request: Request, error: PeerdError) -> bool:
-    """Whether containerd falls back to the registry although nothing is wrong."""
-    # With --consent upstream, containerd's first request has no credential and is refused. It then pulls from the
-    # registry with one.
-    asks_consent = isinstance(error, UpstreamRefused) and node_of(request).settings.consent == "upstream"
-    return isinstance(error, ContentUnknown) or asks_consent
+    """Whether the client falls back to the registry although nothing is wrong."""
+    # Clients that do not log in at a mirror ask for private images too.
+    is_private = isinstance(error, UpstreamRefused) and "authorization" not in request.headers
+    return isinstance(error, ContentUnknown) or is_private
 
 
 def _answer(request: Request, error: PeerdError) -> Response:

@@ -51,8 +51,8 @@ async def get_file(
     location = FileAtUrl(url, digest_in_url(url, registry_hosts=node.registry_hosts), authorization)
     return await answer_file(
         request,
-        await node.library.find(location),
-        node.library,
+        await node.access.find(location),
+        node.access,
         range_=range_,
         if_range=if_range,
         if_none_match=if_none_match,

@@ -6,6 +6,7 @@ reports success only when it has the first bytes, and clients that can fall back
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,9 +16,11 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from app import docker_hub
+from app.consent import Staleness
+from app.containerd.registry_name import RegistryName
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
-from app.errors import ContentUnknown, Unobtainable
+from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
 from app.observability.request import correlation_id
 from app.reading.manifests import FoundManifest
 from app.routes import reference as references
@@ -27,6 +30,8 @@ from app.routes.error_responses import API_VERSION, oci_error
 from app.routes.http_range import parse_range
 from app.routes.node import Node, node_of
 from app.routes.sending import CACHE_STATUS, FoundContent
+
+log = logging.getLogger(__name__)
 
 _BLOB_TYPE = "application/octet-stream"
 
@@ -59,15 +64,24 @@ async def get_manifest(
     accept: str | None,  # noqa: ARG001 -- a digest names one manifest, whatever its client accepts
     if_none_match: str | None,
     if_match: str | None,
+    cache_control: str | None,
+    prefer: str | None,
     authorization: str | None,
 ) -> Response:
     """A manifest by tag or digest; see openapi/peerd.yaml."""
     node = node_of(request)
     registry, repository = _image(request, name, ns or oci_namespace)
     location = ManifestInRegistry(registry, repository, references.tag_or_digest(reference), authorization)
-    async with _patience(request):
-        # Also for HEAD: containerd then pulls the digest from the response, so this node must have its manifest.
-        found = await node.manifests.find(location)
+    staleness = _staleness(cache_control, air_gapped=node.settings.air_gapped)
+    try:
+        async with _patience(request, is_last_resort=staleness is Staleness.ALWAYS):
+            # Also for HEAD: containerd then pulls the digest from the response, so this node must have its manifest.
+            found = await node.access.find_manifest(location, staleness)
+    except (UpstreamUnavailable, Unobtainable) as error:
+        if prefer != "redirect" or isinstance(location.reference, Digest):
+            raise
+        log.warning("%s: %s; the client is redirected to the registry", location, error)
+        return Response(status_code=307, headers={**API_VERSION, "Location": _at_registry(location)})
     headers = _headers(location.registry, found.digest)
     if not if_match_holds(if_match, f'"{found.digest}"'):
         return oci_error(
@@ -75,7 +89,7 @@ async def get_manifest(
         )
     if not if_none_match_holds(if_none_match, f'"{found.digest}"'):
         return Response(status_code=304, headers=headers)
-    if request.method == "GET":
+    if request.method == "GET" and isinstance(location.reference, Digest):  # A plan would outlast `--tag-ttl`.
         node.shortcut.remember_manifest(request, found, headers)
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
@@ -122,7 +136,7 @@ async def get_blob(
     registry, repository = _image(request, name, ns or oci_namespace)
     location = BlobInRegistry(registry, repository, wanted, authorization)
     async with _patience(request):
-        found = await node.library.find(location)
+        found = await node.access.find(location)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
     etag = f'"{wanted}"'
     if not if_match_holds(if_match, etag):
@@ -137,15 +151,30 @@ async def get_blob(
     if request.method == "HEAD":
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
     timeout_seconds = node.settings.mirror_timeout
-    content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.library, node.transfers, timeout_seconds)
+    content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, timeout_seconds)
     node.shortcut.remember(request, content)
     return await content.respond(parse_range(range_) if if_range_holds(if_range, etag, None) else None, request.scope)
 
 
+def _at_registry(location: ManifestInRegistry) -> str:
+    """The URL at which containerd would request a manifest without a mirror."""
+    server = RegistryName(location.registry).server or f"http://{location.registry}"
+    return f"{server}/v2/{location.repository}/manifests/{location.reference}"
+
+
+def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
+    """When the client accepts an old tag, by `max-stale` (RFC 9111, section 5.2.1.2) as peerd's mirror files set it."""
+    directives = (cache_control or "").lower().replace(" ", "").split(",")
+    if "max-stale" in directives:
+        return Staleness.ALWAYS
+    return Staleness.NEVER if "max-stale=0" in directives and not air_gapped else Staleness.IN_OUTAGE
+
+
 @asynccontextmanager
-async def _patience(request: Request) -> AsyncIterator[None]:
+async def _patience(request: Request, *, is_last_resort: bool = False) -> AsyncIterator[None]:
     """Limit the time to find the content, if the client can fall back to the registry. Raises Unobtainable."""
-    seconds = node_of(request).settings.mirror_timeout if falls_back(request.scope["headers"]) else None
+    is_limited = falls_back(request.scope["headers"]) and not is_last_resort
+    seconds = node_of(request).settings.mirror_timeout if is_limited else None
     try:
         async with asyncio.timeout(seconds) as limit:
             yield

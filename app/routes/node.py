@@ -7,7 +7,7 @@ from typing import Literal
 from fastapi import Request
 
 from app.cache.chunk_cache import ChunkCache
-from app.consent import ConsentedLibrary, ConsentedManifests
+from app.consent import Access
 from app.doctor.watch import MirroringFaults
 from app.hub.hub import Hub
 from app.observability.copies import Copies
@@ -17,8 +17,6 @@ from app.observability.transfers import Transfers
 from app.operations.loads import Loads
 from app.operations.preheat import Preheats
 from app.operations.purge import Purges
-from app.reading.library import Library
-from app.reading.manifests import Manifests
 from app.routes.shortcut import Shortcut
 from app.server.certificates import Certificates
 from app.settings import Settings
@@ -38,8 +36,7 @@ class Node:
     settings: Settings
     version: str
     cache: ChunkCache
-    library: Library | ConsentedLibrary
-    manifests: Manifests | ConsentedManifests
+    access: Access
     hubs: Mapping[str, Hub]
     purges: Purges
     preheats: Preheats

@@ -242,10 +242,16 @@ class UpstreamOptions(Options):
         "HTTP_PROXY and NO_PROXY apply to upstreams, not to other nodes.",
         shown="the system's only",
     )
-    consent: Annotated[Literal["cluster", "upstream"], _AnyCase] = _option(
-        "cluster",
-        "Which clients may read private content from the cache: all that name its digest (cluster), or only those whose "
-        "own credential upstream accepts for it (upstream). A private tag always needs a credential.",
+    air_gapped: bool = _option(
+        False,
+        "If this node cannot reach a registry, answer with the last known tag at once. Otherwise containerd first tries "
+        "the registry itself, which takes 30 s if its packets are dropped.",
+    )
+    consent: Annotated[Literal["auto", "cluster", "upstream"], _AnyCase] = _option(
+        "auto",
+        "Which clients may read private content: those to which upstream gives it, with their own credential or "
+        "--registry-auth (auto); all that name its digest (cluster); or as auto, but without --registry-auth, and each "
+        "node asks about public content too (upstream).",
     )
     consent_ttl: Seconds = _option(
         "5m",

@@ -3,7 +3,8 @@
 Otherwise a thousand nodes that start at the same time would ask the registry a thousand times for the same tag, and registries limit
 requests. This module contains both the asking and the answering side.
 
-A manifest is verified by its digest, so one node (its home, see `home`) can fetch it for all. The resolution of a tag cannot be verified: a
+A manifest is verified by its digest, so one node (its home, see `home`) can fetch it for all. One node also asks whether content with a digest
+is public: it could read private content itself. The resolution of a tag cannot be verified: a
 node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes with the highest scores for a name
 (`home`) ask their own upstream, and the others accept a result on which two nodes agree. Without such a result, a node asks its own upstream.
 No node has to trust a single other node.
@@ -24,9 +25,10 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from app.concurrency.single_flight import look_at
+from app.consent import Access
 from app.content.digest import Digest
 from app.content.json_text import parsed
-from app.content.location import FileAtUrl, HubRequest, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.source import Named, Nobody
 from app.errors import ContentUnknown, PeerdError, SourceError, SourceUnavailable
@@ -117,6 +119,12 @@ class NameDelegate:
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
+    async def public_size(self, location: Requested) -> int | None:
+        """See `Delegate.public_size`."""
+        digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
+        document = await self._ask(str(digest), protocol.PUBLIC_PATH, _write(location))
+        return int(document) if document and document.isdigit() and len(document) < 20 else None
+
     async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
         for _ in range(UNREACHABLE_MAX if self.hops > 0 else 0):
             home = next_home(self.roster(), chunk_hash(what, 0), without=_current(self.silent))
@@ -125,9 +133,9 @@ class NameDelegate:
             try:
                 return await self._post(home, path, {**question, "hops": self.hops - 1})
             except NotThere as error:
-                log.debug("%s is the home of a manifest, but unreachable: %s", home.name, error)
+                log.debug("%s is the home of %s, but unreachable: %s", home.name, what, error)
             except SourceError as error:
-                log.debug("%s did not send a manifest: %s", home.name, error)
+                log.debug("%s did not answer %s for %s: %s", home.name, path, what, error)
                 break
         return None
 
@@ -161,7 +169,10 @@ def _current(names: dict[str, float]) -> Collection[str]:
 class NameRoutes:
     """The answering side, on the peer listener."""
 
-    def __init__(self, library: Library, manifests: Manifests, hubs: Iterable[Hub], further: NameDelegate) -> None:
+    def __init__(
+        self, library: Library, manifests: Manifests, hubs: Iterable[Hub], access: Access, further: NameDelegate
+    ) -> None:
+        self._access = access
         self._library = library
         self._manifests = manifests
         self._hubs = {hub.source.url: hub for hub in hubs}
@@ -173,6 +184,7 @@ class NameRoutes:
         return [
             Route(protocol.RESOLVE_PATH, _answering(self._resolve), methods=["POST"]),
             Route(protocol.MANIFEST_PATH, _answering(self._manifest), methods=["POST"]),
+            Route(protocol.PUBLIC_PATH, _answering(self._public), methods=["POST"]),
         ]
 
     async def _resolve(self, question: dict[str, Any]) -> bytes:
@@ -186,16 +198,25 @@ class NameRoutes:
                 if (hub := self._hubs.get(location.hub)) is None:
                     raise ContentUnknown(f"{location.hub} is not a hub of this node (--hub)")
                 found = await hub.resolve(location, delegate)
+            case BlobInRegistry():
+                raise TypeError("a blob has no name to resolve")
         return found.to_json().encode()
 
     async def _manifest(self, question: dict[str, Any]) -> bytes:
         location = _read(question)
         if not isinstance(location, ManifestInRegistry):
-            raise ValueError("not a manifest")  # noqa: TRY004 -- the document is invalid, not a type in this program
+            raise TypeError("not a manifest")
         found = await self._manifests.find(location, self._delegate(question))
         # So that the cache does not evict what only other nodes read here.
         found.entry.touch(0, found.entry.meta.chunks, self._library.cache.clock())
         return found.media_type.encode("latin-1") + b"\n" + found.data
+
+    async def _public(self, question: dict[str, Any]) -> bytes:
+        location = _read(question)
+        if isinstance(location, HubRequest):
+            raise TypeError("a request to a hub has no digest")
+        size = await self._access.public_size(location, self._delegate(question))
+        return b"" if size is None else b"%d" % size
 
     def _delegate(self, question: dict[str, Any]) -> NameDelegate | Nobody:
         hops = int(question["hops"])
@@ -230,10 +251,13 @@ def _answering(
     return handler
 
 
-def _write(location: Named) -> dict[str, str]:
+def _write(location: Named | Requested) -> dict[str, str]:
     """Encode a location. Clients' credentials are not sent. A signature inside a URL is, because the other node needs it to ask upstream."""
     if isinstance(location, FileAtUrl):
-        return {"url": location.url}
+        # Not as `url`: nodes that only know that field may answer with what upstream gave to a credential.
+        return {"file": location.url, **({"digest": str(location.digest)} if location.digest else {})}
+    if isinstance(location, BlobInRegistry):
+        return {"registry": location.registry, "repository": location.repository, "digest": str(location.digest)}
     if isinstance(location, HubRequest):
         return {"hub": location.hub, "target": location.target, "wants": location.wants}
     return {
@@ -244,9 +268,12 @@ def _write(location: Named) -> dict[str, str]:
     }
 
 
-def _read(question: dict[str, Any]) -> Named:
-    if "url" in question:
-        return FileAtUrl(str(question["url"]))
+def _read(question: dict[str, Any]) -> Named | Requested:
+    digest = Digest.parse(str(question["digest"])) if "digest" in question else None
+    if url := question.get("file") or question.get("url"):
+        return FileAtUrl(str(url), digest)
+    if digest is not None:
+        return BlobInRegistry(str(question["registry"]), str(question["repository"]), digest)
     if "hub" in question:
         wants: Literal["commit", "response"] = "commit" if question["wants"] == "commit" else "response"
         return HubRequest(str(question["hub"]), str(question["target"]), wants)

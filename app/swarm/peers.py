@@ -6,11 +6,11 @@ A chunk is only accepted if it has the checksum that the node sent with it.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol, TypeVar
 
 from app.cache import advertised
 from app.content.byte_range import ByteRange
@@ -28,6 +28,8 @@ from app.swarm.ranking import Conduct
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 ASKED_MAX = 4
 """How many nodes are asked for a document before upstream."""
@@ -165,14 +167,24 @@ class Peers:
             return None
 
     async def _ask(self, texts: Sequence[str], path: str) -> bytes | None:
-        """Get a document from a node that advertises any of `texts`. If a node is slow, the next is asked in addition."""
+        """Get a document from a node that advertises any of `texts`."""
+        return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self._document(member, path))
+
+    def holders(self, texts: Sequence[str], path: str) -> list[Member]:
+        """Return the nodes that advertise any of `texts`, in the order in which to ask them for `path`."""
         holders = {member.name: member for text in texts for member in self.gossip.holders(key_hash(text))}
-        members = self.conduct.order(holders.values(), path, zone=self.gossip.me.zone)[:ASKED_MAX]
-        asking: set[asyncio.Task[bytes | None]] = set()
+        return self.conduct.order(holders.values(), path, zone=self.gossip.me.zone)
+
+    async def first(
+        self, members: Sequence[Member], ask: Callable[[Member], Coroutine[Any, Any, T | None]]
+    ) -> T | None:
+        """Return the first result of `ask` that is not None. If a node is slow, the next is asked in addition."""
+        members = list(members)
+        asking: set[asyncio.Task[T | None]] = set()
         try:
             while members or asking:
                 if members:
-                    asking.add(asyncio.get_running_loop().create_task(self._document(members.pop(0), path)))
+                    asking.add(asyncio.get_running_loop().create_task(ask(members.pop(0))))
                 timeout = NEXT_SECONDS if members else None
                 done, asking = await asyncio.wait(asking, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:

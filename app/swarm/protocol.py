@@ -5,6 +5,8 @@
     GET  /contents/<key>/stat    JSON: size in bytes, and media type
     GET  /names/<identity>       JSON: the remembered resolution of a tag or URL
     POST /resolve                JSON: the current resolution of a tag or URL; POST /manifest: a manifest (`delegate`)
+    POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
+    GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
     POST /replaced               JSON: upstream has replaced this version of a file (`replaced`)
     POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines the documents of orders)
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
@@ -24,18 +26,18 @@ responses:
 All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`knowledge.write_bits`), if any, and
 `X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send.
 
-If a request to `/resolve` or `/manifest` contains `waits`, the response after a second is 202 as long as upstream has not answered: ask
+If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as upstream has not answered: ask
 again. Older nodes do not send `waits`, and get a single response.
 
-A request for a chunk never makes a node ask another one, so requests cannot loop. A request for a manifest may be forwarded, and says how
+A request for a chunk never makes a node ask another one, so requests cannot loop. A request to `/manifest` or `/public` may be forwarded, and says how
 many more times. Clients of this listener have presented a certificate of the cluster, or all listeners are on loopback (`--insecure-peers`).
-Credentials of clients are never sent to other nodes. A signature inside a URL is sent when another node is asked to resolve the URL, and that
+Credentials of clients are never sent to other nodes. With `--consent cluster`, a signature inside a URL is sent when another node is asked to resolve the URL, and that
 node keeps it only in memory.
 """
 
 import json
 from collections.abc import AsyncIterator
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from app.cache.layout import CHECKSUM_SIZE
 from app.content.json_text import parsed
@@ -59,6 +61,8 @@ ORDER_SIZE_MAX = 1 << 20
 
 RESOLVE_PATH = "/resolve"
 MANIFEST_PATH = "/manifest"
+PUBLIC_PATH = "/public"
+CONSENT_PATH = "/consent"
 REPLACED_PATH = "/replaced"
 PURGE_PATH = "/orders/purge"
 PULL_PATH = "/orders/bring"
@@ -93,6 +97,11 @@ def stat_path(key: ContentKey) -> str:
 def name_path(name: Name) -> str:
     """Return the path for the resolution of a name."""
     return f"/names/{name.identity}"
+
+
+def consent_path(key: ContentKey, scope: Name, host: str) -> str:
+    """Return the path for a node's report about content that is requested within a scope, at a host."""
+    return f"{CONSENT_PATH}/{quote(key.text, safe=':@')}?{urlencode({'scope': scope.identity, 'host': host})}"
 
 
 def progress_path(identity: str) -> str:

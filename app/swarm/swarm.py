@@ -260,7 +260,7 @@ class _ClusterView:
 
 def _keys(content: Content) -> Iterator[ContentKey]:
     """Yield the keys under which nodes may have this blob, the verified one first."""
-    if content.digest is not None:
+    if content.digest is not None and content.key.names_digest:
         yield ContentKey.of_digest(content.digest)
     if content.digest is None or content.key != ContentKey.of_digest(content.digest):
         yield content.key

@@ -48,6 +48,11 @@ class CredentialFile:
         self._path = path
         self._helpers = CredentialHelpers()
 
+    @property
+    def is_absent(self) -> bool:
+        """Whether there is no file, so that `find` finds nothing."""
+        return self._path is None
+
     def check(self) -> None:
         """Read the file once and warn about entries that cannot be used; raises ValueError for a file that cannot. Blocks on the disk."""
         if self._path is None:

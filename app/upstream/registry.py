@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Mapping
 from dataclasses import replace
 
+from app import docker_hub
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.manifest_document import (
@@ -21,7 +22,7 @@ from app.content.source import ManifestStat
 from app.errors import BadRequest, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.api_root import ApiRoots, Sign, api_roots
 from app.upstream.body import content_length, refuse_encoded
-from app.upstream.config import RegistryNames, is_host_of, normal_repository
+from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.control import ControlClient
 from app.upstream.exchange import Answer, Hop, Send, ask, failure, refusal_text
 from app.upstream.first_look import RANGE_OF_ONE_BYTE
@@ -51,8 +52,18 @@ class Registry:
         self._api_roots = ApiRoots(patience.clock)
         self._login_failures = RecentFailures(patience.clock, needs_login)
 
-    def blob_url(self, location: BlobInRegistry) -> UpstreamUrl:
-        """The URL of a blob. Never blocks; raises UpstreamForbidden or BadRequest."""
+    def is_trusted(self, registry: str) -> bool:
+        """Whether the operator has named a registry, or it is Docker Hub. Any client may have set up another one."""
+        name = normal_registry(registry)
+        return name in self._names.listed() or name == docker_hub.NAME
+
+    async def node_secret(self, location: BlobInRegistry | ManifestInRegistry) -> str | None:
+        """Identifies this node's credentials for a location; None if it has none. Raises the errors of `url`."""
+        repository = normal_repository(location.registry, location.repository)
+        return await self._tokens.node_secret(Asker(location.registry, self.url(location), repository))
+
+    def url(self, location: BlobInRegistry | ManifestInRegistry) -> UpstreamUrl:
+        """The URL of a blob or manifest. Never blocks; raises UpstreamForbidden or BadRequest."""
         roots = self._roots(location)
         return self._url(self._api_roots.known(roots) or roots[0], location)
 
@@ -68,12 +79,14 @@ class Registry:
     async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
         """The current manifest of `location`, by HEAD, or by GET if the response to HEAD does not describe one.
 
-        `alone` as in `ask_for_blob`.
+        A registry that `is_trusted` does not accept must send the manifest: it could name the digest of one that it
+        does not have. `alone` as in `ask_for_blob`.
         """
-        answer = await self._ask_for_manifest("HEAD", location, alone=alone)
-        # A registry without HEAD answers 405 or 400, and the proxies of Harbor and Nexus 404 until the first GET.
-        if answer.status == 200 and (stat := _stat_of_headers(answer.headers)) is not None:
-            return stat
+        if self.is_trusted(location.registry):
+            answer = await self._ask_for_manifest("HEAD", location, alone=alone)
+            # A registry without HEAD answers 405 or 400, and the proxies of Harbor and Nexus 404 until the first GET.
+            if answer.status == 200 and (stat := _stat_of_headers(answer.headers)) is not None:
+                return stat
         body, media_type = await self.manifest(location, alone=alone)
         algorithm = location.reference.algorithm if isinstance(location.reference, Digest) else "sha256"
         return ManifestStat(Digest.of(body, algorithm), media_type, len(body), body)
@@ -85,8 +98,7 @@ class Registry:
         """
         answer = await self._ask_for_manifest("GET", location, alone=alone)
         if 400 <= answer.status < 500 and answer.status not in (404, 408, 410):
-            # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. Do not treat it as an outage, during which
-            # all clients get remembered tags.
+            # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. That is no outage.
             raise UpstreamRefused(refusal_text(answer, str(location)), status=answer.status)
         if answer.status != 200:
             raise failure(answer, str(location))
@@ -157,9 +169,7 @@ class Registry:
         repository = normal_repository(location.registry, location.repository)
         node = Asker(location.registry, url, repository)
         if location.authorization is None:
-            # containerd sends the first request for each layer without a credential.
-            repository_url = url.origin, url.target.rsplit("/", 2)[0]
-            return await self._login_failures.ask(repository_url, lambda: self._ask_as(node, send, waiting))
+            return await self._ask_without_client(node, send, waiting)
         try:
             return await self._ask_as(replace(node, own=location.authorization), send, waiting)
         except UpstreamRefused as error:
@@ -177,7 +187,12 @@ class Registry:
         """
         repository = normal_repository(location.registry, location.repository)
         asker = Asker(location.registry, url, repository, location.authorization, alone=True)
-        return await self._ask_as(asker, send, waiting)
+        return await (self._ask_without_client if asker.own is None else self._ask_as)(asker, send, waiting)
+
+    async def _ask_without_client(self, asker: Asker, send: Send, waiting: Waiting) -> tuple[Hop, Answer]:
+        """Remember a 401 for the whole repository: containerd's first request for each layer has no credential."""
+        key = asker.url.origin, asker.url.target.rsplit("/", 2)[0], asker.alone
+        return await self._login_failures.ask(key, lambda: self._ask_as(asker, send, waiting))
 
     async def _ask_as(self, asker: Asker, send: Send, waiting: Waiting) -> tuple[Hop, Answer]:
         """Send a request with the credentials of `asker`.

@@ -13,13 +13,14 @@ from functools import partial
 from typing import Self, assert_never
 
 from app.content.byte_range import ByteRange
-from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
 from app.errors import (
     ContentChanged,
     PeerdError,
     RangesUnsupported,
     SourceUnavailable,
+    UpstreamDown,
     UpstreamUnavailable,
 )
 from app.http1 import Response
@@ -64,6 +65,8 @@ class UpstreamSource:
         patience: Patience,
     ) -> None:
         self._registry = registry
+        self.is_trusted = registry.is_trusted
+        self.node_secret = registry.node_secret
         self._blob_store = blob_store
         self.hub_api = hub_api
         self._locations = locations
@@ -173,6 +176,24 @@ class UpstreamSource:
         key = ("GET", self._seal.of(location))
         return await self._missing.ask(key, lambda: self._registry.manifest(location))
 
+    async def is_down(self, location: Requested, seconds: float) -> bool:
+        """Whether upstream has an outage: it accepts no connection within `seconds`, or answers 5xx.
+
+        Sends one request without a credential, because a client could choose one that makes upstream fail.
+        """
+        connected = asyncio.Event()
+        try:
+            url = self._blob_store.url(location) if isinstance(location, FileAtUrl) else self._registry.url(location)
+            async with asyncio.timeout(seconds):
+                answer = await self._client.send(
+                    "HEAD", Hop(url), headers={}, body_bytes_max=0, on_connected=connected.set
+                )
+        except TimeoutError:
+            return not connected.is_set()
+        except PeerdError as error:
+            return isinstance(error, UpstreamDown)
+        return answer.status >= 500 and answer.status != 501  # 501: the server does not support HEAD.
+
     async def fetch_all(self, location: Location, sink: Sink, *, encoding: str | None = None) -> None:
         """Write a whole file of unknown size to `sink`.
 
@@ -280,7 +301,7 @@ class UpstreamSource:
         """Request a blob or file, and remember its location. `alone` as in `stat`."""
         match location:
             case BlobInRegistry():
-                origin = self._registry.blob_url(location)
+                origin = self._registry.url(location)
                 return await self._locations.ask(
                     location, origin, lambda: self._registry.ask_for_blob(location, send, waiting, alone=alone)
                 )

@@ -166,12 +166,22 @@ class Tokens:
             return [own] if own is not None or not asker.alone else []
         if asker.alone:
             return [None]
+        # Anonymous last, so that public images work even if the node's credential has expired.
+        return [*await self._of_node(asker), None]
+
+    async def node_secret(self, asker: Asker) -> str | None:
+        """A text that identifies the node's credentials for `asker`; None if it has none."""
+        found = await self._of_node(asker)
+        return " ".join(one.identity_token or one.basic for one in found) or None
+
+    async def _of_node(self, asker: Asker) -> Sequence[Credential]:
+        if self._credentials.is_absent:
+            return []
         found = await self._find(asker.url.netloc, asker.url.repository)
         # Only if the host has no entry, so that a mirror that refuses its own password does not get the one for Docker Hub.
         if not found and asker.registry is not None:
             found = await self._find(asker.registry, asker.repository)
-        # Anonymous last, so that public images work even if the node's credential has expired.
-        return [*found, None]
+        return found
 
     async def _find(self, registry: str, repository: str) -> Sequence[Credential]:
         async with self._lookups:

@@ -110,8 +110,10 @@ peerd:
     tagTTL: ""
     # --mirror-timeout
     mirrorTimeout: ""
-    # cluster or upstream
-    consent: cluster
+    # --air-gapped
+    airGapped: false
+    # --consent: auto, cluster or upstream
+    consent: auto
     # --consent-ttl
     consentTTL: ""
 

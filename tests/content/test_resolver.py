@@ -1,124 +1,124 @@
-"""Resolving a tag when upstream does not respond."""
+"""For how long and for whom resolutions are reused, and which one is the last known."""
 
-import asyncio
-import gc
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from app.cache.layout import Layout
 from app.cache.name_table import NameTable
-from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
+from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
-from app.errors import SourceLied, UpstreamUnavailable
-from app.reading import resolver
-from app.reading.resolver import Told
+from app.content.source import Nobody
+from app.errors import ContentUnknown, PeerdError, UpstreamDown
+from app.reading.resolver import Resolver
 
+TAG = ManifestInRegistry("reg.test", "app", "v1")
 NAME = Name.of_tag("reg.test", "app", "v1")
-CACHED = Resolution(size=3, digest=Digest.parse(f"sha256:{'0' * 64}"), media_type="application/json")
+OLD, NEW, OTHER = (Resolution(3, Digest.of(text)) for text in (b"old", b"new", b"other"))
+TTL = 30.0
 
 
-class Peers:
-    """Peers that have cached the resolution of `NAME`."""
+@dataclass
+class World:
+    """A clock, upstream's answer, and a resolver."""
 
-    async def find(self, keys: object) -> None:
-        return None
+    folder: Path
+    now: float = 1000.0
+    answer: Resolution | PeerdError = OLD
+    asked: int = 0
+    catalogues: list[object] = field(default_factory=list)
 
-    async def resolve(self, name: Name) -> Resolution | None:
-        return CACHED if name == NAME else None
+    def __post_init__(self) -> None:
+        table = NameTable(Layout(self.folder), limit=3)
+        self.resolver = Resolver(
+            table, self.catalogues, ttl_seconds=TTL, credential_ttl_seconds=10, clock=lambda: self.now
+        )
+
+    async def ask(self) -> Resolution:
+        self.asked += 1
+        if isinstance(self.answer, PeerdError):
+            raise self.answer
+        return self.answer
+
+    async def resolve(self, name: Name = NAME, **arguments) -> Resolution:
+        return await self.resolver.resolve(name, TAG, self.ask, **{"delegate": Nobody(), **arguments})
 
 
-async def test_resolution_of_a_peer_replaces_a_failing_upstream(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@dataclass(frozen=True)
+class Knows:
+    """A delegate or a catalogue with one resolution."""
+
+    resolution: Resolution
+
+    async def resolve(self, *_: object) -> Resolution:
+        return self.resolution
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> World:
+    return World(tmp_path)
+
+
+@pytest.mark.parametrize(("credential", "seconds"), [(None, TTL), ("Bearer a", 10)])
+async def test_resolution_is_reused_for_its_time_to_live(world: World, credential: str | None, seconds: float) -> None:
+    assert await world.resolve(credential=credential) == OLD
+    world.answer, world.now = NEW, world.now + seconds - 0.01
+    assert await world.resolve(credential=credential) == OLD
+    world.now += 0.02
+    assert await world.resolve(credential=credential) == NEW
+
+
+@pytest.mark.parametrize(("first", "second"), [("a", "b"), ("a", None), (None, "a")])
+async def test_resolution_is_not_reused_for_another_credential(
+    world: World, first: str | None, second: str | None
 ) -> None:
-    """The later error of upstream must be retrieved, because asyncio logs a traceback otherwise."""
-    monkeypatch.setattr(resolver, "UPSTREAM_PATIENCE_SECONDS", 0.05)
-    loop_errors: list[dict[str, Any]] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: loop_errors.append(context))
-    failed = asyncio.Event()
-
-    async def ask() -> Told:
-        try:
-            await asyncio.Event().wait()
-        except asyncio.CancelledError:  # Like anyio, if the connection fails at the same moment.
-            failed.set()
-        raise UpstreamUnavailable("connection refused")
-
-    async with Tasks() as tasks:
-        names = resolver.Resolver(NameTable(Layout(tmp_path)), [Peers()], ttl_seconds=60, tasks=tasks)
-        assert await names.resolve(NAME, ask) == CACHED
-    await failed.wait()
-    await asyncio.sleep(0)
-    gc.collect()
-    assert loop_errors == []
+    await world.resolve(credential=first)
+    world.answer = NEW
+    assert (await world.resolve(credential=second), await world.resolve(credential=first)) == (NEW, OLD)
 
 
-async def test_late_answer_of_upstream_is_remembered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The client gets the known version, but the next one gets the new version."""
-    monkeypatch.setattr(resolver, "UPSTREAM_PATIENCE_SECONDS", 0.05)
-    moved, comes = Resolution(size=4, digest=Digest.parse(f"sha256:{'1' * 64}")), asyncio.Event()
-
-    async def ask() -> Told:
-        await comes.wait()
-        return moved, None
-
-    async with Tasks() as tasks:
-        names = resolver.Resolver(NameTable(Layout(tmp_path)), [Peers()], ttl_seconds=60, tasks=tasks)
-        assert await names.resolve(NAME, ask) == CACHED
-        comes.set()
-        async with asyncio.timeout(10):
-            while tasks:
-                await asyncio.sleep(0)
-        found = await names.resolve(NAME, ask)
-        assert found.digest == moved.digest
+async def test_failure_of_upstream_is_raised_although_a_resolution_is_stored(world: World) -> None:
+    await world.resolve()
+    world.answer, world.now = UpstreamDown("connection refused"), world.now + TTL
+    with pytest.raises(UpstreamDown):
+        await world.resolve()
+    assert await world.resolver.last_known(NAME) == OLD
 
 
-async def test_resolution_of_a_peer_without_manifest_is_ignored(tmp_path: Path) -> None:
-    async def ask() -> Told:
-        raise SourceLied("upstream responds 200 with a web page instead of a manifest")
+async def test_age_at_the_delegate_counts(world: World) -> None:
+    delegate, world.answer = Knows(replace(OLD, seen_at=world.now - 20)), NEW
+    assert (await world.resolve(delegate=delegate), world.asked) == (OLD, 0)
+    world.now += 11
+    assert (await world.resolve(delegate=delegate), world.asked) == (NEW, 1)
+
+
+@pytest.mark.parametrize(("credential", "left"), [(None, None), ("wrong", OLD)])
+async def test_only_an_anonymous_404_deletes_a_name(world: World, credential: str | None, left: Resolution) -> None:
+    await world.resolve()
+    world.answer, world.now = ContentUnknown("404"), world.now + TTL
+    with pytest.raises(ContentUnknown):
+        await world.resolve(credential=credential)
+    assert await world.resolver.last_known(NAME) == left
+
+
+async def test_last_known_is_the_newest_that_is_usable(world: World) -> None:
+    """containerd may have pulled a newer image past this node."""
 
     async def usable(resolution: Resolution) -> bool:
-        return resolution != CACHED
+        return resolution != OTHER
 
-    table = NameTable(Layout(tmp_path))
-    with pytest.raises(SourceLied):
-        await resolver.Resolver(table, [Peers()], ttl_seconds=60, tasks=Tasks()).resolve(NAME, ask, usable=usable)
-    assert table.get(NAME) is None
-    assert await resolver.Resolver(table, [Peers()], ttl_seconds=60, tasks=Tasks()).resolve(NAME, ask) == CACHED
-
-
-@pytest.mark.parametrize("ttl_seconds", [0.0, 0.05])
-async def test_upstream_is_asked_again_after_a_failure(tmp_path: Path, ttl_seconds: float) -> None:
-    """With `--tag-ttl 0` at the next request."""
-    moved, is_away = Resolution(size=4, digest=Digest.parse(f"sha256:{'1' * 64}")), True
-
-    async def ask() -> Told:
-        if is_away:
-            raise UpstreamUnavailable("connection refused")
-        return moved, None
-
-    names = resolver.Resolver(NameTable(Layout(tmp_path)), [Peers()], ttl_seconds=ttl_seconds, tasks=Tasks())
-    assert await names.resolve(NAME, ask) == CACHED
-    is_away = False
-    await asyncio.sleep(2 * ttl_seconds)
-    assert await names.resolve(NAME, ask) == moved
+    await world.resolve()
+    world.catalogues += [Knows(replace(OTHER, seen_at=world.now + 2)), Knows(replace(NEW, seen_at=world.now - 1))]
+    assert await world.resolver.last_known(NAME, usable) == OLD
+    world.catalogues.append(Knows(replace(NEW, seen_at=world.now + 1)))
+    assert await world.resolver.last_known(NAME, usable) == world.resolver.remembered(NAME) == NEW
 
 
-async def test_no_more_resolutions_are_remembered_than_the_table_has(tmp_path: Path) -> None:
+async def test_no_more_resolutions_are_remembered_than_the_table_has(world: World) -> None:
     """With a long `--tag-ttl`, a client that reads a million files would fill the memory."""
-    asked = 0
-
-    async def ask() -> Told:
-        nonlocal asked
-        asked += 1
-        return CACHED, None
-
-    names = resolver.Resolver(NameTable(Layout(tmp_path), limit=3), [], ttl_seconds=3600, tasks=Tasks())
     tags = [Name.of_tag("reg.test", "app", f"v{number}") for number in range(10)]
     for tag in tags:
-        assert await names.resolve(tag, ask) == CACHED
-    assert len(names._believed._cache) == 3
-    assert await names.resolve(tags[-1], ask) == CACHED
-    assert asked == 10
+        await world.resolve(tag)
+    assert [await world.resolver.fresh(tag) for tag in tags] == [None] * 7 + [OLD] * 3

@@ -160,12 +160,14 @@ spec:
               fieldPath: metadata.namespace
         - name: PEERD_NODE
           value: http://127.0.0.1:30000
+        - name: PEERD_AIR_GAPPED
+          value: 'false'
         - name: PEERD_CACHE_DIR
           value: /var/lib/peerd
         - name: PEERD_CACHE_SIZE
           value: 10GiB
         - name: PEERD_CONSENT
-          value: cluster
+          value: auto
         - name: PEERD_CONTAINERD_CONFIG
           value: /etc/containerd/config.toml
         - name: PEERD_CONTAINERD_CONTENT_DIR

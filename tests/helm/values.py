@@ -81,6 +81,7 @@ MATRIX: dict[str, dict[str, Any]] = {
                 "caConfigMap": "upstream-ca",
                 "tagTTL": "1m",
                 "mirrorTimeout": "2s",
+                "airGapped": True,
                 "consent": "upstream",
                 "consentTTL": 90,
             },

@@ -50,8 +50,9 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_upstream_refused": ("counter", {"reason": set(UPSTREAM_REFUSALS)}),
     "peerd_consents": (
         "counter",
-        {"answer": {"given", "refused", "unknown"}, "source": {"memory", "upstream"}},
+        {"answer": {"given", "refused", "unknown"}, "source": {"memory", "peer", "upstream"}},
     ),
+    "peerd_stale_responses": ("counter", {"kind": {"file", "model", "tag"}}),
     "peerd_certificate_expiry_timestamp_seconds": ("gauge", {}),
     "peerd_tasks": ("gauge", {}),
     "peerd_node_door_exposed": ("gauge", {}),

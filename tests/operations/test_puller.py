@@ -10,6 +10,7 @@ from typing import cast
 import pytest
 
 from app.cache.layout import Meta
+from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -20,8 +21,7 @@ from app.operations import puller as puller_module
 from app.operations.documents import PullOrder
 from app.operations.pull_job import PullJob
 from app.operations.puller import Puller
-from app.reading.library import Found, Library, Readable
-from app.reading.manifests import Manifests
+from app.reading.library import Found, Readable
 from tests.content.core import CHUNK, Conduct, FakeSource, Heart, good, heart, pattern, read
 
 DATA = pattern(5 * CHUNK + 1)
@@ -59,8 +59,7 @@ async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
         library = OneFile(it)
         puller = Puller(
             it.cache,
-            cast("Library", library),
-            cast("Manifests", None),
+            cast("Access", library),
             {},
             registry_hosts=(),
             is_announced=lambda _: False,
@@ -97,8 +96,7 @@ async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkey
     async with heart(tmp_path, [FakeSource(DATA)], quota=8 * CHUNK) as it:
         puller = Puller(
             it.cache,
-            cast("Library", TwoFiles(it)),
-            cast("Manifests", None),
+            cast("Access", TwoFiles(it)),
             {},
             registry_hosts=(),
             is_announced=lambda _: False,
@@ -112,8 +110,8 @@ async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkey
 
 async def test_a_bug_fails_the_pull_but_not_its_preheat(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with heart(tmp_path, []) as it:
-        library = cast("Library", None)  # Calling its methods raises AttributeError.
-        puller = Puller(it.cache, library, cast("Manifests", None), {}, registry_hosts=(), is_announced=lambda _: False)
+        library = cast("Access", None)  # Calling its methods raises AttributeError.
+        puller = Puller(it.cache, library, {}, registry_hosts=(), is_announced=lambda _: False)
         job = PullJob(PullOrder("1", ("http://upstream.test/file",)))
         await puller.pull(job)
         assert "internal error" in (job.progress.error or "")
@@ -136,8 +134,7 @@ async def test_pull_from_nodes_waits_for_the_announcement(tmp_path: Path) -> Non
         library = OnlyOnNodes(it)
         puller = Puller(
             it.cache,
-            cast("Library", library),
-            cast("Manifests", None),
+            cast("Access", library),
             {},
             registry_hosts=("upstream.test",),
             is_announced=lambda _: library.is_announced,

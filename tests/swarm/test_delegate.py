@@ -11,6 +11,7 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small import store
 from app.concurrency.threads import Threads
+from app.consent import Access
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
@@ -133,7 +134,9 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
 
         now += 1
         library = cast("Library", SimpleNamespace(cache=cache))
-        routes = NameRoutes(library, cast("RealManifests", Manifests()), (), cast("NameDelegate", None))
+        routes = NameRoutes(
+            library, cast("RealManifests", Manifests()), (), cast("Access", None), cast("NameDelegate", None)
+        )
         question = {"registry": "reg.test", "repository": "team/app", "reference": "v1", "hops": 0}
         assert await routes._manifest(question) == b"type\n" + data
         cache.limit = 5000

@@ -10,7 +10,6 @@ import pytest
 
 from app.cache.hashing import checksum_of
 from app.cache.name_table import NameTable
-from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
@@ -28,7 +27,7 @@ def listener_of(it: Heart) -> PeerListener:
     return PeerListener(
         it.cache,
         it.flights,
-        Resolver(NameTable(it.cache.layout), [], ttl_seconds=60.0, tasks=Tasks()),
+        Resolver(NameTable(it.cache.layout), [], ttl_seconds=60.0),
         admission=Admission(uploads_max=16, rate_max=None, clock=time.monotonic),
         leases=Leases(),
         threads=it.threads,

@@ -275,6 +275,7 @@ Empty ones are omitted.
   "PEERD_TAG_TTL" $p.upstream.tagTTL
   "PEERD_PULL_THROUGH" $p.upstream.pullThrough
   "PEERD_UPSTREAM_DENY_UNLISTED" $p.upstream.denyUnlisted
+  "PEERD_AIR_GAPPED" $p.upstream.airGapped
   "PEERD_CONSENT" $p.upstream.consent
   "PEERD_CONSENT_TTL" $p.upstream.consentTTL
   "PEERD_MIRROR_TIMEOUT" $p.upstream.mirrorTimeout

@@ -1,0 +1,425 @@
+"""The one place that decides whether a client may read a blob, a manifest, a file or a model.
+
+Upstream is asked with each identity that counts for the client: none, the client's credential, and this node's. The
+first consent is enough. If some request gets no answer, `rule.without_upstream` decides by what nodes have recorded.
+"""
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial, reduce
+from typing import Generic, Literal, Protocol, TypeVar
+
+from app.concurrency.single_flight import SingleFlight
+from app.consent.memory import ConsentMemory, Granted
+from app.consent.outages import NoAnswer, Outages, Substitute
+from app.consent.records import Records
+from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Standing, Verdict, without_upstream
+from app.content.key import ContentKey
+from app.content.keyed_hash import KeyedHash
+from app.content.location import FileAtUrl, Requested
+from app.content.names import Name
+from app.content.source import Delegate
+from app.errors import (
+    ContentUnknown,
+    PeerdError,
+    SourceLied,
+    UpstreamDown,
+    UpstreamRefused,
+    UpstreamUnavailable,
+    anew,
+)
+from app.reading.fingerprints import Fingerprints
+from app.upstream import challenges
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+REFUSED_SECONDS = 2.0
+"""How long a refusal is repeated without a request. Clients retry at once, but new rights should take effect soon."""
+
+STRICT_REFUSED_SECONDS, STRICT_PUBLIC_SECONDS = 30.0, 3600.0
+"""With `--consent upstream`: the same; and how long public content is served while upstream does not answer."""
+
+ANONYMOUS_SECONDS = 2.0
+"""How long to wait for an anonymous request if a credential can be tried next. It may be waiting after a 429."""
+
+StaleKind = Literal["tag", "file", "model"]
+
+
+class WrongSize(SourceLied):
+    """Upstream's consent is for something else than the content, such as a page that asks for a login."""
+
+
+@dataclass(frozen=True, slots=True)
+class Version(Generic[T]):
+    """Content that could be served for a request.
+
+    Attributes:
+        key: identifies it in records; None if it is not stored.
+        open: finds it. Gets the size that upstream consented to, if any, and raises WrongSize for another one.
+        size: as upstream has just reported it.
+        age_seconds: how long ago upstream named it.
+    """
+
+    key: ContentKey | None
+    open: Callable[[int | None], Awaitable[T]]
+    size: int | None = None
+    age_seconds: float = 0.0
+    standing: Standing = Standing.UNKNOWN
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Subject(Generic[T]):
+    """A client's request.
+
+    Attributes:
+        location: at upstream, without `Authorization`.
+        scope: see `Name.of_scope`.
+        client: what the client has presented.
+        identities: with which to ask upstream, in order; `client` is among them.
+        node: returns the identity of this node's own credentials, if they count and there are any. It comes last.
+        ask: asks upstream with an identity. Raises UpstreamRefused or ContentUnknown if upstream refuses.
+        fixed: the content, if it was requested by digest. The gate then remembers consent; otherwise `ask` does.
+        last_known: for other content, the version that an identity may have got before.
+        stale_kind: the label for such a version in the metric.
+        is_trusted: whether the host's word is enough to make the content public under all names.
+        is_open_in_outage: whether all clients get it during an outage.
+    """
+
+    location: Requested
+    scope: Name
+    client: Identity
+    identities: Sequence[Identity]
+    ask: Callable[[Identity], Awaitable[Version[T]]]
+    node: Callable[[], Awaitable[Identity | None]] | None = None
+    fixed: Version[T] | None = None
+    last_known: Callable[[Identity], Awaitable[Version[T] | None]] | None = None
+    stale_kind: StaleKind | None = None
+    is_trusted: bool = True
+    is_open_in_outage: bool = False
+
+
+class Witnesses(Protocol):
+    """Other nodes, which have records too."""
+
+    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
+        """The report of one node that has the content, or of several if `thorough`."""
+
+
+class Tally(Protocol):
+    """Counts decisions."""
+
+    def consent(self, answer: str, source: str) -> None:
+        """Upstream's answer was `given`, `refused` or `unknown`, and came from `memory`, a `peer` or `upstream`."""
+
+    def served_stale(self, kind: StaleKind) -> None:
+        """A client got an old version, because upstream did not answer."""
+
+
+class Gate:
+    """Applies the rule. With `Mode.UPSTREAM`, neither records nor other nodes count, only this node's own answers."""
+
+    def __init__(
+        self,
+        mode: Mode,
+        records: Records,
+        outages: Outages,
+        *,
+        witnesses: Witnesses | None,
+        delegate: Delegate,
+        fingerprints: Fingerprints,
+        tally: Tally,
+        ttl_seconds: float,
+        clock: Callable[[], float],
+    ) -> None:
+        self.mode = mode
+        self.ttl_seconds = ttl_seconds
+        self._is_strict = mode is Mode.UPSTREAM
+        self._records = records
+        self._outages = outages
+        self._witnesses = witnesses
+        self._delegate = delegate
+        self._fingerprints = fingerprints
+        self._tally = tally
+        self._clock = clock
+        self._memory = ConsentMemory(clock)
+        self._hash = KeyedHash()
+        self._asking_nodes: SingleFlight[object, int | None] = SingleFlight()
+
+    async def admit(self, subject: Subject[T]) -> T:
+        """Open the content if the client may read it.
+
+        Raises:
+            UpstreamRefused, ContentUnknown: upstream's refusal of this client.
+            UpstreamError, SourceLied: upstream gave no usable answer, and nothing allows the client to read it.
+            PeerdError: the errors of `Version.open`.
+        """
+        # Before looking for this node's credentials, which may run a credential helper.
+        if (opened := await self._open_remembered(subject, [ANONYMOUS])) is not None:
+            return opened
+        if subject.node is not None and (node := await subject.node()) is not None:
+            subject = replace(subject, identities=[*subject.identities, node])
+        if (opened := await self._open_remembered(subject, set(subject.identities) - {ANONYMOUS})) is not None:
+            return opened
+        request = self._seal(subject, subject.client)
+        return await self._outages.answer(
+            request, subject.location, partial(self._ask_all, subject), partial(self._substitute, subject)
+        )
+
+    async def public_size(self, subject: Subject[T], delegate: Delegate) -> int | None:
+        """For another node: the size of content with a digest, if it is public. Raises upstream's errors."""
+        version = (
+            self._remembered(subject, ANONYMOUS)
+            or await self._public_at_nodes(subject, delegate)
+            or await self._ask_upstream(subject, ANONYMOUS)
+        )
+        await self._record_grant(subject, ANONYMOUS, version)
+        return version.size
+
+    async def is_shared_with_host(self, subject: Subject[T], key: ContentKey, size: int | None) -> bool:
+        """See `Report.is_shared_with_host`. Other nodes are only asked if this one does not know."""
+        if self._records.report(key, subject.scope, subject.location.host).is_shared_with_host(size):
+            return True
+        return (await self._report(subject, key)).is_shared_with_host(size)
+
+    def record_refusal(self, scope: Name, key: ContentKey | None, refusal: UpstreamRefused) -> None:
+        """Record that upstream has refused an anonymous request."""
+        schemes = {one.scheme for one in challenges(refusal.challenge)}
+        self._records.put(scope, Record(is_private=True, is_refused=True, wants_password=schemes == {"basic"}))
+        self._record_private(key)
+
+    def served_stale(self, kind: StaleKind, what: object, age_seconds: float, reason: PeerdError) -> None:
+        """Count and log an old version."""
+        self._tally.served_stale(kind)
+        log.warning("serving the last known version of %s, from %.0f s ago: %s", what, age_seconds, reason)
+
+    # Upstream's answers
+
+    def _remembered(self, subject: Subject[T], identity: Identity) -> Version[T] | None:
+        """Content with a digest, with the size for which an identity has consent without a request."""
+        if (fixed := subject.fixed) is None or fixed.key is None:
+            return None
+        if identity == ANONYMOUS and not self._is_strict:
+            return _public(subject, fixed, self._records.get(fixed.key))
+        granted = self._memory.get(self._seal(subject, identity), self.ttl_seconds)
+        return replace(fixed, size=granted.size) if isinstance(granted, Granted) else None
+
+    async def _open_remembered(self, subject: Subject[T], identities: Iterable[Identity]) -> T | None:
+        for identity in identities:
+            if (version := self._remembered(subject, identity)) is not None:
+                with suppress(WrongSize):
+                    opened = await version.open(version.size)
+                    self._tally.consent("given", "memory")
+                    return opened
+        return None
+
+    async def _ask_all(self, subject: Subject[T]) -> T:
+        """Ask with one identity after the other. Raises upstream's refusal of the client, or NoAnswer."""
+        identities = subject.identities
+        if self._is_strict or self._records.get(subject.scope).is_private:
+            identities = sorted(identities, key=lambda one: one == ANONYMOUS)
+        errors: dict[Identity, PeerdError] = {}
+        for identity in identities:
+            is_hurried = identity == ANONYMOUS != identities[-1]
+            try:
+                return await self._ask(subject, identity, ANONYMOUS_SECONDS if is_hurried else None)
+            except _NoConsent as failed:
+                errors[identity] = failed.error
+        if any(isinstance(error, UpstreamUnavailable | SourceLied) for error in errors.values()):
+            raise NoAnswer(errors[subject.client], is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
+        raise errors[subject.client]
+
+    async def _ask(self, subject: Subject[T], identity: Identity, seconds: float | None) -> T:
+        """Get consent for one identity within `seconds`, and open the content. Raises _NoConsent."""
+        deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
+        if identity == ANONYMOUS:
+            public = await _within(deadline, self._public_at_nodes(subject, self._delegate))
+            if public is not None:
+                with suppress(WrongSize):
+                    return await self._accept(subject, identity, public)
+        version = await _within(deadline, self._ask_upstream(subject, identity))
+        if identity == ANONYMOUS and subject.fixed is not None and len(subject.identities) > 1:
+            # The response may be a login page. Its size must not become that of content to which a credential leads.
+            version = replace(subject.fixed, size=version.size)
+        try:
+            opened = await self._accept(subject, identity, version)
+        except WrongSize as error:
+            raise _NoConsent(error) from None
+        if identity == ANONYMOUS:
+            self._records.put(subject.scope, Record())
+        return opened
+
+    async def _public_at_nodes(self, subject: Subject[T], delegate: Delegate) -> Version[T] | None:
+        """Content with a digest, if a node that has it knows it to be public, or its home, which asks for all nodes."""
+        fixed = subject.fixed
+        if fixed is None or (key := fixed.key) is None or self._is_strict or self._recent_refusal(subject, ANONYMOUS):
+            return None
+
+        async def ask() -> int | None:
+            report = await self._report(subject, key, thorough=False)
+            if (public := _public(subject, fixed, report.content)) is not None:
+                return public.size
+            return None if report.scope.is_refused else await delegate.public_size(subject.location)
+
+        if (size := await self._asking_nodes.ask((self._seal(subject, ANONYMOUS), delegate), ask)) is None:
+            return None
+        self._tally.consent("given", "peer")
+        return replace(fixed, size=size)
+
+    def _recent_refusal(self, subject: Subject[T], identity: Identity) -> UpstreamRefused | None:
+        """A 404 does not count, because the content may be pushed at any moment."""
+        seconds = min(self.ttl_seconds, STRICT_REFUSED_SECONDS if self._is_strict else REFUSED_SECONDS)
+        decision = self._memory.get(self._seal(subject, identity), seconds)
+        return decision if isinstance(decision, UpstreamRefused) else None
+
+    async def _ask_upstream(self, subject: Subject[T], identity: Identity) -> Version[T]:
+        """Get upstream's consent for an identity, and remember its answer. Raises its errors."""
+        if (refusal := self._recent_refusal(subject, identity)) is not None:
+            self._tally.consent("refused", "memory")
+            raise anew(refusal)
+        # The time before the request: upstream may revoke the credential while it answers.
+        seal, began = self._seal(subject, identity), self._clock()
+        try:
+            version = await subject.ask(identity)
+        except (UpstreamRefused, ContentUnknown) as error:
+            self._tally.consent("refused", "upstream")
+            self._memory.put(seal, anew(error), requested_at=began)
+            if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
+                self.record_refusal(subject.scope, subject.fixed.key if subject.fixed else None, error)
+            raise
+        except PeerdError:
+            self._tally.consent("unknown", "upstream")
+            raise
+        answered_at = self._clock() - version.age_seconds
+        self._tally.consent("given", "upstream" if answered_at >= began else "memory")
+        self._memory.put(seal, Granted(version.key, version.size), requested_at=min(began, answered_at))
+        return version
+
+    async def _accept(self, subject: Subject[T], identity: Identity, version: Version[T]) -> T:
+        """Open content to which upstream consents. Private content is recorded as such before it is fetched."""
+        if identity != ANONYMOUS:
+            self._record_private(subject.scope)
+            self._record_private(version.key)
+        value = await version.open(version.size)
+        await self._record_grant(subject, identity, version)
+        return value
+
+    def _record_private(self, what: ContentKey | Name | None) -> None:
+        if what is not None and not (record := self._records.get(what)).is_private:
+            self._records.put(what, record | Record(is_private=True))
+
+    async def _record_grant(self, subject: Subject[T], identity: Identity, version: Version[T]) -> None:
+        if version.key is not None and not self._is_strict:
+            is_public = identity == ANONYMOUS and subject.is_trusted
+            grantee = PUBLIC if is_public else await self._grantee(subject, identity)
+            self._records.put(version.key, self._records.get(version.key).granted(grantee, version.size))
+
+    # Without an answer
+
+    async def _substitute(self, subject: Subject[T]) -> Substitute[T] | None:
+        """What the client gets if upstream does not answer: the version that needs the least evidence of an outage."""
+        found: list[Substitute[T]] = []
+        reports: dict[ContentKey, Report] = {}
+        for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
+            seal = self._seal(subject, identity)
+            if isinstance(self._memory.get(seal), PeerdError):
+                continue
+            version = await subject.last_known(identity) if subject.last_known else subject.fixed
+            if version is None or (key := version.key) is None:
+                continue
+            if self._is_strict:
+                verdict = self._strict_verdict(seal, identity, key)
+            else:
+                reports[key] = reports.get(key) or await self._report(subject, key)
+                verdict = await self._verdict(subject, identity, version, reports[key])
+            if verdict is not None:
+                found.append(Substitute(partial(self._serve, subject, version, verdict.size), verdict.needs_outage))
+                if not verdict.needs_outage:
+                    return found[-1]
+        if subject.is_open_in_outage and subject.fixed is not None:
+            found.append(Substitute(partial(self._serve, subject, subject.fixed, None), needs_outage=True))
+        scopes = [self._records.get(subject.scope), *(report.scope for report in reports.values())]
+        if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
+            found.append(Substitute(_ask_for_password, needs_outage=True, is_reusable=False))
+        return found[0] if found else None
+
+    async def _report(self, subject: Subject[T], key: ContentKey, *, thorough: bool = True) -> Report:
+        """What this node and those that have the content know about it."""
+        scope, host = subject.scope, subject.location.host
+        others = await self._witnesses.reports(key, scope, host, thorough=thorough) if self._witnesses else ()
+        return reduce(Report.__or__, others, self._records.report(key, scope, host))
+
+    def _strict_verdict(self, seal: bytes, identity: Identity, key: ContentKey) -> Verdict | None:
+        seconds = max(self.ttl_seconds, STRICT_PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
+        granted = self._memory.get(seal, seconds)
+        return Verdict(granted.size) if isinstance(granted, Granted) and granted.key == key else None
+
+    async def _verdict(
+        self, subject: Subject[T], identity: Identity, version: Version[T], report: Report
+    ) -> Verdict | None:
+        if identity != ANONYMOUS and not report.content.grants:
+            return None  # No need to compute a fingerprint.
+        grantee = await self._grantee(subject, identity)
+        is_anonymous, is_fixed = identity == ANONYMOUS, subject.fixed is not None
+        return without_upstream(report, grantee, version.standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
+
+    async def _serve(self, subject: Subject[T], version: Version[T], size: int | None, reason: PeerdError) -> T:
+        value = await version.open(size)
+        if subject.stale_kind is not None:
+            self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
+        return value
+
+    # Identities
+
+    def _seal(self, subject: Subject[T], identity: Identity) -> bytes:
+        """A keyed hash of what is requested and with which identity."""
+        location = subject.location
+        what = (
+            type(location).__name__,
+            subject.stale_kind,
+            location.url if isinstance(location, FileAtUrl) else str(location),
+        )
+        return self._hash.of(repr((what, identity.secret, identity.signature, identity.is_node)))
+
+    async def _grantee(self, subject: Subject[T], identity: Identity) -> str:
+        secret = identity.secret and await self._fingerprints.of(identity.secret, subject.location.host)
+        return _grantee(subject.scope, secret, identity.signature)
+
+
+class _NoConsent(Exception):
+    """Upstream has refused one identity, or not answered. Errors of opening the content are not among these."""
+
+    def __init__(self, error: PeerdError) -> None:
+        self.error = error
+
+
+async def _within(deadline: float | None, answer: Awaitable[T]) -> T:
+    """Wait for an answer until a time of the event loop. Raises _NoConsent."""
+    try:
+        async with asyncio.timeout_at(deadline):
+            return await answer
+    except TimeoutError:
+        raise _NoConsent(UpstreamUnavailable("upstream did not answer an anonymous request in time")) from None
+    except (UpstreamRefused, ContentUnknown, UpstreamUnavailable, SourceLied) as error:
+        raise _NoConsent(error) from None
+
+
+def _public(subject: Subject[T], fixed: Version[T], record: Record) -> Version[T] | None:
+    """Content with a digest, if the record has consent for anonymous requests in the subject's scope."""
+    grantee = next((one for one in (PUBLIC, _grantee(subject.scope)) if one in record.grants), None)
+    return None if grantee is None else replace(fixed, size=record.grants[grantee])
+
+
+async def _ask_for_password(reason: PeerdError) -> T:
+    """Repeat upstream's challenge, because containerd sends a password only after one."""
+    raise UpstreamRefused(f"{reason}, and the content needs a credential", status=401, challenge='Basic realm="peerd"')
+
+
+def _grantee(scope: Name, fingerprint: str | None = None, signature: str | None = None) -> str:
+    """Identifies an identity within a scope. A signature is too long to be guessed, so it needs no fingerprint."""
+    return hashlib.sha256(repr((scope.identity, fingerprint, signature)).encode()).hexdigest()[:32]

@@ -1,0 +1,219 @@
+"""Decides how long to wait for upstream if something from memory could be served instead.
+
+A slow upstream is not an absent one, and a client can cause both delays and 429s. So a request that takes long is only
+given up if a second one, without a credential, gets no connection or a 5xx. It continues meanwhile, so that its answer
+is known to the next client.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from app.concurrency.single_flight import look_at
+from app.concurrency.tasks import Tasks
+from app.content.location import Requested
+from app.errors import PeerdError, UpstreamUnavailable
+
+T = TypeVar("T")
+
+SUSPICION_SECONDS, PROBE_SECONDS = 1.0, 2.0
+"""After the first time without an answer, a connection must succeed within the second. Together they are less than
+`--mirror-timeout`, so that pulls work if packets to the registry are dropped."""
+
+KNOWN_SUSPICION_SECONDS, KNOWN_PROBE_SECONDS = 0.05, 0.5
+"""The same, for a host that has just been found down."""
+
+KNOWN_SECONDS = 60.0
+"""How long an outage counts as known, unless upstream answers."""
+
+SILENT_SECONDS = 8.0
+"""How long to wait for an upstream that accepts connections but does not answer. huggingface_hub gives up after ten."""
+
+REUSE_SECONDS = 5.0
+"""How long at most a substitute is served without asking upstream again."""
+
+REMEMBERED_MAX = 4096
+
+BACKGROUND_MAX = 256
+"""How many requests continue without a client."""
+
+
+class NoAnswer(Exception):
+    """Upstream has neither consented nor refused. `error` is for the client."""
+
+    def __init__(self, error: PeerdError, *, is_outage: bool) -> None:
+        super().__init__(str(error))
+        self.error = error
+        self.is_outage = is_outage
+
+
+@dataclass(frozen=True, slots=True)
+class Substitute(Generic[T]):
+    """What can be served without upstream's answer.
+
+    Attributes:
+        serve: returns it; gets the reason, for the log.
+        needs_outage: whether it may be served only during an outage, or after any failure.
+        silent_seconds: after this time without an answer it is served too, unless it `needs_outage`.
+        is_reusable: whether the same request may get it again for some seconds, without new evidence.
+    """
+
+    serve: Callable[[PeerdError], Awaitable[T]]
+    needs_outage: bool
+    silent_seconds: float = SILENT_SECONDS
+    is_reusable: bool = True
+
+
+class Outages:
+    """Races requests to upstream against their substitutes.
+
+    Args:
+        is_down: whether the upstream of a location has an outage, found out within the given seconds.
+        tasks: owns the requests.
+        ttl_seconds: limits the reuse of a substitute.
+        clock: in seconds.
+    """
+
+    def __init__(
+        self,
+        is_down: Callable[[Requested, float], Awaitable[bool]],
+        *,
+        tasks: Tasks,
+        ttl_seconds: float,
+        clock: Callable[[], float],
+    ) -> None:
+        self._is_down = is_down
+        self._tasks = tasks
+        self._down_hosts: _Recent[bool] = _Recent(KNOWN_SECONDS, clock)
+        self._clock = clock
+        self._hung: _Recent[bool] = _Recent(KNOWN_SECONDS, clock)
+        self._served: _Recent[tuple[Substitute[Any], PeerdError]] = _Recent(min(REUSE_SECONDS, ttl_seconds), clock)
+        self._without_client = 0
+
+    async def answer(
+        self,
+        request: Hashable,
+        location: Requested,
+        ask: Callable[[], Awaitable[T]],
+        find_substitute: Callable[[], Awaitable[Substitute[T] | None]],
+    ) -> T:
+        """The result of `ask`, or else of its substitute.
+
+        `request` identifies what is asked, with the credential. `ask` raises NoAnswer if a substitute may be served;
+        without one, the error within it is raised.
+        """
+        substitute: Substitute[T] | None
+        if (served := self._served.get(request)) is not None:
+            substitute, reason = served
+        else:
+            asking = asyncio.get_running_loop().create_task(self._ask(request, location, ask), name=f"ask {location}")
+            asking.add_done_callback(look_at)
+            try:
+                if (given_up := await self._give_up(asking, request, location, find_substitute)) is None:
+                    return await asyncio.shield(asking)
+                substitute, reason = given_up
+            except NoAnswer as failure:
+                substitute, reason = await find_substitute(), failure.error
+                if substitute is None or (
+                    substitute.needs_outage and not (failure.is_outage or await self._probe(location))
+                ):
+                    raise reason from None
+            finally:
+                self._continue(asking)
+            if substitute.is_reusable:
+                self._served.put(request, (substitute, reason))
+        return await substitute.serve(reason)
+
+    async def _ask(self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]]) -> T:
+        began = self._clock()
+        try:
+            value = await ask()
+        except NoAnswer as failure:
+            if self._clock() - began >= SILENT_SECONDS:
+                self._hung.put(request, failure.is_outage)
+            raise
+        except PeerdError:
+            self._answered(request, location)
+            raise
+        self._answered(request, location)
+        return value
+
+    def _answered(self, request: Hashable, location: Requested) -> None:
+        self._down_hosts.discard(location.host)
+        self._hung.discard(request)
+        self._served.discard(request)
+
+    async def _give_up(
+        self,
+        asking: asyncio.Task[T],
+        request: Hashable,
+        location: Requested,
+        find_substitute: Callable[[], Awaitable[Substitute[T] | None]],
+    ) -> tuple[Substitute[T], PeerdError] | None:
+        """The substitute and the reason for it, if it is to be served before `asking` ends."""
+        is_known = self._down_hosts.get(location.host)
+        seconds = KNOWN_SUSPICION_SECONDS if is_known else SUSPICION_SECONDS
+        await asyncio.wait({asking}, timeout=seconds)
+        if asking.done() or (substitute := await find_substitute()) is None or asking.done():
+            return None
+        # A server that accepts connections and hangs is only known to be down after a request has timed out.
+        was_outage = None if is_known else self._hung.get(request)
+        if substitute.needs_outage:
+            if not (was_outage or await self._probe(location)):
+                return None
+        elif was_outage is None and substitute.silent_seconds > seconds and not await self._probe(location):
+            await asyncio.wait({asking}, timeout=substitute.silent_seconds - seconds)
+        return None if asking.done() else (substitute, UpstreamUnavailable(f"{location.host} does not answer"))
+
+    async def _probe(self, location: Requested) -> bool:
+        seconds = KNOWN_PROBE_SECONDS if self._down_hosts.get(location.host) else PROBE_SECONDS
+        if is_down := await self._is_down(location, seconds):
+            self._down_hosts.put(location.host, is_down)
+        else:
+            self._down_hosts.discard(location.host)
+        return is_down
+
+    def _continue(self, asking: asyncio.Task[T]) -> None:
+        """Let a request for which no client waits any more come to its end, unless there are too many."""
+
+        async def wait() -> None:
+            await asyncio.wait({asking})
+
+        def ended(asking: asyncio.Task[T], _waiting: object) -> None:
+            self._without_client -= 1
+            asking.cancel()
+
+        if asking.done() or self._without_client >= BACKGROUND_MAX:
+            asking.cancel()
+            return
+        self._without_client += 1
+        self._tasks.create_task(wait(), name=asking.get_name()).add_done_callback(partial(ended, asking))
+
+
+class _Recent(Generic[T]):
+    """Values that expire after `seconds`."""
+
+    def __init__(self, seconds: float, clock: Callable[[], float]) -> None:
+        self._seconds = seconds
+        self._clock = clock
+        self._values: OrderedDict[Hashable, tuple[float, T]] = OrderedDict()
+
+    def get(self, key: Hashable) -> T | None:
+        self._expire()
+        return self._values[key][1] if key in self._values else None
+
+    def put(self, key: Hashable, value: T) -> None:
+        self.discard(key)
+        self._values[key] = self._clock() + self._seconds, value
+        self._expire()
+
+    def discard(self, key: Hashable) -> None:
+        self._values.pop(key, None)
+
+    def _expire(self) -> None:
+        values, now = self._values, self._clock()
+        while values and (len(values) > REMEMBERED_MAX or next(iter(values.values()))[0] <= now):
+            values.popitem(last=False)

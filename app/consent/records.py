@@ -1,0 +1,101 @@
+"""Stores what upstream has answered about content and scopes, so that it is known after a restart and to other nodes."""
+
+import hashlib
+import logging
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+
+from app.cache.chunk_cache import ChunkCache
+from app.cache.table import Table
+from app.consent.rule import Record, Report
+from app.content.digest import Digest
+from app.content.key import ContentKey, common_name
+from app.content.names import Name
+from app.upstream import normal_registry
+
+log = logging.getLogger(__name__)
+
+RECORDS_MAX = 20_000
+"""Beyond this, the oldest records are deleted, except those of content that this node has: without its record, private
+content would count as unknown."""
+
+IN_MEMORY_MAX = 1024
+"""The latest records, which are also all that a node has if its disk refuses them."""
+
+_OWN_DOCUMENTS = "application/vnd.peerd."
+
+
+class Records:
+    """The records of one node. `repositories` returns the blobs that containerd has in each repository."""
+
+    def __init__(
+        self, cache: ChunkCache, repositories: Callable[[], Mapping[Name, set[Digest]]], *, limit: int = RECORDS_MAX
+    ) -> None:
+        self._cache = cache
+        self._repositories = repositories
+        self._table = Table(cache.layout.consents(), cache.layout.consent)
+        self._limit = self._next_trim = limit
+        self._latest: OrderedDict[str, Record] = OrderedDict()
+
+    def get(self, subject: ContentKey | Name) -> Record:
+        """The record of content or of a scope; an empty one if there is none."""
+        identity = _identity(subject)
+        if (record := self._latest.get(identity)) is not None:
+            self._latest.move_to_end(identity)
+            return record
+        try:
+            text = self._table.read(identity)
+            return Record() if text is None else self._hold(identity, Record.model_validate_json(text))
+        except (OSError, ValueError):
+            return Record(is_private=True)
+
+    def put(self, subject: ContentKey | Name, record: Record) -> None:
+        """Replace a record."""
+        if record == self.get(subject):
+            return
+        identity = _identity(subject)
+        try:
+            self._table.write(identity, self._hold(identity, record).model_dump_json(exclude_defaults=True))
+        except OSError as error:
+            log.warning("could not save upstream's consent: %s", error)
+        if len(self._table) > self._next_trim:
+            self._table.trim(self._limit - self._limit // 10, keep=self._of_held_content())
+            self._next_trim = max(self._limit, len(self._table) + self._limit // 10)
+
+    def report(self, key: ContentKey, scope: Name, host: str) -> Report:
+        """What this node knows about content that is requested within `scope`, at `host`."""
+        digest = Digest.parse(common_name(key.text)) if key.names_digest else None
+        keys = [key] if digest is None else [key, ContentKey.of_unverified(digest, host)]
+        return Report(
+            content=self.get(key),
+            scope=self.get(scope),
+            is_from_host=any(self._is_from(one, host) for one in keys),
+            is_in_scope=digest in self._repositories().get(scope, ()),
+        )
+
+    def _is_from(self, key: ContentKey, host: str) -> bool:
+        entry = self._cache.get(key)
+        if entry is None or not entry.owned or not (entry.present or entry.whole):
+            return False
+        # What a model hub has said is stored by its digest too, but it is nothing that the host serves.
+        is_content = not (entry.meta.media_type or "").startswith(_OWN_DOCUMENTS)
+        return is_content and normal_registry(entry.meta.source) == normal_registry(host)
+
+    def _hold(self, identity: str, record: Record) -> Record:
+        self._latest[identity] = record
+        self._latest.move_to_end(identity)
+        if len(self._latest) > IN_MEMORY_MAX:
+            self._latest.popitem(last=False)
+        return record
+
+    def _of_held_content(self) -> set[str]:
+        repositories = self._repositories()
+        digests = {entry.meta.digest for entry in self._cache}.union(*repositories.values())
+        keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
+        return {_identity(one) for one in keys} | {_identity(one) for one in repositories}
+
+
+def _identity(subject: ContentKey | Name) -> str:
+    if isinstance(subject, Name):
+        return subject.identity
+    return hashlib.sha256(common_name(subject.text).encode()).hexdigest()

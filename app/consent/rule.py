@@ -1,0 +1,159 @@
+"""What nodes know about upstream's consent, and who may read content while upstream does not answer. Pure."""
+
+from dataclasses import dataclass, field
+from enum import Enum, StrEnum, auto
+from typing import Final
+
+from pydantic import BaseModel, ConfigDict
+
+PUBLIC: Final = "public"
+"""The grantee of content that upstream gave to an anonymous request."""
+
+GRANTS_MAX: Final = 64
+"""For each content, the latest ones are kept. Every pull with a registry's token adds one."""
+
+
+class Mode(StrEnum):
+    """The values of `--consent`."""
+
+    CLUSTER = "cluster"
+    AUTO = "auto"
+    UPSTREAM = "upstream"
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """What a request presents to upstream.
+
+    Attributes:
+        secret: the client's `Authorization`, or a text that identifies the node's own credentials.
+        signature: the query of a signed URL.
+        is_node: whether `secret` is the node's.
+    """
+
+    secret: str | None = field(default=None, repr=False)
+    signature: str | None = field(default=None, repr=False)
+    is_node: bool = False
+
+    @property
+    def authorization(self) -> str | None:
+        """The client's `Authorization`, if it is presented."""
+        return None if self.is_node else self.secret
+
+
+ANONYMOUS: Final = Identity()
+
+
+class Record(BaseModel):
+    """What upstream has answered about some content, or about a scope (`Name.of_scope`). Stored and sent to peers.
+
+    Attributes:
+        is_private: whether upstream refused an anonymous request, or a credential was used to get it.
+        is_refused: of a scope: whether upstream refused the last anonymous request.
+        wants_password: of a scope: whether that refusal asked for `Basic`. Unlike a token, a password stays the same
+            between pulls, so it can be recognised during an outage.
+        grants: of content: the size that upstream reported, by grantee: PUBLIC, or a hash of a scope and an identity.
+            A page that asks for a login may have status 200, but it has another size than the content.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    is_private: bool = False
+    is_refused: bool = False
+    wants_password: bool = False
+    grants: dict[str, int | None] = {}
+
+    def granted(self, grantee: str, size: int | None) -> "Record":
+        """This record with another grant. The oldest ones are dropped, but never PUBLIC."""
+        grants = {**self.revoked(grantee).grants, grantee: size}
+        surplus = [one for one in grants if one != PUBLIC][:-GRANTS_MAX]
+        return self.model_copy(update={"grants": {one: grants[one] for one in grants if one not in surplus}})
+
+    def revoked(self, grantee: str) -> "Record":
+        """This record without a grant."""
+        return self.model_copy(update={"grants": {one: size for one, size in self.grants.items() if one != grantee}})
+
+    def __or__(self, other: "Record") -> "Record":
+        """What two nodes know together."""
+        return Record(
+            is_private=self.is_private or other.is_private,
+            is_refused=self.is_refused or other.is_refused,
+            wants_password=self.wants_password or other.wants_password,
+            grants=other.grants | self.grants,
+        )
+
+
+class Report(BaseModel):
+    """What one or several nodes know about content that a client requests within a scope, at a host.
+
+    Attributes:
+        is_from_host: whether a cache has the content from that host. It does not know from which repository.
+        is_in_scope: whether a containerd has the content in an image of that repository.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    content: Record = Record()
+    scope: Record = Record()
+    is_from_host: bool = False
+    is_in_scope: bool = False
+
+    def __or__(self, other: "Report") -> "Report":
+        """What two nodes know together."""
+        return Report(
+            content=self.content | other.content,
+            scope=self.scope | other.scope,
+            is_from_host=self.is_from_host or other.is_from_host,
+            is_in_scope=self.is_in_scope or other.is_in_scope,
+        )
+
+    def is_shared_with_host(self, size: int | None) -> bool:
+        """Whether the host may vouch for what nodes have, with this size, even if any client may have set it up."""
+        return self.is_from_host or self.is_in_scope or (PUBLIC, size) in self.content.grants.items()
+
+
+class Standing(Enum):
+    """What the place in which content is stored says about it."""
+
+    PUBLIC = auto()
+    PRIVATE = auto()
+    UNKNOWN = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """A client may read content without upstream's answer.
+
+    Attributes:
+        size: the content must have this size, unless it is None.
+        needs_outage: whether only during an outage. A 429 or a slow response is none, and a client can cause both.
+    """
+
+    size: int | None = None
+    needs_outage: bool = False
+
+
+def without_upstream(
+    report: Report, grantee: str, standing: Standing, *, is_anonymous: bool, is_fixed: bool
+) -> Verdict | None:
+    """Whether a grantee may read content about which upstream gives no answer; None if not.
+
+    `is_fixed`: whether the content was requested by its digest. It then stays public, while a file or a model is public
+    only until upstream refuses an anonymous request for it.
+    """
+    content, scope = report.content, report.scope
+    if not is_anonymous:
+        return Verdict(content.grants[grantee]) if grantee in content.grants else None
+    if is_fixed or not scope.is_refused:
+        for one in (PUBLIC, grantee):
+            if one in content.grants:
+                return Verdict(content.grants[one])
+        if standing is Standing.PUBLIC:
+            return Verdict()
+    # Imported images, and what older versions have cached, are served under the names that they came by. Otherwise a
+    # client could name any digest at a registry that does not exist. A layer of a private image can also be in an
+    # imported one.
+    is_at_origin = report.is_in_scope or (report.is_from_host and not content.is_private)
+    if standing is Standing.UNKNOWN and is_at_origin and not scope.is_private:
+        return Verdict(needs_outage=True)
+    return None

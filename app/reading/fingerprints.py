@@ -1,0 +1,41 @@
+"""Fingerprints of credentials that are the same on all nodes and after a restart.
+
+They are stored and exchanged, and a credential may be a weak password. So they are salted and slow to compute, like
+those in /etc/shadow.
+"""
+
+import asyncio
+import hashlib
+from collections import OrderedDict
+
+from app.content.keyed_hash import KeyedHash
+
+ITERATIONS = 100_000
+"""Of PBKDF2-HMAC-SHA256; some tens of milliseconds, once for each credential. Stored fingerprints depend on it."""
+
+REMEMBERED_MAX = 4096
+
+
+class Fingerprints:
+    """Computes one fingerprint at a time, in a thread, and remembers the latest ones."""
+
+    def __init__(self) -> None:
+        self._hash = KeyedHash()
+        self._known: OrderedDict[bytes, str] = OrderedDict()
+        self._turn = asyncio.Lock()
+
+    async def of(self, secret: str, host: str) -> str:
+        """The fingerprint, in hexadecimal, of a secret that is presented to `host`."""
+        key = self._hash.of(f"{host} {secret}")
+        if key not in self._known:
+            async with self._turn:
+                if key not in self._known:
+                    self._known[key] = await asyncio.to_thread(_stretched, secret, host)
+                    if len(self._known) > REMEMBERED_MAX:
+                        self._known.popitem(last=False)
+        self._known.move_to_end(key)
+        return self._known[key]
+
+
+def _stretched(secret: str, host: str) -> str:
+    return hashlib.pbkdf2_hmac("sha256", secret.encode(), f"peerd {host.lower()}".encode(), ITERATIONS).hex()

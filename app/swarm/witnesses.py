@@ -1,0 +1,88 @@
+"""Exchanges what nodes have recorded about upstream's consent. Contains both sides of the protocol.
+
+Nodes that have some content have asked upstream about it, and so has its home. So a new node need not ask whether it is
+public, and knows during an outage that it is private.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from concurrent.futures import Executor
+from dataclasses import dataclass
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from app.cache import advertised
+from app.consent import Records, Report
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.names import Name
+from app.errors import BadRequest, SourceError
+from app.swarm import protocol
+from app.swarm.asking import Answer
+from app.swarm.home import Roster, chunk_hash, homes
+from app.swarm.peer_client import Declined, PeerClient
+from app.swarm.peers import ASKED_MAX, Peers
+from peerd_gossip import Member
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeWitnesses:
+    """The asking side; see `app.consent.gate.Witnesses`."""
+
+    peers: Peers
+    roster: Callable[[], Roster]
+    client: PeerClient
+    executor: Executor
+
+    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
+        """See `Witnesses.reports`."""
+        path, keys = protocol.consent_path(key, scope, host), [key]
+        if key.names_digest:
+            digest = Digest.parse(key.text)
+            keys += [ContentKey.of_unverified(digest, host), ContentKey.of_private(digest, host)]
+        holders = self.peers.holders(
+            [text for one in keys for text in (advertised.whole(one), advertised.stretch(one, 0))], path
+        )
+        # Many nodes may have a layer in other images than the requested one.
+        in_scope = set(self.peers.holders([advertised.name(scope.identity)], path))
+        holders = sorted(holders, key=lambda member: member not in in_scope)[:ASKED_MAX]
+        if not thorough:
+            reports = [await self.peers.first(holders, lambda member: self._report(member, path, is_holder=False))]
+        else:
+            roster = self.roster()
+            members = {*holders, *homes(roster, chunk_hash(key.text, 0))} - {roster.me}
+            reports = await asyncio.gather(*(self._report(one, path, is_holder=one in holders) for one in members))
+        return [report for report in reports if report is not None]
+
+    async def _report(self, member: Member, path: str, *, is_holder: bool) -> Report | None:
+        loop = asyncio.get_running_loop()
+        try:
+            document = await loop.run_in_executor(self.executor, self.client.get_document, member, path)
+            return Report.model_validate_json(document)
+        except Declined as declined:
+            # An older version, which keeps no records and serves its content under any name.
+            return Report(is_from_host=True) if is_holder and declined.answer is Answer.LACKS else None
+        except SourceError as error:
+            log.debug("%s: %s", member.name, error)
+        except ValueError as error:
+            log.warning("%s sent an invalid report about consent: %s", member.name, error)
+        return None
+
+
+def consent_route(records: Records) -> Route:
+    """The answering side."""
+
+    async def handler(request: Request) -> Response:
+        try:
+            key, scope = ContentKey(request.path_params["key"]), Name(request.query_params["scope"])
+            report = records.report(key, scope, request.query_params["host"])
+        except (KeyError, BadRequest) as error:
+            return Response(f"invalid request: {error}", 400)
+        return Response(report.model_dump_json(exclude_defaults=True), media_type="application/json")
+
+    return Route(f"{protocol.CONSENT_PATH}/{{key}}", handler)
