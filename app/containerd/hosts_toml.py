@@ -1,8 +1,11 @@
 """Adds peerd to the text of a `hosts.toml` as its first host, and removes it again. Pure.
 
-containerd tries the hosts in the order of the file, and then its `server` (docs/hosts.md in containerd). peerd adds one
-block between two comments. There is only one place in a TOML file where this changes no other byte: after the last key
-that is outside of all tables, and before the first table.
+containerd tries the hosts in the order of the file, and then its `server` (docs/hosts.md in containerd). peerd adds
+blocks between two comments. There is only one place in a TOML file where the first changes no other byte: after the
+last key that is outside of all tables, and before the first table.
+
+Only containerd knows whether it can reach the registry: it may have a proxy that peerd lacks. So the first host never
+answers with an old tag. At the end of the file follow the registry, and peerd again as the host that may.
 
     ca = "/etc/ssl/corp.pem"            original
     # peerd begins: …
@@ -14,12 +17,19 @@ that is outside of all tables, and before the first table.
 
     [host."http://127.0.0.1:5000".header]
     OCI-Namespace = "ghcr.io"
+    Cache-Control = "max-stale=0"
 
     # peerd ends.
     # Our cache.                        original
     [host."https://cache.example"]
+    # peerd begins: …
+    [host."https://ghcr.io"]            with the settings of `server`
+    …
+    [host."http://127.0.0.1:5000/v2"]   the same API under another name, with Cache-Control = "max-stale"
+    …
+    # peerd ends.
 
-So `remove(install(text, …)) == text` for every text without such a block, and administrators' files keep their comments
+So `remove(install(text, …)) == text` for every text without such blocks, and administrators' files keep their comments
 and their order. Before the result is returned, it is parsed and compared with the intended settings.
 """
 
@@ -45,6 +55,9 @@ containerd 2.1 and newer know this setting. 1.6 and 1.7 ignore unknown keys and 
 
 # A node reads its mirror files every 30 seconds, and parsing takes milliseconds. Each registry has up to four texts.
 _CACHE_SIZE = 4096
+
+_SERVER_KEYS = ("ca", "client", "skip_verify", "override_path", "dial_timeout", "header")
+"""The settings of `server`, which are outside of all tables."""
 
 _BEGIN = (
     '# peerd begins: written by "peerd hosts install", taken out by "peerd hosts restore"; changes in here are lost.\n'
@@ -121,25 +134,19 @@ def install(text: str, mirror: Mirror) -> str:
     settings = parse(base)
     if mirror.url in settings.get("host", {}):
         return base
+    root, first, last = _root_keys(mirror, settings), *_added_hosts(mirror, settings)
     position = _end_of_root(base)
-    block = _block(mirror, settings)
     before, after = base[:position], base[position:]
-    lacks_line_end = before != "" and not before.endswith("\n")
-    installed = (
-        before
-        + ("\n" if lacks_line_end else "")
-        + _BEGIN
-        + (_NO_LINE_END if lacks_line_end else "")
-        + block
-        + _END
-        + after
-    )
-    _check(installed, _expected(settings, mirror), mirror)
+    if after and last:
+        installed = _with_block(_with_block(before, root, first) + after, {}, last)
+    else:
+        installed = _with_block(before, root, first | last) + after
+    _check(installed, {**settings, **root, "host": first | settings.get("host", {}) | last}, mirror)
     return installed
 
 
 def remove(text: str) -> str:
-    """Return `text` without peerd's block and without a byte-order mark, if it has them."""
+    """Return `text` without peerd's blocks and without a byte-order mark, if it has them."""
     text = text.removeprefix(_BYTE_ORDER_MARK)
     while (block := _find_block(text)) is not None:
         begin, end = block
@@ -254,18 +261,20 @@ def _find_block(text: str) -> tuple[re.Match[str], re.Match[str]] | None:
     return None
 
 
-def _block(mirror: Mirror, settings: dict[str, Any]) -> str:
+def _with_block(text: str, root: dict[str, Any], hosts: dict[str, Any]) -> str:
+    """`text`, followed by a block with these keys outside of all tables, and these hosts."""
     document = tomlkit.document()
-    for key, value in _root_keys(mirror, settings).items():
+    for key, value in root.items():
         document.add(key, tomlkit.item(value))
     super_table = tomlkit.table(is_super_table=True)
-    for url, keys in _added_hosts(mirror, settings).items():
+    for url, keys in hosts.items():
         host = tomlkit.table()
         for key, value in keys.items():
             host.add(key, tomlkit.item(value))
         super_table.add(url, host)
     document.add("host", super_table)
-    return tomlkit.dumps(document) + "\n"
+    begin = _BEGIN if text == "" or text.endswith("\n") else f"\n{_BEGIN}{_NO_LINE_END}"
+    return f"{text}{begin}{tomlkit.dumps(document)}\n{_END}"
 
 
 def _root_keys(mirror: Mirror, settings: dict[str, Any]) -> dict[str, Any]:
@@ -274,34 +283,66 @@ def _root_keys(mirror: Mirror, settings: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in keys.items() if value and key not in settings}
 
 
-def _added_hosts(mirror: Mirror, settings: dict[str, Any]) -> dict[str, Any]:
-    """peerd, and the registry again if its URL has a path.
+def _added_hosts(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The hosts to add before those of the file, and after them."""
+    keys, again = {**settings, **_root_keys(mirror, settings)}, f"{mirror.url}/v2"
+    other_root, never = _other_root(mirror, settings, keys), {"Cache-Control": "max-stale=0"}
+    if again not in settings.get("host", {}):
+        if (registry := _registry_host(mirror, keys)) is not None:
+            # A `server` with `v2` in its path is the same as its other root.
+            last = {url: host for url, host in registry.items() if url not in other_root}
+            last[again] = _own_keys(mirror, {"Cache-Control": "max-stale"})
+            return {mirror.url: _own_keys(mirror, never), **other_root}, last
+        if "server" not in keys:
+            # The file cannot name the registry, so peerd redirects containerd there.
+            return {mirror.url: _own_keys(mirror, never | {"Prefer": "redirect"})}, {again: _own_keys(mirror, {})}
+    return {mirror.url: _own_keys(mirror, {}), **other_root}, {}
 
-    containerd looks for the API of `server` at `/path/v2/`, but Harbor and GitLab have it at `/v2/path/`. Like peerd itself, it must try both. The
-    administrator's own hosts would come after this one, so it is only added to a file without any.
+
+def _registry_host(mirror: Mirror, keys: dict[str, Any]) -> dict[str, Any] | None:
+    """The file's `server` as a host, so that another can follow it; empty if it is one already.
+
+    None if that is impossible: `_default` is for many registries, and containerd 1.6 cannot read `]` in a host.
     """
-    hosts = {mirror.url: _host_keys(mirror)}
+    server, copied = keys.get("server"), {key: keys[key] for key in _SERVER_KEYS if key in keys}
+    if server is None and mirror.registry is not None:
+        # containerd's defaults for a registry on this machine, the only kind for which peerd names no `server`.
+        is_https = ":" not in mirror.registry or mirror.registry.endswith(":443")
+        server, copied = f"{'https' if is_https else 'http'}://{mirror.registry}", copied | {"skip_verify": True}
+    if not isinstance(server, str) or not server or "]" in server or server == mirror.url:
+        return None
+    if (existing := keys.get("host", {}).get(server)) is not None:
+        return {} if _resolves(existing) else None
+    return {server: {"capabilities": ["pull", "resolve"], **copied}} if _resolves(keys) else {}
+
+
+def _resolves(keys: Any) -> bool:
+    """Whether containerd asks a host with these settings for tags."""
+    capabilities = keys.get("capabilities") if isinstance(keys, dict) else None
+    return not capabilities or {"pull", "resolve"} <= set(re.findall(r"\w+", str(capabilities).lower()))
+
+
+def _other_root(mirror: Mirror, settings: dict[str, Any], keys: dict[str, Any]) -> dict[str, Any]:
+    """The registry at its other root, if its URL has a path.
+
+    containerd looks for the API of `server` at `/path/v2/`, but Harbor and GitLab have it at `/v2/path/`. Like peerd
+    itself, it must try both. The administrator's own hosts would come after this one, so it is only added to a file
+    without any.
+    """
     server = urlsplit(mirror.server or "")
     has_other_root = server.path.strip("/") and not server.path.endswith("/v2")
-    if has_other_root and "]" not in server.netloc and not {"server", "host"} & settings.keys():
-        path = server.path if "v2" in server.path.split("/") else f"/v2{server.path}"
-        keys = {**settings, **_root_keys(mirror, settings)}
-        # containerd uses those outside of tables for `server` only.
-        tls: dict[str, Any] = {key: keys[key] for key in ("ca", "client", "skip_verify") if key in keys}
-        hosts[server._replace(path=path).geturl()] = {"capabilities": ["pull", "resolve"], "override_path": True, **tls}
-    return hosts
+    if not has_other_root or "]" in server.netloc or {"server", "host"} & settings.keys():
+        return {}
+    path = server.path if "v2" in server.path.split("/") else f"/v2{server.path}"
+    # containerd uses those outside of tables for `server` only.
+    tls = {key: keys[key] for key in ("ca", "client", "skip_verify") if key in keys}
+    return {server._replace(path=path).geturl(): {"capabilities": ["pull", "resolve"], "override_path": True, **tls}}
 
 
-def _host_keys(mirror: Mirror) -> dict[str, Any]:
-    keys: dict[str, Any] = {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT}
+def _own_keys(mirror: Mirror, header: dict[str, str]) -> dict[str, Any]:
     if mirror.registry is not None:
-        keys["header"] = {"OCI-Namespace": mirror.registry}
-    return keys
-
-
-def _expected(settings: dict[str, Any], mirror: Mirror) -> dict[str, Any]:
-    hosts = {**_added_hosts(mirror, settings), **settings.get("host", {})}
-    return {**settings, **_root_keys(mirror, settings), "host": hosts}
+        header = {"OCI-Namespace": mirror.registry, **header}
+    return {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT, **({"header": header} if header else {})}
 
 
 def _check(installed: str, expected: dict[str, Any], mirror: Mirror) -> None:

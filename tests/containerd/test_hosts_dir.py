@@ -23,6 +23,11 @@ REGISTRIES = ["ghcr.io", "docker.io", "registry.example:5000", "[2001:db8::1]:50
 Tree = dict[str, tuple[int, bytes | str | None]]
 
 
+def first_asked(text: str) -> list[str]:
+    """The hosts in the order in which containerd first asks them."""
+    return list(dict.fromkeys(host.removesuffix("/v2") for host in hosts_toml.hosts(text)))
+
+
 def snapshot(root: Path) -> Tree:
     """All files below a folder, with mode and bytes, or the target of a symbolic link."""
     found: Tree = {}
@@ -78,7 +83,7 @@ def test_restore_reverts_install(new_root: Callable[[], Path], files: dict[str, 
     for registry in registries:
         assert folder.install(registry, URL) is Outcome.INSTALLED
     for registry in registries:
-        assert hosts_toml.hosts(text_for_containerd(root, registry) or "")[0] == URL
+        assert first_asked(text_for_containerd(root, registry) or "")[0] == URL
     for registry in registries:
         assert folder.restore(registry) is Outcome.RESTORED
     assert snapshot(root) == before
@@ -288,7 +293,7 @@ def test_edit_of_symlink_target_is_kept(tmp_path: Path, is_installed_again: bool
     os.utime(shared, ns=(later, later))
     if is_installed_again:
         assert folder.install(registry, URL) is Outcome.INSTALLED
-        assert hosts_toml.hosts(file.read_text()) == [URL, "https://new.example"]
+        assert first_asked(file.read_text()) == [URL, "https://new.example"]
     assert folder.restore(registry) is Outcome.RESTORED
     assert file.readlink() == Path("../shared.toml")
 
@@ -301,7 +306,7 @@ def test_registries_with_shared_folder_keep_their_servers(tmp_path: Path, names:
     folder, registries = HostsDir(tmp_path), [RegistryName(name) for name in names]
     assert [folder.install(one, URL) for one in registries] == [Outcome.INSTALLED, Outcome.UNCHANGED]
     text = (tmp_path / names[0] / "hosts.toml").read_text()
-    assert hosts_toml.hosts(text) == [URL, "https://cache.example"]
+    assert first_asked(text) == [URL, "https://cache.example"]
     assert "OCI-Namespace" not in text
     assert [folder.restore(one) for one in registries] == [Outcome.RESTORED, Outcome.NOT_INSTALLED]
     assert snapshot(tmp_path) == before
@@ -318,7 +323,7 @@ def test_symlink_to_folder_of_peerd_is_kept(tmp_path: Path, link: str) -> None:
     for registry in registries:
         folder.install(registry, URL)
     assert [folder.install(one, URL) for one in registries] == [Outcome.UNCHANGED, Outcome.UNCHANGED]
-    assert hosts_toml.hosts((root / "docker.io" / "hosts.toml").read_text()) == [URL, "https://cache.example"]
+    assert first_asked((root / "docker.io" / "hosts.toml").read_text()) == [URL, "https://cache.example"]
     for name in folder.installed_folders():
         folder.restore_folder(name)
     assert list(snapshot(root)) == [link]
@@ -373,7 +378,7 @@ def test_new_folder_includes_default_settings(tmp_path: Path) -> None:
     folder = HostsDir(tmp_path)
     folder.install(RegistryName("ghcr.io"), URL)
     text = (tmp_path / "ghcr.io" / "hosts.toml").read_text()
-    assert hosts_toml.hosts(text) == [URL, "https://cache.example", "https://ghcr.io"]
+    assert first_asked(text) == [URL, "https://cache.example", "https://ghcr.io"]
     assert text.startswith('ca = "../_default/corp.pem"\n')
 
 
@@ -387,8 +392,8 @@ def test_changed_default_settings_are_applied(tmp_path: Path) -> None:
     edited = tmp_path / "quay.io" / "hosts.toml"
     edited.write_text(edited.read_text() + mirrors.format("own"))
     (tmp_path / "_default" / "hosts.toml").write_text(mirrors.format("new"))
-    assert [folder.install(name, URL) for name in names] == [Outcome.INSTALLED, Outcome.UNCHANGED]
-    assert [hosts_toml.hosts(text_for_containerd(tmp_path, name) or "") for name in names] == [
+    assert [folder.install(name, URL) for name in names] == [Outcome.INSTALLED, Outcome.INSTALLED]
+    assert [first_asked(text_for_containerd(tmp_path, name) or "") for name in names] == [
         [URL, "https://new.example", "https://ghcr.io"],
         [URL, "https://old.example", "https://own.example", "https://quay.io"],
     ]
@@ -415,7 +420,7 @@ def test_certificates_without_hosts_toml_are_named(tmp_path: Path) -> None:
 def test_explicit_server(tmp_path: Path) -> None:
     folder, registry = HostsDir(tmp_path), RegistryName("example.local")
     folder.install(registry, URL, server="http://127.0.0.1:5500")
-    assert hosts_toml.hosts(text_for_containerd(tmp_path, registry) or "") == [URL, "http://127.0.0.1:5500"]
+    assert first_asked(text_for_containerd(tmp_path, registry) or "") == [URL, "http://127.0.0.1:5500"]
 
 
 def test_existing_folder_is_used(tmp_path: Path) -> None:

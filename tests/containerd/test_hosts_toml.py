@@ -4,6 +4,7 @@ import tomllib
 from collections.abc import Callable
 
 import pytest
+import tomlkit
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ from app.containerd.hosts_toml import HostsTomlRefused, Mirror, hosts, install, 
 from tests.containerd.hosts_texts import hosts_texts
 
 URL = "http://127.0.0.1:5000"
+AGAIN = f"{URL}/v2"
 MIRRORS = st.builds(
     Mirror,
     st.sampled_from([URL, "http://localhost:30000", "http://10.1.2.3:1"]),
@@ -31,13 +33,54 @@ def test_new_file() -> None:
         'capabilities = ["pull", "resolve"]\n'
         'dial_timeout = "1s"\n'
         "\n"
+        '[host."http://127.0.0.1:5000".header]\n'
+        'Cache-Control = "max-stale=0"\n'
+        "\n"
+        '[host."https://ghcr.io"]\n'
+        'capabilities = ["pull", "resolve"]\n'
+        "\n"
+        '[host."http://127.0.0.1:5000/v2"]\n'
+        'capabilities = ["pull", "resolve"]\n'
+        'dial_timeout = "1s"\n'
+        "\n"
+        '[host."http://127.0.0.1:5000/v2".header]\n'
+        'Cache-Control = "max-stale"\n'
+        "\n"
         "# peerd ends.\n"
     )
 
 
 def test_header_with_registry_name() -> None:
     text = install("", Mirror(URL, "https://quay.io", registry="quay.io"))
-    assert tomllib.loads(text)["host"][URL]["header"] == {"OCI-Namespace": "quay.io"}
+    added = tomllib.loads(text)["host"]
+    assert [added[url]["header"]["OCI-Namespace"] for url in (URL, AGAIN)] == ["quay.io", "quay.io"]
+
+
+def test_registry_is_asked_with_the_settings_of_the_server_before_old_tags() -> None:
+    settings = {"ca": "ca.crt", "client": [["a.cert", "a.key"]], "skip_verify": True, "header": {"x-team": "a"}}
+    original = tomlkit.dumps({"server": "https://corp.example", **settings})
+    added = tomllib.loads(install(original, MIRROR))["host"]
+    assert list(added) == [URL, "https://corp.example", AGAIN]
+    assert added["https://corp.example"] == {"capabilities": ["pull", "resolve"], **settings}
+
+
+NEVER, ALWAYS = {"Cache-Control": "max-stale=0"}, {"Cache-Control": "max-stale"}
+OWN_HOST = 'server = "https://a"\n[host."https://a"]\n'
+
+
+@pytest.mark.parametrize(
+    ("original", "mirror", "expected"),
+    [
+        pytest.param(OWN_HOST, MIRROR, {URL: NEVER, "https://a": {}, AGAIN: ALWAYS}, id="the server is a host"),
+        pytest.param(f'{OWN_HOST}capabilities = ["pull"]\n', MIRROR, {URL: {}, "https://a": {}}, id="but not for tags"),
+        pytest.param('capabilities = ["pull"]\n', MIRROR, {URL: NEVER, AGAIN: ALWAYS}, id="a server without tags"),
+        pytest.param("", Mirror(URL, "https://[fd00::1]"), {URL: {}}, id="unreadable for containerd 1.6"),
+        pytest.param("", Mirror(URL, None), {URL: NEVER | {"Prefer": "redirect"}, AGAIN: {}}, id="_default"),
+    ],
+)
+def test_old_tags_come_after_the_registry(original: str, mirror: Mirror, expected: dict[str, dict[str, str]]) -> None:
+    added = tomllib.loads(install(original, mirror))["host"]
+    assert [(url, host.get("header", {})) for url, host in added.items()] == list(expected.items())
 
 
 def test_original_text_is_unchanged() -> None:
@@ -56,8 +99,8 @@ def test_original_text_is_unchanged() -> None:
     before, comment, after = original.partition("# Our cache,\n")
     installed = install(original, MIRROR)
     assert installed.startswith(before + "# peerd begins")
-    assert installed.endswith("# peerd ends.\n" + comment + after)
-    assert hosts(installed) == [URL, "https://cache.example", "https://proxy.example"]
+    assert f"# peerd ends.\n{comment}{after}# peerd begins" in installed
+    assert hosts(installed) == [URL, "https://cache.example", "https://proxy.example", AGAIN, "https://proxy.example"]
 
 
 @settings(deadline=None)
@@ -91,6 +134,9 @@ def test_peerd_is_first_and_other_settings_are_unchanged(text: str, mirror: Mirr
     for key, value in (("ca", list(mirror.ca)), ("client", [list(pair) for pair in mirror.client])):
         if key not in before and value:
             assert after.pop(key) == value
+    for url in after["host"].keys() - before.get("host", {}).keys():
+        assert url in (f"{mirror.url}/v2", before.get("server", mirror.server)) or str(mirror.registry) in url
+        del after["host"][url]
     if "host" not in before:
         assert after.pop("host") == {}
     assert after == before
@@ -186,7 +232,7 @@ def test_rebase_without_relative_paths() -> None:
 )
 def test_node_url(host: str, url: str) -> None:
     assert node_url(host, 5000) == url
-    assert hosts(install("", Mirror(url, None))) == [url]
+    assert hosts(install("", Mirror(url, None)))[0] == url
 
 
 def test_ipv6_url_is_refused() -> None:

@@ -51,7 +51,7 @@ def folder(tmp_path: Path) -> Path:
 @pytest.mark.parametrize("name", ["docker.io", "quay.io"])
 def test_files_have_header_with_registry_name(name: str, folder: Path) -> None:
     host = tomllib.loads((folder / name / "hosts.toml").read_text())["host"]["http://127.0.0.1:5000"]
-    assert host.get("header") == {"OCI-Namespace": name}
+    assert host["header"]["OCI-Namespace"] == name
 
 
 def test_removed_registries_are_restored(folder: Path) -> None:
