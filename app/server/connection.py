@@ -20,7 +20,14 @@ from app.server.interfaces import CachedResponse, ConnectionListener
 from app.server.messages import CLIENT_NAMES, BodyBrokenOff
 from app.server.parts import FilePart, PlainWriter, Writer, head_of
 from app.server.rejections import names_in
-from app.server.requests import REPEATED_BYTES_MAX, Head, InvalidRequest, RepeatedRequest, RequestParser
+from app.server.requests import (
+    REPEATED_BYTES_MAX,
+    REPEATED_HEADERS_MAX,
+    Head,
+    InvalidRequest,
+    RepeatedRequest,
+    RequestParser,
+)
 from app.server.tls_transport import TlsTransport
 from app.server.tls_writer import TlsWriter
 
@@ -39,7 +46,7 @@ STALLED_SECONDS = 60.0
 part of it is free again, so a client that reads only a few KB/s may be disconnected too."""
 
 FIRST_REQUEST_SECONDS = 1.0
-"""A full listener may close a new connection that has sent no request for this time."""
+"""A full listener may close a connection whose first request, or the rest of a later one, has not arrived in this time."""
 
 
 class Connection(asyncio.Protocol):
@@ -68,7 +75,7 @@ class Connection(asyncio.Protocol):
         self._repeated: RepeatedRequest | None = None
         self._answered_from_cache: Head | None = None
         self._requests_begun = 0
-        self._opened_at = self._loop.time()
+        self._held_bytes = 0
         self._transport: asyncio.Transport
         self._writer: Writer
         self._scope: dict[str, Any]
@@ -98,7 +105,7 @@ class Connection(asyncio.Protocol):
                 self._transport.set_protocol(asyncio.Protocol())
                 self.abort()
                 return
-        self.deadline = self._opened_at + REQUEST_SECONDS
+        self.deadline = self._loop.time() + REQUEST_SECONDS
         if not self._listener.opened(self):
             self.abort()
 
@@ -111,21 +118,40 @@ class Connection(asyncio.Protocol):
             self._repeated = repeated
             self._wait_for_request()
             return
-        self._answered_from_cache = None
         is_between, before = not self._parser.in_request, self._requests_begun
         try:
             self._parser.feed(data)
         except InvalidRequest as error:
             self._refuse(error)
             return
+        finally:
+            answered, self._answered_from_cache = self._answered_from_cache, None
+        if not self._count_memory():
+            self._refuse(_out_of_memory())
         # `data` was exactly one request, without a body.
-        if (
-            self._answered_from_cache is not None
+        elif (
+            answered is not None
             and is_between
             and self._requests_begun == before + 1
             and len(data) <= REPEATED_BYTES_MAX
+            and len(answered.headers) <= REPEATED_HEADERS_MAX
         ):
-            self._repeated = RepeatedRequest(data, self._answered_from_cache.target, self._answered_from_cache.headers)
+            self._repeated = RepeatedRequest(data, answered.target, answered.headers)
+
+    def _count_memory(self, new_bytes: int = 0) -> bool:
+        """Tell the listener how much memory the requests of this connection take. Returns whether it has that much."""
+        before = self._held_bytes
+        self._held_bytes = new_bytes + self._parser.held_bytes + sum(one.held_bytes for one in self._waiting)
+        if self._current is not None:
+            self._held_bytes += self._current.held_bytes
+        return self._listener.memory.admits(before, self._held_bytes)
+
+    def _drop_requests(self) -> None:
+        """Free the requests that will get no response. Nothing is parsed afterwards."""
+        self._parser.close()
+        self._receiving = None
+        self._waiting.clear()
+        self._count_memory()
 
     def eof_received(self) -> bool:
         """Return whether to keep the connection open after the client has stopped sending.
@@ -145,11 +171,9 @@ class Connection(asyncio.Protocol):
         self.has_left = True
         self.deadline = math.inf
         self._writer.close()
-        self._parser.close()
         if self._current is not None:
             self._current.client_left()
-        self._receiving = None
-        self._waiting.clear()
+        self._drop_requests()
         self._listener.closed(self)
 
     # Requests, called by the parser
@@ -176,8 +200,10 @@ class Connection(asyncio.Protocol):
         if self.is_responding:
             self._waiting.append(exchange)
             self.pause_reading()
-        else:
+        elif self._count_memory(exchange.held_bytes):
             self._start(exchange)
+        else:
+            raise _out_of_memory()
 
     def body_arrived(self, data: bytes) -> None:
         """Pass on a part of a request's body."""
@@ -207,6 +233,7 @@ class Connection(asyncio.Protocol):
                 self._writer.push(FilePart(head_of(error.status, headers, keeps_alive=False) + body))
             self._close_after_request()
         else:
+            self._drop_requests()
             self.close()
 
     # Responses
@@ -284,6 +311,7 @@ class Connection(asyncio.Protocol):
         current, self._current, self._task = self._current, None, None
         if self._receiving is current:
             self._receiving = None  # It refers to the application's objects.
+        self._count_memory()
         if self.has_left or self._transport.is_closing():
             return
         if (current is not None and not current.keeps_alive) or (self._listener.is_closing and not self._waiting):
@@ -347,10 +375,13 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request or response is in flight. A new connection counts as idle after FIRST_REQUEST_SECONDS."""
-        if self._parser.in_request or self.is_responding or self._transport.is_closing():
+        """Whether no response is in flight, and a request that is expected has had FIRST_REQUEST_SECONDS to arrive."""
+        if self.is_responding or self._transport.is_closing():
             return False
-        return not self._is_new or self._loop.time() - self._opened_at > FIRST_REQUEST_SECONDS
+        if not self._is_new and not self._parser.in_request:
+            return True
+        expected_since = self.deadline - REQUEST_SECONDS
+        return self._loop.time() - expected_since > FIRST_REQUEST_SECONDS
 
     def expire(self) -> None:
         """Close the connection after its deadline, unless the client has taken data since the last check."""
@@ -384,15 +415,19 @@ class Connection(asyncio.Protocol):
 
     def _close_after_request(self) -> None:
         """Send nothing more, and close the connection as soon as the client does (`Discarding`)."""
+        self._drop_requests()
         if isinstance(self._transport, TlsTransport):  # Its `close` also waits for the client.
             self.close()
             return
         self._transport.set_protocol(Discarding(self))
         self._transport.write_eof()
-        self._waiting.clear()
         self.resume_reading()
         self.deadline = self._loop.time() + REQUEST_SECONDS
 
     def abort(self) -> None:
         """Close the connection immediately."""
         self._transport.abort()
+
+
+def _out_of_memory() -> InvalidRequest:
+    return InvalidRequest(HTTPStatus.SERVICE_UNAVAILABLE, "too many large requests are in progress; retry later\n")

@@ -22,6 +22,9 @@ App = Callable[..., Any]
 UNREAD_BYTES_MAX = 64 << 10
 """When more than this of a request's body waits for the application, reading from the socket pauses."""
 
+_OBJECTS_BYTES = 2 << 10
+"""The memory of an exchange besides its request."""
+
 _WITHOUT_BODY = (204, 304)
 
 
@@ -53,6 +56,7 @@ class Exchange:
         has_begun: whether a part of the response may have been sent.
         keeps_alive: whether the connection can be used again after the response.
         is_received: whether the whole request has arrived.
+        held_bytes: the memory of the request. It includes the body that the application has read and may still hold.
     """
 
     def __init__(self, client: Client, head: Head, scope: dict[str, Any]) -> None:
@@ -61,6 +65,7 @@ class Exchange:
         self.has_begun = False
         self.keeps_alive = head.keeps_alive
         self.is_received = False
+        self.held_bytes = _OBJECTS_BYTES + head.held_bytes
         self.scope = scope | _scope_of(head)
         self._client = client
         self._body = bytearray()
@@ -109,6 +114,7 @@ class Exchange:
         """More of the request's body has arrived."""
         if not self._is_complete:
             self._body += data
+            self.held_bytes += len(data)
             if len(self._body) > UNREAD_BYTES_MAX:
                 self._client.pause_reading()
             self._changed.set()

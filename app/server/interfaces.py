@@ -6,6 +6,7 @@ from typing import Any, Protocol
 
 from app.ending import Ending
 from app.server.exchange import App
+from app.server.memory import RequestMemory
 from app.server.open_files import OpenConnection
 from app.server.parts import FilePart
 
@@ -40,6 +41,7 @@ class ConnectionListener(Protocol):
     app: App
     shortcut: Shortcut | None
     is_closing: bool
+    memory: RequestMemory
 
     def opened(self, connection: OpenConnection) -> bool:
         """A connection was opened. Returns whether it may stay."""

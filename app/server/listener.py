@@ -14,7 +14,14 @@ from app.server.exchange import App
 from app.server.handover import Inherited
 from app.server.handshakes import Handshakes
 from app.server.interfaces import Shortcut
-from app.server.open_files import ConnectionLimit, OpenConnection, connections_max
+from app.server.memory import RequestMemory
+from app.server.open_files import (
+    CONNECTIONS_MAX,
+    PEER_CONNECTIONS_MAX,
+    ConnectionLimit,
+    OpenConnection,
+    connections_max,
+)
 from app.settings import Address
 
 log = logging.getLogger(__name__)
@@ -22,6 +29,10 @@ log = logging.getLogger(__name__)
 BACKLOG = 2048
 """Maximum number of connections that wait to be accepted. The event loop accepts them all at once, so the limit of open
 files may require a lower number."""
+
+RECEIVE_BUFFER_BYTES = 64 << 10
+"""The kernel doubles this, which gives its usual initial size. Without it, the kernel would grow the buffer of each
+connection to several MiB, and these count as the node's memory."""
 
 CHECK_SECONDS = 1.0
 """Interval of the check for connections whose deadline has passed."""
@@ -36,12 +47,15 @@ class ListenError(Exception):
 class Listener:
     """An open listener. `address` has the port that was actually bound."""
 
-    def __init__(self, address: Address, app: App, shortcut: Shortcut | None, limit: ConnectionLimit) -> None:
+    def __init__(
+        self, address: Address, app: App, shortcut: Shortcut | None, limit: ConnectionLimit, memory: RequestMemory
+    ) -> None:
         self.address = address
         self.app = app
         self.is_closing = False
         self.connections: set[OpenConnection] = set()
         self.shortcut = shortcut
+        self.memory = memory
         self._limit = limit
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -50,6 +64,7 @@ class Listener:
 
     async def listen(self, listener: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
         """Accept connections, each with a new `protocol`."""
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         backlog = min(BACKLOG, self._limit.most)
         self._server = await self._loop.create_server(protocol, sock=listener, backlog=backlog)
 
@@ -86,7 +101,7 @@ class Listener:
         self.connections.add(connection)
         if self._next_check is None:
             self._next_check = self._loop.call_later(CHECK_SECONDS, self._expire_connections)
-        return self._limit.admits(self.connections)
+        return self._limit.admits(self.connections, len(self._tasks))
 
     def closed(self, connection: OpenConnection) -> None:
         """See `ConnectionListener`."""
@@ -143,8 +158,8 @@ async def open_listener(
     At the end of the block, or at `Listener.close`, stop accepting connections. At the end of the block, let responses
     finish for `drain_seconds`.
     """
-    limit = ConnectionLimit(name, connections_max())
-    listener = Listener(Address(*bound.getsockname()[:2]), app, shortcut, limit)
+    limit = ConnectionLimit(name, connections_max(CONNECTIONS_MAX if tls is None else PEER_CONNECTIONS_MAX))
+    listener = Listener(Address(*bound.getsockname()[:2]), app, shortcut, limit, RequestMemory(name))
     if tls is None:
         await listener.listen(bound, lambda: Connection(listener))
     else:

@@ -5,7 +5,7 @@ Other programs are expected to raise it. The hard limit stays as it is. Child pr
 Serf: as a Go program, it would raise the soft limit itself.
 
 Each listener gets a share of the limit. The rest is for cache files, peers and upstreams, so that clients of one
-listener can exhaust neither these nor another listener.
+listener can exhaust neither these nor another listener. Memory limits the connections too, however many files there are.
 """
 
 import logging
@@ -23,6 +23,12 @@ SHARE = 10
 """One listener may use this fraction (1/10) of all files. There are up to four listeners, and a connection without TLS
 takes two files."""
 
+CONNECTIONS_MAX = 2048
+"""Of one listener without TLS. A connection with a request in progress takes about 35 KiB."""
+
+PEER_CONNECTIONS_MAX = 6144
+"""Of the listener with TLS, which only nodes of the cluster can use: two for each of 3,000 nodes."""
+
 LOG_SECONDS = 60.0
 
 
@@ -38,10 +44,10 @@ def set_soft_limit() -> None:
         log.warning("the limit of open files stays at %d: %s", soft, error)
 
 
-def connections_max() -> int:
-    """How many connections one listener may have under the current soft limit."""
+def connections_max(most: int = CONNECTIONS_MAX) -> int:
+    """How many connections one listener may have under the current soft limit; not more than `most`."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return (OPEN_FILES_MAX if soft == resource.RLIM_INFINITY else min(soft, OPEN_FILES_MAX)) // SHARE
+    return most if soft == resource.RLIM_INFINITY else min(soft // SHARE, most)
 
 
 class OpenConnection(Protocol):
@@ -55,7 +61,7 @@ class OpenConnection(Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether it can be closed unnoticed: it is open, and neither a request nor a response is in flight."""
+        """Whether it may be closed: it is open, no response is in flight, and no request is about to arrive."""
 
     def shutdown(self) -> None:
         """Close it as soon as it is idle."""
@@ -83,15 +89,20 @@ class ConnectionLimit:
         self._logged_at = -LOG_SECONDS
         self._closed = self._refused = 0
 
-    def admits(self, connections: Collection[OpenConnection]) -> bool:
+    def admits(self, connections: Collection[OpenConnection], responses: int = 0) -> bool:
         """Whether a new connection may stay.
 
         `connections` are all connections of the listener, including the new one. A full listener closes an idle
         connection for the new one. If none is idle, it refuses the new one.
+
+        `responses` is the number of responses in progress. They have the same limit, because they may outlast their
+        connections.
         """
-        if len(connections) <= self.most:
-            return True
-        idle: OpenConnection | None = next((one for one in connections if one.is_idle), None)
+        idle: OpenConnection | None = None
+        if responses < self.most:
+            if len(connections) <= self.most:
+                return True
+            idle = next((one for one in connections if one.is_idle), None)
         if idle is None:
             self._refused += 1
         else:
@@ -105,13 +116,14 @@ class ConnectionLimit:
         if now - self._logged_at < LOG_SECONDS:
             return
         log.warning(
-            "%s is full: it has %d connections, the most that the limit of open files allows; closed %d idle ones and refused %d new ones"
-            " since the last such message. Raise the hard limit of open files (systemd: LimitNOFILE, Docker: --ulimit nofile), or have"
-            " clients keep fewer connections",
+            "%s is full: it has %d connections; closed %d idle ones and refused %d new ones since the last such message. %s",
             self._name,
             self.most,
             self._closed,
             self._refused,
+            "Have clients keep fewer connections"
+            if self.most in (CONNECTIONS_MAX, PEER_CONNECTIONS_MAX)
+            else "Raise the hard limit of open files (systemd: LimitNOFILE, Docker: --ulimit nofile), or have clients keep fewer",
         )
         self._logged_at = now
         self._closed = self._refused = 0

@@ -1,8 +1,8 @@
 """Parses the requests of one connection with httptools (RFC 9112).
 
-This adds what llhttp, the parser in httptools, lacks: a limit for the size of a head, a check of the Host header, and a
-way to decline offers to switch to another protocol. Java's HTTP client, and curl with `--http2`, send such offers
-(`Upgrade: h2c`). The server may respond in HTTP/1.1 (RFC 9110, section 7.8), but llhttp takes everything after the head
+This adds what llhttp, the parser in httptools, lacks: limits for the size of heads and trailers, a check of the Host
+header, and a way to decline offers to switch to another protocol. Java's HTTP client, and curl with `--http2`, send such
+offers (`Upgrade: h2c`). The server may respond in HTTP/1.1 (RFC 9110, section 7.8), but llhttp takes everything after the head
 for data of the other protocol. So the head is parsed again, without the offer.
 """
 
@@ -16,8 +16,10 @@ import httptools
 
 HEAD_BYTES_MAX = 64 << 10
 """Enough for a request line with a signed URL of 16 KiB and a header with a token of the same size. nginx accepts 32
-KiB, Go 1 MiB."""
+KiB, Go 1 MiB. It is also the limit for trailers, and for the extensions of a chunk."""
 
+_HEADER_OBJECTS_BYTES = 160
+"""The memory of a header besides its text."""
 
 _WITHOUT_HOST = frozenset(("0.9", "1.0"))
 """HTTP versions in which the header is optional."""
@@ -43,6 +45,9 @@ class InvalidRequest(Exception):
 REPEATED_BYTES_MAX = 8 << 10
 """Longer requests are always parsed, because each connection remembers one."""
 
+REPEATED_HEADERS_MAX = 32
+"""So are requests with more headers."""
+
 # A Range header in its usual form. With any other form, only an identical request is recognised as repeated.
 _RANGE_LINE = re.compile(rb"\r\nrange: ?(bytes=\d{1,18}-\d{0,18})\r\n", re.IGNORECASE)
 _RANGE = re.compile(rb"bytes=\d{1,18}-\d{0,18}")
@@ -57,6 +62,12 @@ class Head:
     version: str
     headers: list[tuple[bytes, bytes]]
     keeps_alive: bool
+
+    @property
+    def held_bytes(self) -> int:
+        """Its size in memory, with the copies of the target that the application gets."""
+        headers = sum(len(name) + len(value) + _HEADER_OBJECTS_BYTES for name, value in self.headers)
+        return 4 * len(self.target) + headers
 
 
 class Receiver(Protocol):
@@ -94,12 +105,23 @@ class RequestParser:
         self._is_head_complete = False
         self._head_bytes = 0
         self._data_bytes = 0
-        self._begun_in_data = 0
+        self._pending_bytes = 0
+        self._has_advanced = False
+        self._body_in_data = 0
         self._head_without_offer = b""
+        self._is_closed = False
+
+    @property
+    def held_bytes(self) -> int:
+        """An upper bound for the memory of an incomplete head or trailer."""
+        return self._pending_bytes + len(self._headers) * _HEADER_OBJECTS_BYTES if self.in_request else 0
 
     def close(self) -> None:
-        """Break the reference cycles with the parser and the receiver."""
-        del self._parser, self._receiver
+        """Free an incomplete request, and break the reference cycles with the parser and the receiver."""
+        if not self._is_closed:
+            del self._parser, self._receiver
+        self._is_closed = True
+        self._target, self._headers, self._hosts, self._pending_bytes = b"", [], [], 0
 
     def feed(self, data: bytes) -> None:
         """Parse received data, which may be a part of a request or several requests. Raises InvalidRequest."""
@@ -107,7 +129,8 @@ class RequestParser:
             # BusyBox's wget does not escape letters beyond ASCII in the target. nginx and Go accept them, llhttp does not.
             line, *rest = data.split(b"\n", 1)
             data = b"\n".join((quote(line, safe=_ASCII).encode(), *rest))
-        was_in_request, self._begun_in_data, self._data_bytes = self.in_request, 0, len(data)
+        self._has_advanced, self._body_in_data, self._data_bytes = False, 0, len(data)
+        self._pending_bytes += len(data)
         try:
             try:
                 self._parser.feed_data(data)
@@ -117,10 +140,10 @@ class RequestParser:
             if isinstance(error, httptools.HttpParserCallbackError) and error.__context__ is not None:
                 raise error.__context__ from None  # Raised by a method below, or by the receiver.
             raise InvalidRequest(HTTPStatus.BAD_REQUEST, f"invalid HTTP request: {error}") from error
-        if self.in_request and not self._is_head_complete:
-            # If the data begins with the end of another request, the size of this request's part is unknown.
-            if self._begun_in_data == 0 or (self._begun_in_data == 1 and not was_in_request):
-                self._head_bytes += len(data)
+        if self._has_advanced:  # It is unknown how much of the data belongs to the head or trailers that follow.
+            self._head_bytes, self._pending_bytes = 0, len(data) - self._body_in_data
+        elif self.in_request:
+            self._head_bytes += len(data)
             if self._head_bytes > HEAD_BYTES_MAX:
                 raise _too_large()
 
@@ -144,8 +167,7 @@ class RequestParser:
     def on_message_begin(self) -> None:
         """Handle the first byte of a request."""
         self.in_request, self._is_head_complete = True, False
-        self._begun_in_data += 1
-        self._head_bytes = 0
+        self._head_bytes, self._pending_bytes = 0, self._data_bytes
         self._target, self._headers, self._hosts = b"", [], []
         self._receiver.request_begins()
 
@@ -166,7 +188,7 @@ class RequestParser:
         """Handle the end of the head."""
         parser, headers = self._parser, self._headers
         method, version = parser.get_method(), parser.get_http_version()
-        if self._head_bytes + self._data_bytes > HEAD_BYTES_MAX:  # Otherwise the head cannot be too large.
+        if self._pending_bytes > HEAD_BYTES_MAX:  # Otherwise the head cannot be too large.
             size = len(self._target) + sum(len(name) + len(value) + len(": \r\n") for name, value in headers)
             if size > HEAD_BYTES_MAX:
                 raise _too_large()
@@ -176,9 +198,11 @@ class RequestParser:
             lines = b"".join([b"%b: %b\r\n" % line for line in headers if line[0] != b"upgrade"])
             self._head_without_offer = b"%b %b HTTP/%b\r\n%b\r\n" % (method, self._target, version.encode(), lines)
             return
-        self._is_head_complete = True
+        self._is_head_complete = self._has_advanced = True
         keeps_alive = version != "1.0" and parser.should_keep_alive()
-        self._receiver.head_arrived(Head(method, self._target, version, headers, keeps_alive))
+        head = Head(method, self._target, version, headers, keeps_alive)
+        self._target, self._headers, self._hosts = b"", [], []  # An idle connection must not hold them.
+        self._receiver.head_arrived(head)
 
     def _check_host(self, version: str) -> None:
         """Check the Host header (RFC 9112, section 3.2). Raises InvalidRequest."""
@@ -194,18 +218,20 @@ class RequestParser:
 
     def on_body(self, data: bytes) -> None:
         """Handle a part of the body."""
+        self._has_advanced = True
+        self._body_in_data += len(data)
         self._receiver.body_arrived(data)
 
     def on_message_complete(self) -> None:
         """Handle the last byte of a request. llhttp also calls this after the head of an offer."""
         if not self._head_without_offer:
-            self.in_request = False
+            self.in_request, self._has_advanced = False, True
             self._receiver.request_ends()
 
 
 def _too_large() -> InvalidRequest:
     # RFC 6585, section 5
-    text = f"a request's head has at most {HEAD_BYTES_MAX} bytes here\n"
+    text = f"a request's head and its trailers have at most {HEAD_BYTES_MAX} bytes each here\n"
     return InvalidRequest(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, text)
 
 

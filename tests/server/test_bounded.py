@@ -27,7 +27,7 @@ async def app(scope, receive, send):
     await send(
         {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (5 + len(body)))]}
     )
-    await send({"type": "http.response.body", "body": b"bytes" + body})
+    await send({"type": "http.response.body", "body": body + b"bytes"})
 
 
 @pytest.fixture
@@ -87,6 +87,28 @@ async def test_too_large_head_is_431(address, data):
     assert response.startswith(b"HTTP/1.1 431 ")
     response = await response_to(address, *(data[at : at + 8000] for at in range(0, min(len(data), 160_000), 8000)))
     assert response.startswith(b"HTTP/1.1 431 ")
+
+
+CHUNKED = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+@pytest.mark.parametrize(
+    ("start", "filler", "end"),
+    [
+        pytest.param(b"0\r\nA: ", b"a", b"\r\n\r\n", id="one trailer"),
+        pytest.param(b"0\r\n", b"A: b\r\n", b"\r\n", id="many trailers"),
+        pytest.param(b"1;", b"e", b"\r\nb\r\n0\r\n\r\n", id="a chunk extension"),
+    ],
+)
+async def test_trailers_and_chunk_extensions_have_the_limit_of_a_head(address, start, filler, end):
+    piece = filler * (HEAD_BYTES_MAX // 2 // len(filler))
+    assert (await response_to(address, CHUNKED + start, piece, end)).startswith(b"HTTP/1.1 200 ")
+    assert await response_to(address, CHUNKED + start, *[piece] * 16, end) in (b"", b"(reset)")
+
+
+async def test_sizes_of_many_chunks_do_not_count_as_trailers(address):
+    chunks = b"1\r\nb\r\n" * HEAD_BYTES_MAX
+    assert (await response_to(address, CHUNKED, chunks, b"5\r\nbytes\r\n0\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
 
 
 async def test_body_does_not_count_as_head(address):

@@ -10,6 +10,7 @@ from app.server import open_files
 from app.server.listener import Listener, bind, open_listener
 from app.server.open_files import ConnectionLimit
 from app.settings import Address
+from tests.server.test_memory import until
 
 SECONDS_MAX = 20
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -102,6 +103,33 @@ async def test_listener_without_idle_connections_refuses_new_ones(listener: List
     assert not any(reader.at_eof() for reader, _ in busy)
     for _, one in [*busy, (reader, writer)]:
         one.close()
+
+
+@pytest.mark.parametrize("soft", [1 << 20, resource.RLIM_INFINITY])
+def test_many_open_files_do_not_allow_more_connections(monkeypatch, soft: int) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _which: (soft, soft))
+    assert open_files.connections_max() == open_files.CONNECTIONS_MAX
+    assert open_files.connections_max(open_files.PEER_CONNECTIONS_MAX) >= 2 * 3000
+
+
+async def test_clients_that_never_finish_a_request_do_not_keep_others_out(listener: Listener) -> None:
+    slow = [await send_request(listener, b"GET / HT") for _ in range(10)]
+    await until(lambda: sum(one.is_idle for one in listener.connections) == 10)
+    reader, writer = await send_request(listener)
+    assert await is_served(reader)
+    for _, one in [*slow, (reader, writer)]:
+        one.close()
+
+
+async def test_responses_count_after_their_clients_have_left(listener: Listener) -> None:
+    busy = [await send_request(listener, REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
+    await until(lambda: sum(one.is_responding for one in listener.connections) == 10)
+    for _, one in busy:
+        one.close()
+    await until(lambda: not listener.connections)
+    reader, writer = await send_request(listener)
+    assert not await is_served(reader)
+    writer.close()
 
 
 def test_refused_connections_are_logged_once_a_minute(caplog) -> None:
