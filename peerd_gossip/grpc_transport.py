@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Protocol
 
@@ -17,7 +18,7 @@ import grpc
 import grpc.aio
 
 from peerd_gossip._tasks import OwnedTasks, owned_tasks
-from peerd_gossip.channels import Channels
+from peerd_gossip.channels import CONNECT_S, Channels
 from peerd_gossip.counters import TransportCounters
 from peerd_gossip.distrust import Distrust, failure_of
 from peerd_gossip.errors import GossipUnavailable, MessageRefused, PeerUnavailable
@@ -37,7 +38,7 @@ from peerd_gossip.messages import (
     encode_roster,
 )
 from peerd_gossip.outages import Outages
-from peerd_gossip.tls import TlsFiles, is_named, server_credentials, tls_name
+from peerd_gossip.tls import TlsFiles, certified_names, is_named, server_credentials, tls_name
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +48,8 @@ GREET = f"/{SERVICE}/Greet"
 HELLO_S = 5.0
 REOPEN_S = 1.0
 CALLS_MAX = 1024  # concurrent calls to the listener
+MEMBER_CALLS_MAX = 8  # with one certificate; a member needs two, and each may hold a frame and a send queue
+CONNECTIONS_MAX = 1024  # to the listener, also before TLS; only some dozens of members talk to one node at a time
 LINK_IDLE_S = 60.0
 STOP_S = 0.5
 SWEEP_S = 30.0
@@ -64,6 +67,10 @@ _SERVER_OPTIONS = [
     ("grpc.so_reuseport", 0),  # a port in use is an error
     ("grpc.http2.min_ping_interval_without_data_ms", 10_000),
     ("grpc.max_concurrent_streams", 64),
+    ("grpc.max_allowed_incoming_connections", CONNECTIONS_MAX),
+    ("grpc.server_handshake_timeout_ms", round(CONNECT_S * 1000)),
+    ("grpc.max_connection_idle_ms", 120_000),  # without a call; members close theirs earlier
+    ("grpc.http2.bdp_probe", 0),  # or gRPC would buffer megabytes for each call that is not being read
 ]
 
 
@@ -94,6 +101,7 @@ class GrpcTransport:
         self._serving: set[Link] = set()  # streams opened by other nodes
         self._clients: dict[MemberId, asyncio.Task[None]] = {}  # streams opened by this node
         self._retry_at: dict[MemberId, float] = {}  # after a failure, do not reopen the stream before this time
+        self._calls: Counter[frozenset[bytes]] = Counter()  # in progress, by the names in the caller's certificate
         self._channels = Channels(tls, _OPTIONS)
         self._distrust = Distrust()
         self._outages = Outages()
@@ -257,13 +265,46 @@ class GrpcTransport:
         return grpc.method_handlers_generic_handler(
             SERVICE,
             {
-                "Exchange": grpc.stream_stream_rpc_method_handler(self._serve_exchange),
-                "Greet": grpc.unary_unary_rpc_method_handler(self._serve_greet),
+                "Exchange": grpc.stream_stream_rpc_method_handler(self._counted(self._serve_exchange)),
+                # The same on the wire as a unary call, whose request gRPC would read before it is counted.
+                "Greet": grpc.stream_unary_rpc_method_handler(self._counted(self._serve_greet)),
             },
         )
 
+    def _counted(
+        self, serve: Callable[[bytes, grpc.aio.ServicerContext], Awaitable[bytes | None]]
+    ) -> Callable[[object, grpc.aio.ServicerContext], Awaitable[bytes | None]]:
+        """Return a handler that limits the calls of each member, and passes the first message of a call to `serve`."""
+
+        async def handler(_: object, context: grpc.aio.ServicerContext) -> bytes | None:
+            caller = certified_names(context.auth_context())
+            if self._tls is not None and self._calls[caller] >= MEMBER_CALLS_MAX:
+                await context.abort(
+                    grpc.StatusCode.RESOURCE_EXHAUSTED, f"more than {MEMBER_CALLS_MAX} calls with one certificate"
+                )
+            self._calls[caller] += 1
+            try:
+                return await serve(await self._first_message(context), context)
+            finally:
+                self._calls[caller] -= 1
+                if not self._calls[caller]:
+                    del self._calls[caller]
+
+        return handler
+
+    async def _first_message(self, context: grpc.aio.ServicerContext) -> bytes:
+        try:
+            async with asyncio.timeout(HELLO_S):
+                first: bytes = await context.read()
+        except TimeoutError:
+            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"no Hello or greeting within {HELLO_S} s")
+        if first is grpc.aio.EOF:
+            self.counters.refuse("malformed")
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the call ended without a Hello or greeting")
+        self.counters.bytes_received += len(first)
+        return first
+
     async def _serve_greet(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
-        self.counters.bytes_received += len(request)
         try:
             greeting = decode_greeting(request)
             self._check_name(greeting.member, context)
@@ -274,16 +315,12 @@ class GrpcTransport:
         self.counters.bytes_sent += len(answer)
         return answer
 
-    async def _serve_exchange(self, _: object, context: grpc.aio.ServicerContext) -> None:
+    async def _serve_exchange(self, first: bytes, context: grpc.aio.ServicerContext) -> None:
         try:
-            async with asyncio.timeout(HELLO_S):
-                first = await context.read()
             member = self._read_hello(first, context)
         except MessageRefused as refusal:
             self.counters.refuse(refusal.reason)
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refusal))
-        except TimeoutError:
-            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"no Hello within {HELLO_S} s")
         await context.write(self._hello)
         self._handler.on_hello(member)
         link = Link()
@@ -296,9 +333,6 @@ class GrpcTransport:
             self._unlink(member.id, link)
 
     def _read_hello(self, first: bytes, context: grpc.aio.ServicerContext) -> Member:
-        if first is grpc.aio.EOF:
-            raise MessageRefused("malformed", "the stream ended without a Hello")
-        self.counters.bytes_received += len(first)
         hello = decode_frame(first)
         if not isinstance(hello, Hello):
             raise MessageRefused("protocol", "the stream does not begin with a Hello")

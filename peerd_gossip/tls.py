@@ -68,7 +68,12 @@ def client_credentials(files: TlsFiles) -> grpc.ChannelCredentials:
 
 def is_named(auth_context: Mapping[str, Sequence[bytes]], name: str) -> bool:
     """Whether the other side's certificate, which gRPC has verified, belongs to the member with this name."""
-    return tls_name(name).encode() in auth_context.get("x509_subject_alternative_name", ())
+    return tls_name(name).encode() in certified_names(auth_context)
+
+
+def certified_names(auth_context: Mapping[str, Sequence[bytes]]) -> frozenset[bytes]:
+    """Return the names and addresses in the other side's certificate."""
+    return frozenset(auth_context.get("x509_subject_alternative_name", ()))
 
 
 def _configuration(pem: tuple[bytes, bytes, bytes]) -> grpc.ServerCertificateConfiguration:
