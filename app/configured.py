@@ -6,7 +6,10 @@ Also checks the options before a node takes over from another process.
 from collections.abc import AsyncIterator, Callable, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 
+from app.containerd.mirrors import search_path
+from app.containerd.registry_tls import registry_tls
 from app.server.certificates import Certificates
 from app.server.listener import ListenError
 from app.server.listeners import check_addresses
@@ -43,7 +46,10 @@ async def opened_upstream(
     """Open the upstream source for this block; arguments as for `UpstreamSource.open`. Raises SettingsError on entry."""
     async with AsyncExitStack() as stack:
         try:
-            config = upstream_config(settings, environ)
+            config = replace(
+                upstream_config(settings, environ),
+                registry_tls=lambda name, host, port: registry_tls(search_path(settings), name, host, port),
+            )
             source = await stack.enter_async_context(UpstreamSource.open(config, executor, on_refused=on_refused))
         except ValueError as error:
             raise SettingsError(str(error)) from error

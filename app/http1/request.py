@@ -2,9 +2,9 @@
 
 import math
 import re
-import socket
 from collections.abc import Mapping
 
+from app.http1.nested_tls import Wire
 from app.http1.parsing import NotHttp
 from app.http1.response import Response
 
@@ -15,7 +15,7 @@ _TARGET = re.compile(r"[\x21-\x7e]+")
 
 
 def ask(
-    wire: socket.socket,
+    wire: Wire,
     method: str,
     target: str,
     headers: Mapping[str, str],

@@ -6,13 +6,13 @@ without blocking. Only chunked bodies are read as they arrive, because nothing t
 """
 
 import math
-import socket
 import ssl
 import sys
 import time
 from collections.abc import Callable
 
 from app.concurrency.buffers import BUFFER_BYTES, borrowed
+from app.http1.nested_tls import Wire
 from app.http1.parsing import NotHttp, Parsed
 from app.http1.sockets import unread_bytes, wait_for
 
@@ -34,7 +34,7 @@ class Response:
 
     __slots__ = ("_filled", "_parsed", "_until", "_wire", "headers", "is_over", "length", "status")
 
-    def __init__(self, wire: socket.socket, until: float = math.inf) -> None:
+    def __init__(self, wire: Wire, until: float = math.inf) -> None:
         """Read the head. The whole response must arrive before `until`, by `time.monotonic`. Raises OSError, NotHttp."""
         self._wire = wire
         self._until = until

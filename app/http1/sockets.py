@@ -4,22 +4,25 @@ import fcntl
 import math
 import select
 import socket
+import ssl
 import struct
 import termios
+
+from app.http1.nested_tls import NestedTls, Wire, socket_of
 
 _RECORD_BYTES = (16 << 10) + 512
 """The largest TLS record with its header, rounded up (RFC 8446, section 5.2)."""
 
 
-def wait_for(wire: socket.socket, count: int, seconds: float, *, is_drained: bool) -> None:
+def wait_for(wire: Wire, count: int, seconds: float, *, is_drained: bool) -> None:
     """Sleep until about `count` bytes can be read, the connection has ended, or `seconds` have passed.
 
     `count` must not exceed the bytes that are still to come. `is_drained`: whether the last read found nothing, so that TLS holds no
     complete record.
     """
-    outer = getattr(wire, "socket", wire)  # urllib3's TLS within TLS is not a socket.
+    outer = socket_of(wire)
     if type(wire) is not socket.socket:
-        # TLS may have taken a record from the socket already. Within TLS, each end of urllib3's buffer adds one.
+        # TLS may have taken a record from the socket already. Within TLS, each end of the inner buffer adds one.
         count -= _RECORD_BYTES if outer is wire else 4 * _RECORD_BYTES
         if count <= 0 and not is_drained:
             return
@@ -32,7 +35,7 @@ def wait_for(wire: socket.socket, count: int, seconds: float, *, is_drained: boo
         outer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
 
-def unread_bytes(wire: socket.socket) -> int:
+def unread_bytes(wire: Wire) -> int:
     """How many bytes wait in the socket (ioctl FIONREAD); 0 if it is closed."""
     try:
         (count,) = struct.unpack("i", fcntl.ioctl(wire, termios.FIONREAD, bytes(4)))
@@ -41,14 +44,10 @@ def unread_bytes(wire: socket.socket) -> int:
     return int(count)
 
 
-def is_quiet(wire: socket.socket) -> bool:
+def is_quiet(wire: Wire) -> bool:
     """Whether an idle connection is still open, with no unexpected data from the server."""
-    # Data that TLS has already read from the socket: decrypted bytes, or encrypted ones in urllib3's TLS within TLS.
-    pending = getattr(getattr(wire, "sslobj", wire), "pending", None)
-    if pending is not None and pending():
-        return False
-    incoming = getattr(wire, "incoming", None)
-    if incoming is not None and incoming.pending:
+    # Data that TLS has already read from the socket.
+    if any(isinstance(layer, ssl.SSLSocket | NestedTls) and layer.pending() for layer in (wire, socket_of(wire))):
         return False
     looking = select.poll()
     looking.register(wire, select.POLLIN)

@@ -1,7 +1,7 @@
 """Requests to upstreams, for content that no peer has: OCI registries, model hubs and any HTTP server. All requests out of the cluster are made here.
 
 Every request passes `guard`, which decides which hosts are allowed and returns the addresses to connect to. Short requests (tokens, manifests, sizes)
-use httpcore on the event loop; file contents are transferred in threads, over blocking connections.
+use httpx on the event loop; file contents are transferred in threads. Both get their connections from `pinned`.
 """
 
 from app.upstream.challenge import challenges

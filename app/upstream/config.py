@@ -9,8 +9,10 @@ from pathlib import Path
 
 from app import docker_hub
 from app.errors import BadRequest, PeerdError, UpstreamForbidden
+from app.settings.registry_tls import RegistryTls
 from app.upstream.guard import HostPattern, Policy
 from app.upstream.proxies import Proxies
+from app.upstream.trust import ReadRegistryTls
 from app.upstream.url import UpstreamUrl, literal
 
 
@@ -28,6 +30,7 @@ class UpstreamConfig:
         hosts: `--hosts`, names or URLs. If there are any and `_default` is not among them, other registries are refused.
         default_registry: `--default-registry`, which is allowed even if `hosts` does not list it.
         proxies: `Proxies.from_environment(os.environ)`.
+        registry_tls: finds containerd's TLS settings for a registry.
     """
 
     registries: Mapping[str, str] = field(default_factory=dict)
@@ -39,6 +42,7 @@ class UpstreamConfig:
     hosts: tuple[str, ...] = ()
     default_registry: str | None = None
     proxies: Proxies = field(default_factory=Proxies)
+    registry_tls: ReadRegistryTls = field(default=lambda _name, _host, _port: RegistryTls(), repr=False)
 
 
 class RegistryNames:

@@ -1,8 +1,7 @@
 """File transfers in threads, over persistent connections. Each transfer is one blocking request.
 
-This module decides which connections are kept, and for how long, and aborts transfers that are no longer needed. urllib3 provides TLS and proxy
-tunnels. Its pools are not used, because they change the request target (`%2b` becomes `%2B`) and resolve host names again. `app.http1` replaces
-its responses, which allocate memory for each part of a body.
+This module decides which connections are kept, and for how long, and aborts transfers that are no longer needed. The
+event loop opens the connections, and `app.http1` receives the bodies: httpx would allocate memory for each part of one.
 """
 
 import asyncio
@@ -15,16 +14,11 @@ from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from functools import partial
 
-from urllib3.connection import HTTPConnection
-from urllib3.util.ssltransport import SSLTransport
-
-from app.content.source import Abandoned
-from app.http1 import Response, ask, is_quiet
+from app.http1 import Response, ask, is_quiet, socket_of
 from app.upstream.connection_limits import ConnectionLimits
 from app.upstream.exchange import Answer, Hop
-from app.upstream.guard import Guard
-from app.upstream.pinned import CONNECTION_ERRORS, Dialler, proxy_headers, reason, request_target, unavailable
-from app.upstream.proxies import Proxy, proxy_note
+from app.upstream.pinned import CONNECTION_ERRORS, Dialler, Route
+from app.upstream.sockets import Connection
 from app.upstream.url import Origin
 
 # Unneeded bodies up to this size are read to their end, which is cheaper than another TLS handshake.
@@ -43,14 +37,10 @@ Receive = Callable[[Answer, Response], None]
 """Reads the body of a response, in the thread. Its errors are passed on."""
 
 
-Connect = Callable[[], HTTPConnection]
-"""Returns an open connection; called in the thread, and may block."""
-
-
 @dataclass(frozen=True, slots=True)
 class _Idle:
-    key: tuple[Origin, Proxy | None, Origin | None]
-    connection: HTTPConnection
+    route: Route
+    connection: Connection
     since: float
 
 
@@ -67,26 +57,23 @@ class IdleConnections:
         self._idle: list[_Idle] = []
         self._closed = False
 
-    def take(self, origin: Origin, proxy: Proxy | None, referrer: Origin | None = None) -> HTTPConnection | None:
-        """Take a connection to `origin` through `proxy`, for the same `referrer` (see `UpstreamUrl`). The server may have closed it meanwhile."""
+    def take(self, route: Route) -> Connection | None:
+        """Take a connection for `route`. The server may have closed it meanwhile."""
         with self._lock:
             self._drop_old()
             for index in range(len(self._idle) - 1, -1, -1):
-                if self._idle[index].key == (origin, proxy, referrer):
+                if self._idle[index].route == route:
                     return self._idle.pop(index).connection
         return None
 
-    def put(
-        self, origin: Origin, proxy: Proxy | None, connection: HTTPConnection, referrer: Origin | None = None
-    ) -> None:
+    def put(self, route: Route, connection: Connection) -> None:
         """Keep `connection`, whose last response was read to its end. Closes the oldest ones if there are too many."""
         with self._lock:
             if self._closed:
                 connection.close()
                 return
-            key = origin, proxy, referrer
-            self._idle.append(_Idle(key, connection, self._clock()))
-            same = [idle for idle in self._idle if idle.key == key]
+            self._idle.append(_Idle(route, connection, self._clock()))
+            same = [idle for idle in self._idle if idle.route == route]
             if surplus := same[: -self._per_origin_max] or self._idle[: -self._total_max]:
                 self._drop(surplus)
 
@@ -111,10 +98,12 @@ class IdleConnections:
 
 
 class ByteConnections:
-    """Requests whose bodies are transferred in threads."""
+    """Requests whose bodies are transferred in threads. `read_timeout_seconds` is for a transfer without progress."""
 
-    def __init__(self, guard: Guard, dialler: Dialler, executor: Executor, idle: IdleConnections) -> None:
-        self._guard = guard
+    def __init__(
+        self, dialler: Dialler, executor: Executor, idle: IdleConnections, *, read_timeout_seconds: float
+    ) -> None:
+        self._read_timeout_seconds = read_timeout_seconds
         self._dialler = dialler
         self._executor = executor
         self._idle = idle
@@ -140,7 +129,7 @@ class ByteConnections:
         return await self._limits.run(hop.url.origin, in_turn)
 
     async def _in_turn(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
-        is_slow = self._first_byte_seconds(hop.url.origin) > self._dialler.read_timeout_seconds
+        is_slow = self._first_byte_seconds(hop.url.origin) > self._read_timeout_seconds
         if only_source or not is_slow:
             return await self._exchange(hop, headers, receive, only_source=only_source)
         loop = asyncio.get_running_loop()
@@ -156,38 +145,25 @@ class ByteConnections:
             return await self._exchange(hop, headers, receive_late, only_source=False)
 
     async def _exchange(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
-        proxy = self._guard.proxy_for(hop.url)
-        in_thread = partial(self._in_thread, hop, headers, receive, proxy, only_source=only_source)
-        idle_connection = self._idle.take(hop.url.origin, proxy, hop.url.referrer)
-        if idle_connection is not None:
+        route = await self._dialler.route(hop.url)
+        seconds = _FIRST_BYTE_SECONDS_MAX if only_source else self._first_byte_seconds(route.origin)
+        timeouts = max(seconds, self._read_timeout_seconds), self._read_timeout_seconds
+        exchange_on = partial(_Exchange, hop, headers, receive, route=route, idle=self._idle, timeouts=timeouts)
+        if (connection := self._idle.take(route)) is not None:
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
-            with contextlib.suppress(_Stale):
-                return await in_thread(lambda: _still_open(idle_connection))
-        if proxy is not None:
-            addresses = [proxy.origin.host]
-        else:
-            origin, referrer = hop.url.origin, hop.url.referrer
-            addresses = [str(one) for one in await self._guard.addresses(origin.host, origin.port, referrer)]
+            with contextlib.suppress(_Unanswered):
+                return await self._in_thread(exchange_on(connection=connection, was_idle=True), route.origin, seconds)
         try:
-            return await in_thread(lambda: self._dialler.dial(hop.url, proxy, addresses))
-        except _Stale as stale:
-            raise unavailable(f"{hop.url.origin} cannot be reached{proxy_note(proxy)}", stale) from stale
+            connection = await self._dialler.dial(route, tunnel_seconds=timeouts[0])
+        except CONNECTION_ERRORS as error:
+            raise route.failed(error) from error
+        try:
+            return await self._in_thread(exchange_on(connection=connection, was_idle=False), route.origin, seconds)
+        except _Unanswered as unanswered:
+            raise route.failed(unanswered.error) from unanswered.error
 
-    async def _in_thread(
-        self,
-        hop: Hop,
-        headers: Mapping[str, str],
-        receive: Receive,
-        proxy: Proxy | None,
-        connect: Connect,
-        *,
-        only_source: bool,
-    ) -> Answer:
-        usual_seconds = self._dialler.read_timeout_seconds
-        seconds = _FIRST_BYTE_SECONDS_MAX if only_source else self._first_byte_seconds(hop.url.origin)
-        timeouts = None if seconds <= usual_seconds else (seconds, usual_seconds)
-        exchange = _Exchange(hop, headers, receive, proxy=proxy, connect=connect, idle=self._idle, timeouts=timeouts)
-        running = self._executor.submit(exchange.run)
+    async def _in_thread(self, exchange: "_Exchange", origin: Origin, first_byte_seconds: float) -> Answer:
+        running = exchange.start(self._executor)
         try:
             await _wait_for(running)
         except asyncio.CancelledError:
@@ -198,16 +174,17 @@ class ByteConnections:
             raise
         try:
             return running.result()
-        except _Silent:
-            now = time.monotonic()
-            self._slow = {origin: slow for origin, slow in self._slow.items() if slow[1] > now}
-            self._slow[hop.url.origin] = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX), now + _SLOW_SECONDS
+        except _Unanswered as unanswered:
+            if isinstance(unanswered.error, TimeoutError):
+                now = time.monotonic()
+                self._slow = {one: slow for one, slow in self._slow.items() if slow[1] > now}
+                self._slow[origin] = min(2 * first_byte_seconds, _FIRST_BYTE_SECONDS_MAX), now + _SLOW_SECONDS
             raise
 
     def _first_byte_seconds(self, origin: Origin) -> float:
         """How long to wait for a response of `origin`."""
         seconds, until = self._slow.get(origin, (0.0, 0.0))
-        return seconds if time.monotonic() < until else self._dialler.read_timeout_seconds
+        return seconds if time.monotonic() < until else self._read_timeout_seconds
 
 
 async def _wait_for(running: Future[Answer]) -> None:
@@ -227,18 +204,18 @@ async def _wait_for(running: Future[Answer]) -> None:
     await done
 
 
-class _Stale(Exception):
-    """The connection failed before the first byte of a response."""
+class _Unanswered(Exception):
+    """The connection failed before the head of a response, with `error`."""
 
-
-class _Silent(_Stale):
-    """There was no response in time."""
+    def __init__(self, error: Exception) -> None:
+        super().__init__()
+        self.error = error
 
 
 class _Exchange:
-    """One request and its response, in a thread of the executor.
+    """One request and its response, in a thread. It owns `connection`, and closes it or puts it into `idle`.
 
-    `timeouts`: how many seconds to wait for the response, and between two bytes after that; None for those of the connection.
+    `timeouts`: how many seconds to wait for the response, and between two bytes after that.
     """
 
     def __init__(
@@ -247,29 +224,49 @@ class _Exchange:
         headers: Mapping[str, str],
         receive: Receive,
         *,
-        proxy: Proxy | None,
-        connect: Connect,
+        route: Route,
+        connection: Connection,
+        was_idle: bool,
         idle: IdleConnections,
-        timeouts: tuple[float, float] | None,
+        timeouts: tuple[float, float],
     ) -> None:
-        self._hop = hop
-        self._headers = {"Host": hop.url.netloc, **headers, **proxy_headers(hop.url, proxy)}
+        self._target = route.target(hop.url)
+        self._headers = {"Host": hop.url.netloc, **headers, **route.proxy_headers()}
         if hop.authorization is not None:
             self._headers["Authorization"] = hop.authorization
         self._receive = receive
-        self._proxy = proxy
-        self._connect = connect
+        self._route = route
+        self._connection = connection
+        self._was_idle = was_idle
         self._idle = idle
         self._timeouts = timeouts
         self._lock = threading.Lock()
-        self._socket: socket.socket | None = None
-        self._aborted = False
+        self._is_aborted = self._is_released = False
 
-    def run(self) -> Answer:
-        connection = self._connected()
+    def start(self, executor: Executor) -> Future[Answer]:
+        """Run in a thread of `executor`, when one is free."""
+
+        def release_if_cancelled(running: Future[Answer]) -> None:
+            if running.cancelled():
+                self._release(reusable=False)
+
+        running = executor.submit(self._run)
+        running.add_done_callback(release_if_cancelled)
+        return running
+
+    def abort(self) -> None:
+        """Wake the thread by shutting down its socket. Called from the event loop."""
+        with self._lock:
+            self._is_aborted = True
+            if not self._is_released:
+                # Not `SSLSocket.shutdown`: it drops the TLS state first, and the thread would then read buffered ciphertext as the body.
+                with contextlib.suppress(OSError):
+                    socket.socket.shutdown(socket_of(self._connection.wire), socket.SHUT_RDWR)
+
+    def _run(self) -> Answer:
         response = None
         try:
-            response = self._request(connection)
+            response = self._request()
             answer = Answer(response.status, response.headers)
             if response.status in (200, 206):
                 self._receive(answer, response)
@@ -277,61 +274,31 @@ class _Exchange:
                 _drain(response)
             return answer
         finally:
-            self._release(connection, reusable=response is not None and response.is_reusable)
+            self._release(reusable=response is not None and response.is_reusable)
 
-    def abort(self) -> None:
-        """Wake the thread by shutting down its socket. Called from the event loop."""
-        with self._lock:
-            self._aborted = True
-            if self._socket is not None:
-                # Not `SSLSocket.shutdown`: it drops the TLS state first, and the thread would then read buffered ciphertext as the body.
-                with contextlib.suppress(OSError):
-                    socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
-
-    def _connected(self) -> HTTPConnection:
+    def _request(self) -> Response:
+        wire = self._connection.wire
         try:
-            connection = self._connect()
+            with self._connection.noticing_rejection():
+                # A 408 that upstream has sent meanwhile would be mistaken for the response.
+                if self._was_idle and not is_quiet(wire):
+                    raise ConnectionResetError("closed between two requests")
+                wire.settimeout(self._timeouts[0])
+                response = ask(wire, "GET", self._target, self._headers)
+                wire.settimeout(self._timeouts[1])
+            self._route.check_status(response.status)
         except CONNECTION_ERRORS as error:
-            raise _Stale(reason(error)) from error
-        with self._lock:
-            if not self._aborted and connection.sock is not None:
-                # TLS within TLS (through a proxy) is not a socket.
-                self._socket = connection.sock.socket if isinstance(connection.sock, SSLTransport) else connection.sock
-                return connection
-        connection.close()
-        raise Abandoned
-
-    def _request(self, connection: HTTPConnection) -> Response:
-        try:
-            if self._timeouts is not None:
-                connection.sock.settimeout(self._timeouts[0])
-            response = ask(connection.sock, "GET", request_target(self._hop.url, self._proxy), self._headers)
-            if self._timeouts is not None:
-                connection.sock.settimeout(self._timeouts[1])
-        except TimeoutError as error:
-            raise _Silent(reason(error)) from error
-        except CONNECTION_ERRORS as error:
-            raise _Stale(reason(error)) from error
+            raise _Unanswered(error) from error
+        self._connection.has_answered = True
         return response
 
-    def _release(self, connection: HTTPConnection, *, reusable: bool) -> None:
+    def _release(self, *, reusable: bool) -> None:
         with self._lock:
-            self._socket = None
-            if self._aborted or not reusable:
-                connection.close()
+            self._is_released = True
+            if self._is_aborted or not reusable:
+                self._connection.close()
                 return
-        self._idle.put(self._hop.url.origin, self._proxy, connection, self._hop.url.referrer)
-
-
-def _still_open(idle_connection: HTTPConnection) -> HTTPConnection:
-    """Raise _Stale if upstream has closed the connection or sent unexpected data: a 408 would be mistaken for the next response.
-
-    Called in the thread, so that the system call does not block the event loop.
-    """
-    if idle_connection.sock is None or not is_quiet(idle_connection.sock):
-        idle_connection.close()
-        raise _Stale("closed between two requests")
-    return idle_connection
+        self._idle.put(self._route, self._connection)
 
 
 def _drain(response: Response) -> None:

@@ -32,7 +32,7 @@ Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
 # Names that do not exist on the Internet: RFC 6761 (localhost), RFC 6762 (local), RFC 8375 (home.arpa), ICANN's resolution 2024.07.29.06 (internal:
 # Google's metadata service is metadata.google.internal), and names with a single label.
 _PRIVATE_NAME = re.compile(r"[^.]+|(?:.*\.)?(?:localhost|local|internal|localdomain|home\.arpa|intranet|lan|corp|home)")
-# How many of a name's addresses are tried: enough even if one of each family is down.
+# How many of a name's addresses are tried, of IPv4 and of IPv6 each, because a whole family may be unreachable.
 _ADDRESSES_MAX = 4
 # Number of allowed URLs to remember.
 _ALLOWED_URLS_MAX = 256
@@ -152,7 +152,7 @@ class Policy:
                 f"to allow private addresses, use --upstream-allow {host}:{port}",
                 reason="address",
             )
-        return allowed[:_ADDRESSES_MAX]
+        return _first_of_each_family(allowed)
 
 
 class Guard:
@@ -204,7 +204,7 @@ class Guard:
         """
         with self.counting_refusals():
             try:
-                target = url.redirected(location)
+                target = replace(url.redirected(location), registry=url.registry)
             except BadRequest as error:
                 raise UpstreamUnavailable(f"{url.origin} redirects to an invalid URL: {error}") from error
             if target.origin == url.origin:
@@ -234,6 +234,10 @@ class Guard:
             found = await self._resolved(host, port)
             may_be_private = referrer is not None and any(map(is_private, found)) and await self._is_private(referrer)
             return self._policy.allowed_addresses(host, port, found, may_be_private=may_be_private)
+
+    async def proxy_addresses(self, proxy: Proxy) -> tuple[Address, ...]:
+        """As `addresses`, for a proxy. It may have any address, because the operator has named it."""
+        return _first_of_each_family(await self._resolved(proxy.origin.host, proxy.origin.port))
 
     @contextmanager
     def counting_refusals(self) -> Iterator[None]:
@@ -273,6 +277,12 @@ async def resolve(host: str, port: int) -> Sequence[Address]:
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(ip_address(sockaddr[0]) for *_, sockaddr in found))
+
+
+def _first_of_each_family(addresses: Sequence[Address]) -> tuple[Address, ...]:
+    """The addresses that are worth trying, in their order."""
+    first = [[one for one in addresses if one.version == version][:_ADDRESSES_MAX] for version in (4, 6)]
+    return tuple(one for one in addresses if any(one in family for family in first))
 
 
 def _glob(pattern: str, text: str) -> bool:

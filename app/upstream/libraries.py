@@ -2,8 +2,9 @@
 
 import logging
 
-# urllib3 logs whole URLs in a WARNING about headers, and httpcore logs headers at DEBUG.
-_LIBRARIES = ("httpcore", "urllib3")
+# httpcore logs headers at DEBUG, httpx each request at INFO, and urllib3, which the client for Kubernetes uses, whole URLs
+# in a WARNING about headers.
+_LIBRARIES = ("httpcore", "httpx", "urllib3")
 
 
 def silence_libraries() -> None:

@@ -1,8 +1,10 @@
-"""Blocking HTTP connections to addresses that the guard has checked.
+"""Connects to upstreams, for short requests and for transfers alike, and says what a failure means.
 
-SNI, the certificate check and `Host` use the name, but the socket connects to the given address. urllib3 does not resolve the name again.
+SNI, the certificate check and `Host` use the name, but the socket connects to an address that the guard has checked.
 """
 
+import asyncio
+import errno
 import os
 import socket
 import ssl
@@ -10,135 +12,195 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from http.client import HTTPException
 
-import httpcore
-from urllib3.connection import HTTPConnection, HTTPSConnection, ProxyConfig
-from urllib3.exceptions import HTTPError
+from aiohappyeyeballs import start_connection
 
 from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
 from app.http1 import NotHttp
+from app.upstream.guard import Guard
 from app.upstream.proxies import Proxy
-from app.upstream.url import UpstreamUrl
+from app.upstream.sockets import HANG_UPS, Connection, Rejected, Unreachable
+from app.upstream.trust import ClientTls, Trust
+from app.upstream.tunnels import open_tunnel, proxy_refusal
+from app.upstream.url import Address, Origin, UpstreamUrl
 
 # Errors of a connection and its responses. Callers convert them.
-CONNECTION_ERRORS = (OSError, HTTPException, HTTPError)
-# Several addresses share the time-out for connecting. Each gets at least the time for a repeated SYN (RFC 6298: 1 s), including a long round trip.
-_CONNECT_SECONDS_MIN = 1.0
+CONNECTION_ERRORS = (OSError, HTTPException)
+# How long an address is tried alone before the next one is tried too (RFC 8305, section 5), as in Go.
+_NEXT_ADDRESS_SECONDS = 0.3
+# What OpenSSL reports if a server answers a handshake in plain text; the second from 3.2 on.
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+# This node has run out of something, which says nothing about upstream.
+_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 
 
-class _ToAddresses(HTTPConnection):
-    """`http`, connected to the first of `addresses` that answers."""
+@dataclass(frozen=True, slots=True)
+class Route:
+    """All that a connection depends on. Requests share connections only if their routes are equal.
 
-    addresses: Sequence[str] = ()
-    connect_timeout_seconds: float = 3.0
+    Attributes:
+        origin: the server.
+        proxy: None for a direct connection.
+        referrer: as in `UpstreamUrl`. A client's own URL must not use a connection to a private address that only a
+            registry may refer to.
+        tls: for the server and, as in containerd, for an `https` proxy.
+        context: the one of `tls` to use.
+        may_be_plain: whether to use plain HTTP if the server does not speak TLS.
+    """
 
-    def _new_conn(self) -> socket.socket:
-        # The override point that urllib3's own SOCKS connections use (urllib3.contrib.socks).
-        seconds_per_address = max(self.connect_timeout_seconds / len(self.addresses), _CONNECT_SECONDS_MIN)
-        failure: OSError = OSError("no address to connect to")
-        for address in self.addresses:
-            try:
-                connected = socket.create_connection((address, self.port), seconds_per_address)
-            except OSError as error:
-                failure = error
-            else:
-                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return connected
-        raise failure
+    origin: Origin
+    proxy: Proxy | None
+    referrer: Origin | None
+    tls: ClientTls
+    context: ssl.SSLContext
+    may_be_plain: bool
 
+    @property
+    def forwarding_proxy(self) -> Proxy | None:
+        """The proxy, if it gets the requests themselves instead of providing a tunnel."""
+        return self.proxy if self.origin.scheme == "http" and self.proxy and not self.proxy.is_socks else None
 
-class _TlsToAddresses(HTTPSConnection, _ToAddresses):
-    """`https`, connected in the same way. The certificate must match the name."""
+    def target(self, url: UpstreamUrl) -> str:
+        """The request target, byte for byte; an absolute URL for a forwarding proxy (RFC 9112, section 3.2.2)."""
+        return str(url) if self.forwarding_proxy else url.target
+
+    def proxy_headers(self) -> dict[str, str]:
+        """The login for a forwarding proxy, which it needs in each request. A tunnel needs it only once."""
+        proxy = self.forwarding_proxy
+        return {"Proxy-Authorization": proxy.authorization} if proxy and proxy.authorization else {}
+
+    def check_status(self, status: int) -> None:
+        """Raise Rejected if a response can only be the proxy's refusal of this node."""
+        if status == 407 and self.forwarding_proxy:
+            raise proxy_refusal(status)
+
+    def failed(self, error: BaseException) -> UpstreamUnavailable:
+        """Convert one of CONNECTION_ERRORS. If the client certificate may be its cause, the next route has another."""
+        through = f" through the proxy {self.proxy.origin}" if self.proxy else ""
+        message = f"{self.origin} cannot be reached{through}: {reason(error)}"
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return UpstreamUntrusted(message)
+        if _is_outage(error):
+            return UpstreamDown(message)
+        if isinstance(error, ssl.SSLError | Rejected):
+            self.tls.rejected(self.origin, self.context)
+        return UpstreamUnavailable(message)
 
 
 @dataclass(frozen=True, slots=True)
 class Dialler:
-    """Opens connections. All threads share one Dialler.
+    """Opens connections, on the event loop.
 
     Attributes:
-        tls: trusted CAs, for upstreams and proxies.
+        guard: chooses the proxy and the addresses.
+        trust: chooses the TLS settings.
         connect_timeout_seconds: for TCP and TLS each.
-        read_timeout_seconds: without progress, once connected.
+        acknowledged_seconds: how long sent data may remain unacknowledged. This notices a dead server sooner than a
+            time-out for its response.
     """
 
-    tls: ssl.SSLContext
+    guard: Guard
+    trust: Trust
     connect_timeout_seconds: float
-    read_timeout_seconds: float
+    acknowledged_seconds: float
 
-    def dial(self, url: UpstreamUrl, proxy: Proxy | None, addresses: Sequence[str]) -> HTTPConnection:
-        """Connect to the origin of `url`, directly or through `proxy`, at one of `addresses`. Blocks; raises CONNECTION_ERRORS."""
-        connection = self._unconnected(url, proxy)
-        connection.addresses = addresses
-        connection.connect_timeout_seconds = self.connect_timeout_seconds
+    async def route(self, url: UpstreamUrl) -> Route:
+        """The route for a request to `url`."""
+        origin, registry = url.origin, url.registry
+        proxy = self.guard.proxy_for(url)
+        has_tls = origin.scheme == "https" or (proxy is not None and proxy.origin.scheme == "https")
+        tls = await self.trust.for_registry(registry if has_tls else None)
+        may_be_plain = tls.may_be_plain and registry is not None and origin == registry.origin
+        return Route(origin, proxy, url.referrer, tls, tls.context_for(origin), may_be_plain)
+
+    async def dial(self, route: Route, *, tunnel_seconds: float) -> Connection:
+        """Connect. A proxy has `tunnel_seconds` to reach the server.
+
+        Raises CONNECTION_ERRORS, and the errors of `Guard.addresses`.
+        """
         try:
-            connection.connect()
-            connection.sock.settimeout(self.read_timeout_seconds)
+            return await self._dial(route, tunnel_seconds, has_tls=route.origin.scheme == "https")
+        except (ssl.SSLError, TimeoutError) as error:
+            # Some servers wait for the end of what they take for a request. containerd's `httpFallback` allows for both.
+            is_plain = not isinstance(error, ssl.SSLError) or _tls_reason(error) in _NOT_TLS
+            if not (route.may_be_plain and is_plain):
+                raise
+        return await self._dial(route, tunnel_seconds, has_tls=False)
+
+    async def _dial(self, route: Route, tunnel_seconds: float, *, has_tls: bool) -> Connection:
+        origin, proxy = route.origin, route.proxy
+        if proxy is None:
+            addresses, port = await self.guard.addresses(origin.host, origin.port, route.referrer), origin.port
+        else:
+            addresses, port = await self.guard.proxy_addresses(proxy), proxy.origin.port
+        connection = Connection(await self._connect(addresses, port))
+        try:
+            with connection.noticing_rejection():
+                if proxy is not None and proxy.origin.scheme == "https":
+                    async with asyncio.timeout(self.connect_timeout_seconds):
+                        await connection.start_tls(route.context, proxy.origin.host)
+                if proxy is not None and route.forwarding_proxy is None:
+                    async with asyncio.timeout(tunnel_seconds):
+                        await open_tunnel(connection, proxy, origin)
+                if has_tls:
+                    async with asyncio.timeout(self.connect_timeout_seconds):
+                        await connection.start_tls(route.context, origin.host)
         except BaseException:
             connection.close()
             raise
         return connection
 
-    def _unconnected(self, url: UpstreamUrl, proxy: Proxy | None) -> _ToAddresses:
-        upstream, next_hop = url.origin, proxy.origin if proxy else url.origin
-        timeout = self.connect_timeout_seconds
-        if "https" not in (upstream.scheme, next_hop.scheme):
-            return _ToAddresses(next_hop.host, next_hop.port, timeout=timeout)
-        connection = _TlsToAddresses(
-            next_hop.host,
-            next_hop.port,
-            timeout=timeout,
-            ssl_context=self.tls,
-            proxy_config=ProxyConfig(
-                self.tls, use_forwarding_for_https=False, assert_hostname=None, assert_fingerprint=None
-            ),
-        )
-        if proxy is not None and upstream.scheme == "https":
-            headers = {"Proxy-Authorization": proxy.authorization} if proxy.authorization else None
-            connection.set_tunnel(upstream.host, upstream.port, headers, scheme=next_hop.scheme)
-        return connection
+    async def _connect(self, addresses: Sequence[Address], port: int) -> socket.socket:
+        """Try the addresses side by side, IPv4 and IPv6 in turns, and use the first one that answers (RFC 8305)."""
+        try:
+            async with asyncio.timeout(self.connect_timeout_seconds):
+                connected = await start_connection(
+                    [
+                        (
+                            socket.AF_INET if one.version == 4 else socket.AF_INET6,
+                            socket.SOCK_STREAM,
+                            0,
+                            "",
+                            (str(one), port),
+                        )
+                        for one in addresses
+                    ],
+                    happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS,
+                )
+        except (OSError, RuntimeError) as error:  # uvloop raises both.
+            if isinstance(error, TimeoutError) or getattr(error, "errno", None):
+                raise
+            raise Unreachable("none of its addresses accepts a connection") from error
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
+        return connected
 
 
-def request_target(url: UpstreamUrl, proxy: Proxy | None) -> str:
-    """The target for the request line, byte for byte; an absolute URL for a forwarding proxy (RFC 9112, section 3.2.2)."""
-    return str(url) if proxy is not None and url.origin.scheme == "http" else url.target
+def _is_outage(error: BaseException) -> bool:
+    """Whether there was no connection or no response. Otherwise other clients may well get one."""
+    if isinstance(error, HANG_UPS):
+        return True
+    is_answer = isinstance(error, ssl.SSLError | Rejected)
+    return isinstance(error, OSError) and not is_answer and error.errno not in _EXHAUSTED
 
 
-def proxy_headers(url: UpstreamUrl, proxy: Proxy | None) -> dict[str, str]:
-    """The login for a forwarding proxy, which it needs in each request. A tunnel needs it only once."""
-    if proxy is None or proxy.authorization is None or url.origin.scheme != "http":
-        return {}
-    return {"Proxy-Authorization": proxy.authorization}
-
-
-def unavailable(what: str, error: Exception) -> UpstreamUnavailable:
-    """Convert a connection error; `what` begins the message."""
-    cause: BaseException | None = error
-    while cause is not None:
-        if isinstance(cause, ssl.SSLCertVerificationError):
-            return UpstreamUntrusted(f"{what}: {reason(cause)}")
-        if isinstance(cause, ssl.SSLError) and cause.reason:  # The server is there, and other clients may suit it.
-            return UpstreamUnavailable(f"{what}: {reason(error)}")
-        cause = cause.__cause__ or cause.__context__
-    return UpstreamDown(f"{what}: {reason(error)}")
-
-
-def reason(error: Exception) -> str:
-    """A description of a connection error. Not `str(error)` of a library, which may contain the URL and its signature."""
+def reason(error: BaseException) -> str:
+    """A description of a connection error. Not `str(error)` of a library, which may contain a secret."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not trusted: {error.verify_message}; to trust another CA, use --upstream-ca FILE"
     if isinstance(error, TimeoutError):
         return "timed out"
-    if isinstance(error, NotHttp):
+    if isinstance(error, NotHttp | Rejected | Unreachable):
         return str(error)
-    if isinstance(error, httpcore.ProxyError):
-        return f"it answers {error}"
-    if isinstance(error, ssl.SSLError) and error.reason == "WRONG_VERSION_NUMBER":
-        return "the server does not use TLS; for a registry without TLS, use --registry NAME=http://HOST:PORT"
-    if isinstance(error, ssl.SSLError) and error.reason:
-        return f"TLS fails: {error.reason}"
+    if isinstance(error, ssl.SSLError) and not isinstance(error, HANG_UPS):
+        if _tls_reason(error) in _NOT_TLS:
+            return "the server does not use TLS; for a registry without TLS, use --registry NAME=http://HOST:PORT"
+        return f"TLS fails: {_tls_reason(error)}"
     # Not `error.strerror`: asyncio puts the address into it, which the message already has.
-    if isinstance(error, OSError) and error.errno is not None and error.errno > 0:
-        return os.strerror(error.errno)
-    cause = error.__cause__ or error.__context__
-    if isinstance(cause, Exception) and cause is not error:
-        return reason(cause)
-    return type(error).__name__
+    if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and (error.errno or 0) > 0:
+        return os.strerror(error.errno or 0)
+    return "closed by the other side" if isinstance(error, HANG_UPS) else type(error).__name__
+
+
+def _tls_reason(error: ssl.SSLError) -> str:
+    """OpenSSL's name for the error, if Python knows it."""
+    return getattr(error, "reason", None) or str(error.strerror)

@@ -4,6 +4,7 @@ The rules are Go's (golang.org/x/net, `http/httpproxy`), including CIDR blocks a
 a pull through peerd must use the same proxy as one without it.
 """
 
+import re
 from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,30 +15,47 @@ from urllib.parse import unquote_to_bytes
 from app.errors import PeerdError
 from app.upstream.url import Origin, UpstreamUrl, literal
 
+# The schemes of Go's `http.Transport`. With both kinds of SOCKS5, it leaves names to the proxy.
+_DEFAULT_PORT = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
+_SOCKS_LOGIN_BYTES_MAX = 255  # RFC 1929.
+_URL = re.compile(r"(?:([A-Za-z][A-Za-z0-9+.-]*)://)?(?:(.*)@)?([^/?#]*).*", re.DOTALL)
+
 
 @dataclass(frozen=True, slots=True)
 class Proxy:
-    """A proxy, with the value of `Proxy-Authorization` for it, which is hidden in `repr`."""
+    """A proxy, with the user name and the password for it, which are hidden in `repr`."""
 
     origin: Origin
-    authorization: str | None = field(default=None, repr=False)
+    login: tuple[bytes, bytes] | None = field(default=None, repr=False)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse `http://user:password@host:port`, where everything but the host is optional. Raises ValueError."""
-        scheme, separator, rest = text.rpartition("://")
-        userinfo, _, authority = rest.rpartition("@")
+        """Parse `scheme://user:password@host:port`, where everything but the host is optional. Raises ValueError."""
+        scheme, userinfo, authority = _URL.fullmatch(text).groups("")  # type: ignore[union-attr]  # It matches any text.
+        scheme, unusable = scheme.lower() or "http", f"the proxy at {authority[:64]!r} cannot be used"
+        if scheme not in _DEFAULT_PORT:
+            raise ValueError(f"{unusable}: its scheme is {scheme}; expected one of {', '.join(_DEFAULT_PORT)}")
         try:
-            url = UpstreamUrl.parse(f"{scheme if separator else 'http'}://{authority}")
+            server = UpstreamUrl.parse(f"http://{authority}").origin
         except PeerdError as error:
-            raise ValueError(f"the proxy at {authority[:64]!r} cannot be used: {error}") from error
-        authorization = "Basic " + b64encode(unquote_to_bytes(userinfo)).decode() if userinfo else None
-        return cls(url.origin, authorization)
+            raise ValueError(f"{unusable}: {error}") from error
+        port = server.port if re.search(r":[0-9]+$", authority) else _DEFAULT_PORT[scheme]
+        user, _, password = userinfo.partition(":")
+        login = unquote_to_bytes(user), unquote_to_bytes(password)
+        proxy = cls(Origin(scheme, server.host, port), login if userinfo else None)
+        if proxy.is_socks and max(map(len, login)) > _SOCKS_LOGIN_BYTES_MAX:
+            raise ValueError(f"{unusable}: SOCKS5 allows {_SOCKS_LOGIN_BYTES_MAX} bytes for a user name or a password")
+        return proxy
 
+    @property
+    def is_socks(self) -> bool:
+        """Whether it speaks SOCKS5 instead of HTTP."""
+        return self.origin.scheme.startswith("socks")
 
-def proxy_note(proxy: Proxy | None) -> str:
-    """Names the proxy in the message about a failed request, because the proxy may be the cause."""
-    return f" through the proxy {proxy.origin}" if proxy else ""
+    @property
+    def authorization(self) -> str | None:
+        """The value of `Proxy-Authorization`."""
+        return None if self.login is None else "Basic " + b64encode(b":".join(self.login)).decode()
 
 
 @dataclass(frozen=True, slots=True)

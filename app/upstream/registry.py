@@ -31,7 +31,7 @@ from app.upstream.login import LogIns
 from app.upstream.not_found import RecentFailures, needs_login
 from app.upstream.patience import Patience, Waiting
 from app.upstream.token import Asker, Tokens
-from app.upstream.url import UpstreamUrl
+from app.upstream.url import RegistryAt, UpstreamUrl
 
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 # A server without ranges sends the whole file. Up to this size it is read, to keep the connection.
@@ -217,7 +217,8 @@ class Registry:
     def _url(self, root: str, location: BlobInRegistry | ManifestInRegistry) -> UpstreamUrl:
         repository = normal_repository(location.registry, location.repository)
         tail = f"blobs/{location.digest}" if isinstance(location, BlobInRegistry) else f"manifests/{location.reference}"
-        return self._guard.url(f"{root}/{repository}/{tail}")
+        url = self._guard.url(f"{root}/{repository}/{tail}")
+        return replace(url, registry=RegistryAt(location.registry, url.origin))
 
 
 def _refusal(text: str, status: int, asker: Asker, log_in: LogIns) -> UpstreamRefused:

@@ -2,8 +2,8 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from concurrent.futures import Executor
-from contextlib import asynccontextmanager, closing
+from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 
 from app.upstream.config import UpstreamConfig
 from app.upstream.connections import ByteConnections, IdleConnections
@@ -11,7 +11,7 @@ from app.upstream.control import ControlClient
 from app.upstream.guard import Guard
 from app.upstream.libraries import silence_libraries
 from app.upstream.pinned import Dialler
-from app.upstream.trust import tls_context
+from app.upstream.trust import Trust
 
 
 @asynccontextmanager
@@ -26,14 +26,12 @@ async def open_clients(
 ) -> AsyncIterator[tuple[ControlClient, ByteConnections]]:
     """Open both clients within this block. The arguments are those of `UpstreamSource.open`."""
     silence_libraries()
-    dialler = Dialler(await asyncio.to_thread(tls_context, config.ca), connect_timeout_seconds, read_timeout_seconds)
-    client = ControlClient(
-        guard,
-        await asyncio.to_thread(tls_context, config.ca),
-        connect_timeout_seconds=connect_timeout_seconds,
-        acknowledged_seconds=read_timeout_seconds,
-        answer_timeout_seconds=answer_timeout_seconds,
-    )
-    async with client:
-        with closing(IdleConnections()) as idle:
-            yield client, ByteConnections(guard, dialler, executor, idle)
+    async with AsyncExitStack() as stack:
+        # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the reading.
+        tls_files = ThreadPoolExecutor(1, "tls-files")
+        stack.callback(tls_files.shutdown, wait=False, cancel_futures=True)
+        trust = await asyncio.to_thread(Trust, config.ca, config.registry_tls, tls_files)
+        dialler = Dialler(guard, trust, connect_timeout_seconds, acknowledged_seconds=read_timeout_seconds)
+        client = await stack.enter_async_context(ControlClient(dialler, answer_timeout_seconds=answer_timeout_seconds))
+        idle = stack.enter_context(closing(IdleConnections()))
+        yield client, ByteConnections(dialler, executor, idle, read_timeout_seconds=read_timeout_seconds)

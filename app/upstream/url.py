@@ -45,9 +45,21 @@ class Origin:
     host: str
     port: int
 
+    @property
+    def authority(self) -> str:
+        """Host and port, as in a URL."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.scheme}://{host}:{self.port}"
+        return f"{self.scheme}://{self.authority}"
+
+
+@dataclass(frozen=True, slots=True)
+class RegistryAt:
+    """A registry by the name that clients use, and the server at which this node reaches it."""
+
+    name: str
+    origin: Origin
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +71,15 @@ class UpstreamUrl:
         netloc: host and port as in the original text, for `Host`, which some signatures include.
         target: path and query as in the original text, for the request line. Hidden in `repr`, because it may contain a signature.
         referrer: the listed registry that redirected to this URL, which may then have a private address (see `guard`).
+        registry: the registry whose API this URL belongs to, or that led to it by redirects or as its token server.
+            Its TLS settings apply (see `trust`). None for a URL that a client chose.
     """
 
     origin: Origin
     netloc: str
     target: str = field(repr=False)
     referrer: Origin | None = None
+    registry: RegistryAt | None = None
 
     @classmethod
     def parse(cls, text: str) -> Self:

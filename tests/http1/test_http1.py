@@ -12,14 +12,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any
 
 import pytest
-from urllib3.util.ssltransport import SSLTransport
 
 from app.cli.authority import new_authority
 from app.content.source import Abandoned
-from app.http1 import HEAD_BYTES_MAX, Headers, NotHttp, Response, ask, is_quiet
+from app.http1 import HEAD_BYTES_MAX, Headers, NestedTls, NotHttp, Response, ask, is_quiet
 from app.server.certificates import Certificates
 from tests.support.certificates import written
 
@@ -265,8 +263,9 @@ def test_what_tls_has_decrypted_already_is_not_quiet(tmp_path: Path, is_within_t
     context = ours.client()
     context.check_hostname = False
     near.settimeout(10)
-    wire: Any = SSLTransport(near, context) if is_within_tls else context.wrap_socket(near)
+    wire = NestedTls(near, context, "b") if is_within_tls else context.wrap_socket(near)
     try:
+        wire.do_handshake()
         assert wire.recv(6) == b"answer"
         assert not is_quiet(wire)
         assert wire.recv(9) == b" and more"

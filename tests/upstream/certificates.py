@@ -1,8 +1,8 @@
 """A certificate authority for tests."""
 
 import ssl
-import subprocess
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 
 from cryptography import x509
@@ -15,6 +15,7 @@ class Authority:
     """Issues server certificates. `ca` is the file with its own certificate, for clients to trust."""
 
     def __init__(self, folder: Path, name: str = "test") -> None:
+        folder.mkdir(exist_ok=True)
         self.folder = folder
         self.key = ec.generate_private_key(ec.SECP256R1())
         self.name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -26,18 +27,22 @@ class Authority:
         )
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
-    @property
-    def subject_hash(self) -> int:
-        """The file name by which OpenSSL finds this CA in a folder (X509_NAME_hash), from `openssl x509 -hash`."""
-        command = ["openssl", "x509", "-noout", "-hash", "-in", str(self.ca)]
-        return int(subprocess.run(command, check=True, capture_output=True).stdout, 16)
+    def server(self, host: str, *, clients_of: "Authority | None" = None) -> ssl.SSLContext:
+        """A TLS context for a server with this name or address. It requires a certificate from `clients_of`, if given."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.issue(host))
+        if clients_of is not None:
+            context.load_verify_locations(clients_of.ca)
+            context.verify_mode = ssl.CERT_REQUIRED
+        return context
 
-    def server(self, host: str) -> ssl.SSLContext:
-        """A TLS context for a server with this name."""
+    def issue(self, host: str) -> Path:
+        """A file with a new key and its certificate."""
         key = ec.generate_private_key(ec.SECP256R1())
+        name = x509.IPAddress(ip_address(host)) if host[0].isdigit() else x509.DNSName(host)
         certificate = (
             self._builder(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)]), key)
-            .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+            .add_extension(x509.SubjectAlternativeName([name]), critical=False)
             .sign(self.key, hashes.SHA256())
         )
         pem = self.folder / f"{host}.pem"
@@ -47,9 +52,7 @@ class Authority:
             )
             + certificate.public_bytes(serialization.Encoding.PEM)
         )
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(pem)
-        return context
+        return pem
 
     def _builder(self, subject: x509.Name, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
         now = datetime.now(UTC)

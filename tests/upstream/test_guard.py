@@ -169,6 +169,20 @@ async def test_at_most_four_addresses_are_tried() -> None:
     assert len(await guard_under_test.addresses("a.example", 443)) == 4
 
 
+async def test_addresses_of_one_family_do_not_displace_the_other() -> None:
+    sixes, fours = [f"2606:4700::{last}" for last in range(1, 7)], [f"1.1.1.{last}" for last in range(1, 7)]
+    guard_under_test, _ = guard(Policy(), FakeDns(sixes + fours))
+    assert [str(one) for one in await guard_under_test.addresses("a.example", 443)] == sixes[:4] + fours[:4]
+
+
+@pytest.mark.parametrize("proxy", ["http://proxy.example", "socks5://proxy.example", "socks5h://proxy.example"])
+@pytest.mark.parametrize("host", ["169.254.169.254", "metadata.google.internal", "[fd00:ec2::254]", "10.0.0.1"])
+def test_private_hosts_are_forbidden_behind_any_proxy(proxy: str, host: str) -> None:
+    guard_under_test, _ = guard(Policy(), proxies=Proxies.from_environment({"HTTP_PROXY": proxy}))
+    with pytest.raises(UpstreamForbidden):
+        guard_under_test.url(f"http://{host}/")
+
+
 @pytest.mark.parametrize(
     ("location", "error", "counted"),
     [

@@ -15,15 +15,29 @@ PROXY = Proxy(Origin("http", "proxy.example", 3128))
         ("https://proxy.example", Origin("https", "proxy.example", 443), None),
         ("http://me:p%40ss@proxy.example:3128", Origin("http", "proxy.example", 3128), "Basic bWU6cEBzcw=="),
         ("http://10.0.0.1:3128", Origin("http", "10.0.0.1", 3128), None),
+        ("http://me@proxy.example", Origin("http", "proxy.example", 80), "Basic bWU6"),
+        ("me:p@ss@proxy.example", Origin("http", "proxy.example", 80), "Basic bWU6cEBzcw=="),
+        ("socks5://proxy.example", Origin("socks5", "proxy.example", 1080), None),
+        ("socks5://proxy.example:80/", Origin("socks5", "proxy.example", 80), None),
+        ("SOCKS5H://[::1]", Origin("socks5h", "::1", 1080), None),
     ],
 )
 def test_parse_proxy(text: str, origin: Origin, authorization: str | None) -> None:
-    assert Proxy.parse(text) == Proxy(origin, authorization)
+    proxy = Proxy.parse(text)
+    assert (proxy.origin, proxy.authorization) == (origin, authorization)
 
 
-@pytest.mark.parametrize("text", ["socks5://proxy.example:1080", "http://", "http://a b"])
-def test_invalid_proxy(text: str) -> None:
-    with pytest.raises(ValueError, match="cannot be used"):
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("socks4://proxy.example:1080", "its scheme is socks4; expected one of http, https, socks5, socks5h"),
+        ("http://", "no host"),
+        ("http://a b", "a space"),
+        (f"socks5://me:{'x' * 256}@proxy.example", "255 bytes"),
+    ],
+)
+def test_invalid_proxy(text: str, cause: str) -> None:
+    with pytest.raises(ValueError, match=f"cannot be used: .*{cause}"):
         Proxy.parse(text)
 
 
@@ -32,7 +46,7 @@ def test_password_is_hidden() -> None:
     assert "SECRET" not in repr(proxy)
     assert proxy.authorization not in repr(proxy)
     with pytest.raises(ValueError, match="cannot be used") as error:
-        Proxy.parse("socks5://me:SECRET@proxy.example:3128")
+        Proxy.parse("socks4://me:SECRET@proxy.example:3128")
     assert "SECRET" not in str(error.value)
 
 

@@ -1,12 +1,13 @@
 import codecs
 import ssl
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from app.upstream.config import UpstreamConfig
-from app.upstream.trust import tls_context
+from app.upstream.trust import Trust
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, part, upstream
 from tests.upstream.reading import file
@@ -21,6 +22,11 @@ def authorities(tmp_path: Path) -> tuple[Authority, Authority]:
     return Authority(folders[0], "system"), Authority(folders[1], "own")
 
 
+async def usual_context(ca: Path) -> ssl.SSLContext:
+    with ThreadPoolExecutor(1) as unused:
+        return (await Trust(ca, UpstreamConfig().registry_tls, unused).for_registry(None)).contexts[0]
+
+
 async def honest(asked: Asked, wire: Wire) -> None:
     await wire.send(part(b"bytes", asked, ETag='"e"'))
 
@@ -33,10 +39,7 @@ async def test_option_adds_ca_to_those_of_system(
     monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
     monkeypatch.setenv("SSL_CERT_DIR", "/dev/null")
     if variable == "SSL_CERT_DIR":
-        # The file name that c_rehash(1) would create.
-        hashed = system.ca.with_name(f"{system.subject_hash:08x}.0")
-        system.ca.rename(hashed)
-        monkeypatch.setenv(variable, str(hashed.parent))
+        monkeypatch.setenv(variable, str(system.ca.parent))  # As in Go, the file may have any name.
     else:
         monkeypatch.setenv(variable, str(system.ca))
     async with (
@@ -48,12 +51,12 @@ async def test_option_adds_ca_to_those_of_system(
         assert (await source.stat(file(f"https://own.test:{private.port}/x"))).size == 5
 
 
-def test_ca_option_on_system_without_certificates(
+async def test_ca_option_on_system_without_certificates(
     authorities: tuple[Authority, Authority], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", "/missing")
     monkeypatch.setenv("SSL_CERT_DIR", "/missing")
-    assert len(tls_context(authorities[1].ca).get_ca_certs()) == 1
+    assert len((await usual_context(authorities[1].ca)).get_ca_certs()) == 1
 
 
 @pytest.mark.parametrize(
@@ -62,22 +65,24 @@ def test_ca_option_on_system_without_certificates(
         pytest.param(lambda one, two: one + two, id="two certificates"),
         pytest.param(lambda one, two: b"# K\xc3\xb6ln\n\n" + one + b"subject=CN = \xfc\n" + two, id="comments"),
         pytest.param(lambda one, two: (one + two).replace(b"\n", b"\r\n"), id="CRLF"),
+        pytest.param(lambda one, two: one + one[:60] + one[-40:] + two, id="a broken one between them"),
         pytest.param(lambda one, two: codecs.BOM_UTF8 + one + two, id="byte-order mark"),
         pytest.param(lambda one, two: (one + two).decode().encode("utf-16"), id="UTF-16"),
         pytest.param(lambda one, two: (one + two).replace(b"\n", b"\n    ").rstrip(), id="indented, no line end"),
         pytest.param(lambda one, two: b"".join(ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in (one, two)), id="DER"),
     ],
 )
-def test_ca_file_formats(
+async def test_ca_file_formats(
     authorities: tuple[Authority, Authority],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     encode: Callable[[bytes, bytes], bytes],
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
+    monkeypatch.setenv("SSL_CERT_DIR", "/dev/null")
     bundle = tmp_path / "ca.crt"
     bundle.write_bytes(encode(*(authority.ca.read_bytes() for authority in authorities)))
-    assert len(tls_context(bundle).get_ca_certs()) == 2
+    assert len((await usual_context(bundle)).get_ca_certs()) == 2
 
 
 @pytest.mark.parametrize(
@@ -89,8 +94,8 @@ def test_ca_file_formats(
         pytest.param(b"0123", id="broken DER"),
     ],
 )
-def test_ca_file_without_certificate(tmp_path: Path, data: bytes) -> None:
+async def test_ca_file_without_certificate(tmp_path: Path, data: bytes) -> None:
     bundle = tmp_path / "ca.crt"
     bundle.write_bytes(data)
     with pytest.raises(ValueError, match=rf"--upstream-ca {bundle} cannot be used: "):
-        tls_context(bundle)
+        await usual_context(bundle)
