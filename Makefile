@@ -37,7 +37,7 @@ demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where
 	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page. README.md explains how to install peerd in a cluster."
 
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
-	$(PYTEST) --quiet -m "not system" $(CHECK)
+	$(PYTEST) -m "not system" $(CHECK)
 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests
 	scripts/test_requirements.sh
