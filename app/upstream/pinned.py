@@ -14,6 +14,7 @@ from http.client import HTTPException
 
 from aiohappyeyeballs import start_connection
 
+from app import linux
 from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
 from app.http1 import NotHttp
 from app.upstream.guard import Guard
@@ -171,7 +172,7 @@ class Dialler:
                 raise
             raise Unreachable("none of its addresses accepts a connection") from error
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
+        connected.setsockopt(socket.IPPROTO_TCP, linux.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
         return connected
 
 

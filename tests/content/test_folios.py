@@ -123,7 +123,7 @@ async def test_fetch_without_file_descriptors_pins_nothing(tmp_path: Path, monke
         content, entry = core.content(data)
         with monkeypatch.context() as patch:
             patch.setattr(Entry, "file", fail)
-            patch.setattr(os, "memfd_create", fail)
+            patch.setattr(os, "memfd_create", fail, raising=False)
             with pytest.raises(OSError, match="Too many open files"):
                 core.flights.join(content, entry, 0)
         await core.assert_nothing_is_left_behind()

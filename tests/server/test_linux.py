@@ -25,7 +25,7 @@ MISSING = ("memfd_create", "RWF_NOWAIT", "O_PATH", "O_TMPFILE", "SEEK_DATA")
 # These and their relatives, which glibc has gained since version 2.12.
 _NEWER_NAMES = re.compile(
     r"\b(?:os|signal)\.(?:memfd_create|MFD_|RWF_|O_PATH|O_TMPFILE|SEEK_DATA|SEEK_HOLE|copy_file_range|getrandom|pidfd_|setns|statx)"
-    r"|\bfcntl\.F_(?:OFD_|SEAL_|\w+_SEALS|\wETPIPE_SZ)"
+    r"|\bfcntl\.F_(?:OFD_|SEAL_|\w+_SEALS|\wETPIPE_SZ)|\bsocket\.TCP_USER_TIMEOUT"
 )
 
 
