@@ -5,7 +5,7 @@ target, and never with a credential for another origin.
 """
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 
 from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamUnavailable
@@ -22,7 +22,7 @@ _REDIRECTS_MAX = 20
 _WORD = rb"(?!(?i:basic|bearer) )[!#-;>@-~]{1,25}"
 _EXPLANATION = re.compile(rb'(?:<Message>|"message" ?: ?")((?:' + _WORD + rb" ){0,60}" + _WORD + rb")(?![!#-;=-~])")
 
-Quota = tuple[Origin, int, bool, bool]
+Quota = tuple[Origin, Hashable, int, bool, bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,9 +45,16 @@ class Hop:
         """A key for requests that share a rate limit. Contains only a keyed hash of the credential.
 
         Registries limit each account separately. Docker Hub limits manifests but not blobs, and the Hugging Face Hub limits files separately.
+        A certificate that is refused for a file may be trusted for a registry.
         """
         target = self.url.target
-        return self.url.origin, hash(self.authorization), "/manifests/" in target, "/resolve" in target
+        return (
+            self.url.origin,
+            self.url.registry,
+            hash(self.authorization),
+            "/manifests/" in target,
+            "/resolve" in target,
+        )
 
 
 @dataclass(frozen=True, slots=True)

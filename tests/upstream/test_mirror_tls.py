@@ -74,7 +74,7 @@ async def test_settings_apply_to_token_server_and_blob_store(source_for, write, 
 
 @pytest.mark.parametrize("setting", ["skip_verify", "ca", "client"])
 async def test_settings_and_their_connections_serve_nothing_else(
-    source_for, write, authority: Authority, time: VirtualTime, setting: str
+    source_for, write, authority: Authority, setting: str
 ) -> None:
     values = {"skip_verify": "true", "ca": f'"{authority.ca}"', "client": f'"{authority.issue("node")}"'}
     write(f"{setting} = {values[setting]}")
@@ -86,9 +86,9 @@ async def test_settings_and_their_connections_serve_nothing_else(
         await pull(source)
         with pytest.raises(UpstreamUnavailable):
             await pull(source, "other.test")
-        time.now += 60  # A refused certificate is remembered for a while.
         await failures(source, f"https://{registry.netloc}/v2/test/app/blobs/{DIGEST}")
         assert len(registry.asked) == 2
+        await pull(source)
 
 
 async def test_each_client_certificate_is_tried(source_for, write, authority: Authority, tmp_path: Path) -> None:
