@@ -11,22 +11,31 @@ commit expire too.
 import asyncio
 import contextlib
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.cache.small import store
 from app.consent import ANONYMOUS, Access, Identity, Standing, Subject, Version
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, HubRequest
+from app.content.location import FileAtUrl, HubRequest, Location
 from app.content.names import Name, Resolution
 from app.content.source import Catalogue, Delegate, Nobody
 from app.content.validator import Validator
 from app.errors import BadRequest, SourceLied, UpstreamUnavailable
-from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, is_response_type
+from app.hub.response import (
+    HEAD_BYTES_MAX,
+    MEDIA_TYPE,
+    RESPONSE_SIZE_MAX,
+    HubRefused,
+    HubResponse,
+    Streamed,
+    is_response_type,
+)
 from app.hub.source import HubSource
 from app.hub.target import Target, parse_target
 from app.reading.documents import Documents, bytes_of
@@ -43,11 +52,20 @@ FILES_REMEMBERED = 4096
 
 
 @dataclass(frozen=True, slots=True)
+class _Stored:
+    """A response. If there is an `entry`, its body is not in memory but in that document, from `body_start` on."""
+
+    response: HubResponse
+    entry: Entry | None = None
+    body_start: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class _Admitted:
     """The hub's response for a client: the target at its commit, and the credential that was needed, if any."""
 
     target: Target
-    response: HubResponse
+    stored: _Stored
     credential: str | None
 
 
@@ -73,19 +91,29 @@ class Hub:
         self._access = access
         self._files: OrderedDict[Digest, HubResponse] = OrderedDict()
 
-    async def page(self, target: Target, authorization: str | None) -> HubResponse:
-        """A page of the API about a repository.
+    @contextlib.asynccontextmanager
+    async def page(self, target: Target, authorization: str | None) -> AsyncIterator[Streamed]:
+        """A page of the API about a repository, which is read within this block.
 
         Raises:
             HubRefused: the hub's own error for this client.
             UpstreamUnavailable, UpstreamForbidden, SourceLied: the request to the hub fails, and no node remembers the response.
         """
-        return (await self._admit(target, authorization)).response
+        async with self._streamed(await self._admit(target, authorization)) as page:
+            yield page
+
+    @contextlib.asynccontextmanager
+    async def _streamed(self, admitted: _Admitted) -> AsyncIterator[Streamed]:
+        stored = admitted.stored
+        if stored.entry is None:
+            raise SourceLied(f"{self.source.url}/{admitted.target} is empty")
+        async with contextlib.aclosing(self._documents.pieces(stored.entry, stored.body_start)) as body:
+            yield Streamed(stored.response, stored.entry.meta.size - stored.body_start, body)
 
     async def file(self, target: Target, authorization: str | None) -> tuple[HubResponse, Found]:
         """The hub's response about a file, and the file. Raises the same errors as `page`."""
         admitted = await self._admit(target, authorization)
-        response = admitted.response
+        response = admitted.stored.response
         location = FileAtUrl(
             f"{self.source.url}/{admitted.target}",
             response.digest,
@@ -94,7 +122,11 @@ class Hub:
             repository=target.repository,
             is_private=admitted.credential is not None,
         )
-        return response, await (self._access if response.digest is None else self.library).find(location)
+        return response, await self.find(location)
+
+    async def find(self, location: Location) -> Found:
+        """Find a file at the location that `file` gave it. If it has a digest, the hub has already consented."""
+        return await (self._access if location.digest is None else self.library).find(location)
 
     async def files(self, page: Target) -> list[Found]:
         """All files of a public repository; `page` is its list of files. Raises the same errors as the method `page`."""
@@ -108,13 +140,14 @@ class Hub:
 
         while next_page is not None:
             admitted = await self._admit(next_page, None)
-            response = admitted.response
+            async with self._streamed(admitted) as listed:
+                body = b"".join([piece async for piece in listed.body])
             try:
-                paths = [entry["path"] for entry in parsed(response.body) if entry["type"] == "file"]
+                paths = [entry["path"] for entry in parsed(body) if entry["type"] == "file"]
             except (KeyError, TypeError) as error:
                 raise SourceLied(f"{self.source.url}/{next_page} is not a list of files: {error!r}") from error
             found += await asyncio.gather(*(find(admitted.target.file(path)) for path in paths))
-            next_page = parse_target(response.next_page) if response.next_page else None
+            next_page = parse_target(listed.head.next_page) if listed.head.next_page else None
         return found
 
     async def resolve(
@@ -180,9 +213,9 @@ class Hub:
             except HubRefused as error:
                 if error.response.is_refusal:
                     raise
-                return self._version(_Admitted(target, error.response, None), None)
-            if admitted.response.is_refusal and identity != client:
-                raise HubRefused(admitted.response)
+                return self._version(_Admitted(target, _Stored(error.response), None), None)
+            if admitted.stored.response.is_refusal and identity != client:
+                raise HubRefused(admitted.stored.response)
             return self._version(admitted, resolution)
 
         subject = Subject(
@@ -195,8 +228,8 @@ class Hub:
             stale_kind="model",
         )
         admitted = await self._gate.admit(subject)
-        if admitted.response.status != 200:
-            raise HubRefused(admitted.response)
+        if admitted.stored.response.status != 200:
+            raise HubRefused(admitted.stored.response)
         return admitted
 
     def _version(self, admitted: _Admitted, resolution: Resolution | None) -> Version[_Admitted]:
@@ -217,12 +250,12 @@ class Hub:
         target = _at(target, await self.resolve(HubRequest(url, str(target), "commit"), credential=credential))
         request = HubRequest(url, str(target), "response")
         found = await self.resolve(request, credential=credential)
-        if (response := await self._read(found, is_private=is_private)) is None:
+        if (stored := await self._read(found, is_private=is_private)) is None:
             await self.library.resolver.expire(self._name(target, "response", is_private=is_private))
             found = await self.resolve(request, Nobody(), credential=credential)
-            if (response := await self._read(found, is_private=is_private)) is None:
+            if (stored := await self._read(found, is_private=is_private)) is None:
                 raise UpstreamUnavailable(f"the response for {request} does not stay in the cache")
-        return _Admitted(target, response, credential), found
+        return _Admitted(target, stored, credential), found
 
     async def _last_known(self, target: Target, credential: str | None) -> Version[_Admitted] | None:
         resolver, is_private = self.library.resolver, credential is not None
@@ -230,21 +263,24 @@ class Hub:
             return None
         target = _at(target, commit)
         found = await resolver.last_known(self._name(target, "response", is_private=is_private))
-        if found is None or (response := await self._read(found, is_private=is_private)) is None:
+        if found is None or (stored := await self._read(found, is_private=is_private)) is None:
             return None
-        return self._version(_Admitted(target, response, credential), found)
+        return self._version(_Admitted(target, stored, credential), found)
 
-    async def _read(self, found: Resolution | None, *, is_private: bool) -> HubResponse | None:
+    async def _read(self, found: Resolution | None, *, is_private: bool) -> _Stored | None:
         """A response that this node or another one has stored."""
         if found is None or found.digest is None:
             return None
         if (remembered := self._files.get(found.digest)) is not None:
-            return remembered
+            return _Stored(remembered)
         if (entry := await self._documents.held(found.digest, self._host, is_private=is_private)) is None:
             return None
-        response = HubResponse.from_bytes(bytes_of(entry))
+        head = bytes_of(entry, HEAD_BYTES_MAX).partition(b"\n")[0] + b"\n"
+        response = HubResponse.from_bytes(head)
+        if len(head) < entry.meta.size:
+            return _Stored(response, entry, len(head))
         self._remember(found.digest, response)
-        return response
+        return _Stored(response)
 
     def _remember(self, digest: Digest, response: HubResponse) -> None:
         """Keep a response in memory if it is about a file. Such responses have no body."""
@@ -258,7 +294,7 @@ class Hub:
         if not target.is_file:
             return await self.source.page(target, credential)
         known = await self._read(self.library.resolver.remembered(name), is_private=credential is not None)
-        response, data = await self.source.file(target, credential, known)
+        response, data = await self.source.file(target, credential, known.response if known else None)
         if data is not None and response.digest is not None:
             digest, cache = response.digest, self.library.cache
             key = ContentKey.of_digest(digest) if credential is None else ContentKey.of_private(digest, self._host)

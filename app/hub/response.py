@@ -6,8 +6,8 @@ accepts such an offer would bypass the node.
 
 import json
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from app.content.digest import Digest
@@ -18,8 +18,14 @@ from app.upstream.hub_api import BODY_BYTES_MAX
 MEDIA_TYPE = "application/vnd.peerd.hub-response"
 """Media type of the documents that nodes exchange."""
 
-RESPONSE_SIZE_MAX = BODY_BYTES_MAX + 64 * 1024
+RESPONSE_SIZE_MAX = BODY_BYTES_MAX + 128 * 1024
 """Maximum size of such a document in bytes."""
+
+HEAD_BYTES_MAX = 128 * 1024
+"""Of the first line of such a document."""
+
+ERROR_BYTES_MAX = 2048
+"""Longer bodies of errors are dropped, because thousands of errors are remembered. Clients show `X-Error-Message`."""
 
 _HEADERS = (
     "Content-Type",
@@ -105,13 +111,22 @@ class HubResponse:
         return self.status in (401, 403, 404) and self.headers.get("x-error-code") not in _ERRORS_WITH_ACCESS
 
 
+@dataclass(frozen=True, slots=True)
+class Streamed:
+    """A response for a client whose body is not in memory. `size` is that of the body, if it is known."""
+
+    head: HubResponse
+    size: int | None
+    body: AsyncIterator[bytes]
+
+
 class HubRefused(UpstreamRefused):
     """The hub answered with an error, which clients receive unchanged."""
 
     def __init__(self, response: HubResponse) -> None:
         message = f"the hub answers {response.status} {response.headers.get('x-error-code', '')}".rstrip()
         super().__init__(message, status=response.status)
-        self.response = response
+        self.response = response if len(response.body) <= ERROR_BYTES_MAX else replace(response, body=b"")
 
 
 def is_response_type(media_type: str | None) -> bool:

@@ -1,16 +1,21 @@
 """Requests to a model hub, and the interpretation of its responses."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import replace
 
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.errors import SourceLied, UpstreamUnavailable
-from app.hub.response import HubRefused, HubResponse
+from app.hub.response import HubRefused, HubResponse, Streamed
 from app.hub.target import Target
-from app.upstream.hub_api import BODY_BYTES_MAX, HubApi
+from app.upstream.body import content_length
+from app.upstream.hub_api import BODY_BYTES_MAX, HubApi, beginning_of, decoded
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
+_OF_BODY = ("Accept-Ranges", "Content-Encoding", "Content-Range", "ETag", "Last-Modified")
+_EDITED_BYTES_MAX = 1 << 20
 
 
 class HubSource:
@@ -26,7 +31,7 @@ class HubSource:
         For a file, the request is for the file itself, because the description of a gated repository is public, but its files are not.
         """
         if target.is_file:
-            response = await self.ask("HEAD", str(target), authorization)
+            response = await self._ask("HEAD", target, authorization)
             if response.status not in (200, 404):
                 raise HubRefused(response)
             if commit := response.headers.get("x-repo-commit"):
@@ -39,7 +44,7 @@ class HubSource:
 
     async def page(self, target: Target, authorization: str | None) -> HubResponse:
         """A page of the API. Raises SourceLied if it is not JSON: a login page would be remembered for as long as the commit."""
-        response = await self.ask("GET", str(target), authorization)
+        response = await self._ask("GET", target, authorization)
         if response.status != 200:
             raise HubRefused(response)
         try:
@@ -78,20 +83,41 @@ class HubSource:
             size, digest = len(data), Digest.of(data)
         return HubResponse.of_file(target.revision, etag, size, digest), data
 
-    async def ask(
-        self,
-        method: str,
-        target: str,
-        authorization: str | None,
-        *,
-        headers: Mapping[str, str] | None = None,
-        content: bytes | None = None,
-    ) -> HubResponse:
+    @asynccontextmanager
+    async def passed_on(
+        self, method: str, target: str, authorization: str | None, headers: Mapping[str, str], content: bytes | None
+    ) -> AsyncIterator[Streamed]:
+        """Any other request, whatever the status of its response. Xet is only removed from short pages of the API."""
+        url = f"{self.url}/{target}"
+        async with self._api.stream(method, url, authorization, headers=headers, content=content) as answer:
+            is_json = target.startswith("api/") and "json" in answer.headers.get("Content-Type", "")
+            start = b""
+            if method == "HEAD" or (is_json and answer.status == 200):
+                start, is_whole = await beginning_of(answer.body, _EDITED_BYTES_MAX)
+                page = decoded(start, answer.headers, _EDITED_BYTES_MAX) if is_whole and start else None
+                if page is not None:
+                    response = HubResponse.of(answer.status, answer.headers, page)
+                    yield Streamed(
+                        replace(response, body=b""), len(response.body), _chained(response.body, answer.body)
+                    )
+                    return
+            response = HubResponse.of(answer.status, answer.headers, b"")
+            kept = {name.lower(): answer.headers[name] for name in _OF_BODY if name in answer.headers}
+            size = _size(answer.headers) if method == "HEAD" else content_length(answer.headers)
+            yield Streamed(replace(response, headers={**response.headers, **kept}), size, _chained(start, answer.body))
+
+    async def _ask(self, method: str, target: Target, authorization: str | None) -> HubResponse:
         """Send a request, and return its response, whatever its status."""
-        answer = await self._api.ask(method, f"{self.url}/{target}", authorization, headers=headers, content=content)
+        answer = await self._api.ask(method, f"{self.url}/{target}", authorization)
         if answer.body is None:
             raise UpstreamUnavailable(f"{self.url} answers with more than {BODY_BYTES_MAX} bytes")
         return HubResponse.of(answer.status, answer.headers, answer.body)
+
+
+async def _chained(start: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    yield start
+    async for piece in rest:
+        yield piece
 
 
 def _size(headers: Mapping[str, str]) -> int | None:

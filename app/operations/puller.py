@@ -50,12 +50,14 @@ RETRY_SECONDS = 0.3
 class _Download:
     """A blob or file to download, and the positions of the references that need it.
 
-    `urls` are used if the registry does not have it. `cached` has the content once it was completely in the cache.
+    `urls` are used if the registry does not have it. `hub` finds it if it is a file of a model. `cached` has the
+    content once it was completely in the cache.
     """
 
     location: Location
     size: int
     urls: tuple[str, ...] = ()
+    hub: Hub | None = None
     positions: set[int] = field(default_factory=set)
     cached: list[Content] = field(default_factory=list)
 
@@ -140,7 +142,7 @@ class Puller:
         if (hub := self._hubs.get(reference.hub)) is None or files is None:
             raise ContentUnknown(f"{reference.hub} is not a hub of this node (--hub)")
         found = [one.content for one in await hub.files(files)]
-        return [_Download(one.location, one.size) for one in found if one.location is not None]
+        return [_Download(one.location, one.size, hub=hub) for one in found if one.location is not None]
 
     async def _manifest(self, job: PullJob, image: Image) -> Manifest:
         document = await self._document(job, image, image.reference.digest)
@@ -167,7 +169,7 @@ class Puller:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
                 elif not job.order.from_members or not await self._fetch_from_nodes(job, planned):
-                    found = await self._access.find(planned.location)
+                    found = await (planned.hub or self._access).find(planned.location)
                     await self._read_through(job, found)
                     await self._check_cached(planned, found)
             except (PeerdError, OSError) as error:
@@ -202,7 +204,7 @@ class Puller:
             await self._wait_until_announced(ContentKey.of_digest(digest))
         held, deadline = -1, clock() + NODES_TIMEOUT_SECONDS
         while clock() < deadline:
-            found = await self._access.find(planned.location)
+            found = await (planned.hub or self._access).find(planned.location)
             if digest is None:
                 await self._wait_until_announced(found.content.key)
             try:

@@ -6,13 +6,16 @@ know where a document comes from. A private document keeps a private key, so tha
 
 import logging
 import os
-from collections.abc import Callable, Sequence
+import sys
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 from typing import Literal
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.cache.small import store, store_aside
+from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.source import Catalogue, Content, Stat
@@ -20,6 +23,8 @@ from app.errors import PeerdError
 from app.reading.reader import Reader
 
 log = logging.getLogger(__name__)
+
+_PIECE_BYTES = 16 << 10
 
 
 class Documents:
@@ -96,6 +101,16 @@ class Documents:
             log.warning("document %s is served but not cached: %s", digest, error)
             return store_aside(self._cache, meta, data)
 
+    async def pieces(self, entry: Entry, start: int) -> AsyncGenerator[bytes, None]:
+        """The bytes of a document from `start` on, for clients that may read slowly. Raises PeerdError or OSError."""
+        with self._reader.reading(_local(entry), entry) as reading:
+            if start < entry.meta.size:
+                async with aclosing(reading.slices(ByteRange(start, entry.meta.size))) as slices:
+                    async for part in slices:
+                        stop = part.offset + part.count
+                        for offset in range(part.offset, stop, _PIECE_BYTES):
+                            yield os.pread(part.file.fileno(), min(_PIECE_BYTES, stop - offset), offset)
+
     def drop(self, entry: Entry) -> None:
         """Delete an entry that is not such a document."""
         self._cache.forget(entry)
@@ -112,10 +127,10 @@ class Documents:
         return Meta(key, size, self._cache.chunk_size, digest, media_type=media_type, kind=self._kind, source=source)
 
 
-def bytes_of(entry: Entry) -> bytes:
-    """The bytes of a document that `Documents` returned. Raises OSError."""
+def bytes_of(entry: Entry, count_max: int = sys.maxsize) -> bytes:
+    """The bytes of a document that `Documents` returned, or the first of them. Raises OSError."""
     file = entry.file()  # The variable keeps the file open.
-    return os.pread(file.fileno(), entry.meta.size, 0)
+    return os.pread(file.fileno(), min(entry.meta.size, count_max), 0)
 
 
 def _key(digest: Digest, source: str, *, is_private: bool) -> ContentKey:

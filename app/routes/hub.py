@@ -1,20 +1,28 @@
 """Model hubs: `/hf` and the other names of `--hub`, for `huggingface_hub` and programs that use it."""
 
-from typing import TypedDict
+import logging
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from typing import Self, TypedDict
 
 from fastapi import HTTPException, Request
 from starlette.responses import JSONResponse, Response
+from starlette.types import Receive, Scope, Send
 
+from app.ending import ClientLeft
 from app.errors import BadRequest, PeerdError
 from app.hub.hub import Hub
-from app.hub.response import HubRefused, HubResponse
+from app.hub.response import HubRefused, HubResponse, Streamed
 from app.hub.target import Target, parse_target
+from app.observability.request import shown_target
 from app.reading.library import Found
 from app.routes.error_responses import answer_error
 from app.routes.files import answer_file
 from app.routes.node import node_of
+from app.server.messages import BodyBrokenOff
 
-_PASSED_ON = ("Accept", "Content-Type")
+log = logging.getLogger(__name__)
+
+_PASSED_ON = ("Accept", "Content-Type", "If-Match", "If-None-Match", "If-Range", "Range")
 _READS = "/paths-info/"
 
 _STATED_SIZE_MAX = 50_000_000_000
@@ -47,12 +55,12 @@ async def ask_hub(
         if target is None:
             return await _pass_on(request, hub, text, authorization)
         if not target.is_file:
-            return _answer(request, await hub.page(target, authorization))
+            return await _StreamedResponse.of(request, hub.page(target, authorization))
         response, found = await hub.file(target, authorization)
         conditions = _Conditions(range_=range_, if_range=if_range, if_none_match=if_none_match, if_match=if_match)
         return await _answer_file(request, hub, response, found, conditions)
     except HubRefused as refusal:
-        return _answer(request, refusal.response)
+        return Response(refusal.response.body, refusal.response.status, _headers(request, refusal.response))
     except PeerdError as error:
         return _failed(request, error)
 
@@ -92,8 +100,43 @@ async def _pass_on(
     request: Request, hub: Hub, text: str, authorization: str | None, content: bytes | None = None
 ) -> Response:
     headers = {name: request.headers[name] for name in _PASSED_ON if name in request.headers}
-    response = await hub.source.ask(request.method, text, authorization, headers=headers, content=content)
-    return _answer(request, response)
+    return await _StreamedResponse.of(
+        request, hub.source.passed_on(request.method, text, authorization, headers, content)
+    )
+
+
+class _StreamedResponse(Response):
+    """Sends a body piece by piece. Its source stays open until then."""
+
+    def __init__(self, request: Request, streamed: Streamed) -> None:
+        super().__init__(status_code=streamed.head.status, headers=_headers(request, streamed.head))
+        del self.headers["Content-Length"]
+        if streamed.size is not None:
+            self.headers["Content-Length"] = str(streamed.size)
+        self._pieces = streamed.body
+        self._opened = AsyncExitStack()
+
+    @classmethod
+    async def of(cls, request: Request, opening: AbstractAsyncContextManager[Streamed]) -> Self:
+        """Open a response, and raise its errors up to the head."""
+        async with AsyncExitStack() as stack:
+            response = cls(request, await stack.enter_async_context(opening))
+            response._opened = stack.pop_all()
+            return response
+
+    async def __call__(self, scope: Scope, _receive: Receive, send: Send) -> None:
+        """Send the response. Raises BodyBrokenOff if the rest of the body cannot be obtained."""
+        async with self._opened:
+            await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+            try:
+                while scope["method"] != "HEAD" and (piece := await anext(self._pieces, None)) is not None:
+                    await send({"type": "http.response.body", "body": piece, "more_body": True})
+            except (ClientLeft, BodyBrokenOff):
+                raise
+            except (PeerdError, OSError) as error:
+                log.warning("the response to %s is broken off: %s", shown_target(scope), error)
+                raise BodyBrokenOff(str(error)) from error
+            await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 
 def _asked(request: Request) -> tuple[Hub, str, Target | None]:
@@ -106,12 +149,12 @@ def _asked(request: Request) -> tuple[Hub, str, Target | None]:
     return hub, text, parse_target(text)
 
 
-def _answer(request: Request, response: HubResponse) -> Response:
+def _headers(request: Request, response: HubResponse) -> dict[str, str]:
     headers = dict(response.headers)
     if response.next_page is not None:
         name = request.scope["path"].split("/")[1]
         headers["link"] = f'<{request.url.scheme}://{request.url.netloc}/{name}/{response.next_page}>; rel="next"'
-    return Response(response.body, response.status, headers)
+    return headers
 
 
 def _failed(request: Request, error: PeerdError) -> Response:

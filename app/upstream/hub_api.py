@@ -1,18 +1,36 @@
-"""Requests to model hubs, whose whole response counts: status, headers and a short body."""
+"""Requests to model hubs, whose whole response counts: status, headers and body.
 
+Pods can cause any number of them, for responses of any size. So each kind has a limited number of places, which also
+leaves connections for registries.
+"""
+
+import asyncio
 import zlib
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from app.errors import UpstreamDown, UpstreamUnavailable
 from app.upstream.body import content_encoding
-from app.upstream.control import ControlClient
+from app.upstream.control import ControlClient, StreamedAnswer
 from app.upstream.exchange import Answer, Hop, ask
 from app.upstream.guard import Guard
 from app.upstream.patience import Patience
 
 BODY_BYTES_MAX = 32 << 20
-"""Of one response; the list of a repository with 100,000 files fits."""
+"""Of a response that is held in memory; the list of a repository with 100,000 files fits."""
+
+SHORT_BYTES_MAX = 256 << 10
+"""Longer bodies count as large."""
+
+REQUESTS_MAX = 64
+LARGE_BODIES_MAX = 2
+STREAMS_MAX = 64
+
+_PLACE_SECONDS = 10.0
+"""How long to wait for a place. A stream's client may read slowly for hours."""
+
+_BODY_SECONDS = 60.0
 
 
 class HubApi:
@@ -22,45 +40,106 @@ class HubApi:
         self._guard = guard
         self._client = client
         self._patience = patience
+        self._requests = asyncio.Semaphore(REQUESTS_MAX)
+        self._large_bodies = asyncio.Semaphore(LARGE_BODIES_MAX)
+        self._streams = asyncio.Semaphore(STREAMS_MAX)
 
-    async def ask(
+    async def ask(self, method: str, url: str, authorization: str | None) -> Answer:
+        """The response after redirects, whatever its status. Its body is None if it has more than BODY_BYTES_MAX.
+
+        The body no longer counts for any limit, so the caller must store or drop it before it waits for anything else.
+
+        Raises:
+            UpstreamForbidden: this node may not ask the hub, or a host that it redirects to.
+            UpstreamUnavailable: the hub cannot be reached, or keeps answering 429 or 5xx; or this node is too busy.
+        """
+        async with _place(self._requests), AsyncExitStack() as large, self._open(method, url, authorization) as answer:
+            body, is_whole = await beginning_of(answer.body, SHORT_BYTES_MAX)
+            if not is_whole and _stated_size(answer.headers) <= BODY_BYTES_MAX:
+                await large.enter_async_context(_place(self._large_bodies))
+                rest, is_whole = await beginning_of(answer.body, BODY_BYTES_MAX - len(body))
+                body += rest
+        return Answer(
+            answer.status, answer.headers, decoded(body, answer.headers, BODY_BYTES_MAX) if is_whole else None
+        )
+
+    @asynccontextmanager
+    async def stream(
+        self, method: str, url: str, authorization: str | None, *, headers: Mapping[str, str], content: bytes | None
+    ) -> AsyncIterator[StreamedAnswer]:
+        """As `ask`, with a body of any size that is read within this block."""
+        async with _place(self._streams), self._open(method, url, authorization, headers, content) as answer:
+            yield answer
+
+    @asynccontextmanager
+    async def _open(
         self,
         method: str,
         url: str,
         authorization: str | None,
-        *,
         headers: Mapping[str, str] | None = None,
         content: bytes | None = None,
-    ) -> Answer:
-        """The response after redirects, whatever its status. Its body is None if it has more than BODY_BYTES_MAX.
-
-        Raises:
-            UpstreamForbidden: this node may not ask the hub, or a host that it redirects to.
-            UpstreamUnavailable: the hub cannot be reached, or keeps answering 429 or 5xx.
-        """
+    ) -> AsyncIterator[StreamedAnswer]:
+        responses: list[StreamedAnswer] = []
 
         async def send(hop: Hop) -> Answer:
-            answer = await self._client.send(
-                method, hop, headers=headers or {}, body_bytes_max=BODY_BYTES_MAX, content=content
-            )
+            if responses:  # A redirect or a temporary error. Reading it keeps its connection.
+                await beginning_of(responses.pop().body, SHORT_BYTES_MAX)
+                await stack.aclose()
+            request = self._client.stream(method, hop, headers=headers or {}, content=content)
+            answer = await stack.enter_async_context(request)
             if method == "HEAD" and "X-Linked-Etag" in answer.headers:
                 # This describes the file. Where it redirects to, the repository is unknown.
-                return replace(answer, status=200)
-            return answer
+                answer = replace(answer, status=200)
+            responses.append(answer)
+            return Answer(answer.status, answer.headers)
 
-        waiting = self._patience.begin()
-        _, answer = await ask(Hop(self._guard.url(url), authorization), send, guard=self._guard, waiting=waiting)
-        if answer.status >= 500:
-            raise UpstreamDown(f"{url.partition('?')[0]} answers {answer.status}")
-        return _decoded(answer)
+        async with AsyncExitStack() as stack:
+            await ask(Hop(self._guard.url(url), authorization), send, guard=self._guard, waiting=self._patience.begin())
+            if (answer := responses.pop()).status >= 500:
+                raise UpstreamDown(f"{url.partition('?')[0]} answers {answer.status}")
+            yield answer
 
 
-def _decoded(answer: Answer) -> Answer:
-    """Decompress gzip, which some servers send although peerd does not accept it."""
-    if not answer.body or content_encoding(answer.headers) != "gzip":
-        return answer
+async def beginning_of(body: AsyncIterator[bytes], size: int) -> tuple[bytes, bool]:
+    """Read a body until it ends or more than `size` bytes have come. Returns them, and whether the body has ended."""
+    pieces, count = [], 0
     try:
-        body = zlib.decompressobj(wbits=31).decompress(answer.body, BODY_BYTES_MAX + 1)
+        async with asyncio.timeout(_BODY_SECONDS):
+            while count <= size and (piece := await anext(body, None)) is not None:
+                pieces.append(piece)
+                count += len(piece)
+    except TimeoutError as error:
+        raise UpstreamUnavailable(f"the hub did not finish its response within {_BODY_SECONDS:g} s") from error
+    return b"".join(pieces), count <= size
+
+
+def decoded(body: bytes, headers: Mapping[str, str], size_max: int) -> bytes | None:
+    """Decompress gzip, which some servers send although peerd does not accept it. None if the result is too long."""
+    if not body or content_encoding(headers) != "gzip":
+        return body
+    try:
+        body = zlib.decompressobj(wbits=31).decompress(body, size_max + 1)
     except zlib.error as error:
         raise UpstreamUnavailable(f"a response of the hub cannot be decoded: {error}") from error
-    return replace(answer, body=body if len(body) <= BODY_BYTES_MAX else None)
+    return body if len(body) <= size_max else None
+
+
+def _stated_size(headers: Mapping[str, str]) -> int:
+    length = headers.get("Content-Length", "")
+    return int(length) if length.isascii() and length.isdigit() and len(length) <= 18 else 0
+
+
+@asynccontextmanager
+async def _place(places: asyncio.Semaphore) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(_PLACE_SECONDS):
+            await places.acquire()
+    except TimeoutError:
+        raise UpstreamUnavailable(
+            "this node has too many requests to hubs in progress", retry_after_seconds=1
+        ) from None
+    try:
+        yield
+    finally:
+        places.release()
