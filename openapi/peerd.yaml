@@ -1253,6 +1253,7 @@ components:
       in: header
       description: "`redirect`: if the registry does not answer this node about a tag, respond 307 instead of 404."
       schema: { type: string }
+      example: redirect
     Authorization:
       name: Authorization
       in: header
@@ -1372,6 +1373,7 @@ components:
         Location:
           description: The tag's URL at the registry.
           schema: { type: string }
+          example: https://ghcr.io/v2/org/app/manifests/latest
         X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
         X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
     NotModified:

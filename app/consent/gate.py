@@ -40,7 +40,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 REFUSED_SECONDS = 2.0
-"""How long a refusal is repeated without a request. Clients retry at once, but new rights should take effect soon."""
+"""How long the refusal of a digest is repeated without a request. Clients retry at once, but new rights should take
+effect soon."""
 
 STRICT_REFUSED_SECONDS, STRICT_PUBLIC_SECONDS = 30.0, 3600.0
 """With `--consent upstream`: the same; and how long public content is served while upstream does not answer."""
@@ -236,6 +237,8 @@ class Gate:
 
     async def _ask(self, subject: Subject[T], identity: Identity, seconds: float | None) -> T:
         """Get consent for one identity within `seconds`, and open the content. Raises _NoConsent."""
+        if (opened := await self._open_remembered(subject, [identity])) is not None:  # By a concurrent request.
+            return opened
         deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
         if identity == ANONYMOUS:
             public = await _within(deadline, self._public_at_nodes(subject, self._delegate))
@@ -271,11 +274,14 @@ class Gate:
         self._tally.consent("given", "peer")
         return replace(fixed, size=size)
 
-    def _recent_refusal(self, subject: Subject[T], identity: Identity) -> UpstreamRefused | None:
-        """A 404 does not count, because the content may be pushed at any moment."""
-        seconds = min(self.ttl_seconds, STRICT_REFUSED_SECONDS if self._is_strict else REFUSED_SECONDS)
-        decision = self._memory.get(self._seal(subject, identity), seconds)
-        return decision if isinstance(decision, UpstreamRefused) else None
+    def _recent_refusal(self, subject: Subject[T], identity: Identity) -> PeerdError | None:
+        """A refusal that is repeated without a request."""
+        seal = self._seal(subject, identity)
+        if self._is_strict:  # Not a 404, because the content may be pushed at any moment.
+            decision = self._memory.get(seal, min(self.ttl_seconds, STRICT_REFUSED_SECONDS))
+            return decision if isinstance(decision, UpstreamRefused) else None
+        decision = self._memory.get(seal, min(self.ttl_seconds, REFUSED_SECONDS))
+        return decision if subject.fixed is not None and isinstance(decision, PeerdError) else None
 
     async def _ask_upstream(self, subject: Subject[T], identity: Identity) -> Version[T]:
         """Get upstream's consent for an identity, and remember its answer. Raises its errors."""

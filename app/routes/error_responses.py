@@ -105,7 +105,7 @@ def _asked_for(request: Request) -> str:
 def _is_ordinary(request: Request, error: PeerdError) -> bool:
     """Whether the client falls back to the registry although nothing is wrong."""
     # Clients that do not log in at a mirror ask for private images too.
-    is_private = isinstance(error, UpstreamRefused) and "authorization" not in request.headers
+    is_private = isinstance(error, UpstreamRefused) and error.status == 401 and "authorization" not in request.headers
     return isinstance(error, ContentUnknown) or is_private
 
 

@@ -200,7 +200,7 @@ def test_request_bodies_have_valid_examples() -> None:
 def test_responses_with_a_body_describe_it() -> None:
     for path, method, operation in operations():
         for status, response in operation["responses"].items():
-            has_no_body = status == "304" or path in {"/v2", "/v2/"} or (method == "head" and status == "200")
+            has_no_body = status in ("304", "307") or path in {"/v2", "/v2/"} or (method == "head" and status == "200")
             if not has_no_body:
                 assert resolved(response)["content"], (operation["operationId"], status)
 

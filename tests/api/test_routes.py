@@ -29,6 +29,8 @@ def manifest(name: str, reference: str, ns: str | None = None) -> dict[str, Any]
         "ns": ns,
         "oci_namespace": None,
         "accept": "text/html",
+        "cache_control": None,
+        "prefer": None,
         **NO_CONDITIONS,
     }
 

@@ -16,7 +16,7 @@ from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.tables import Figures
 from tests.support.wire import Wire
 
-pytestmark = [pytest.mark.xdist_group("consent")]
+pytestmark = [pytest.mark.system, pytest.mark.xdist_group("consent")]
 
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 PERMITTED_CLIENTS = ("a user", "another user")
@@ -170,7 +170,9 @@ def test_one_request_to_upstream_per_client_and_content(
     before = private.asked(path)
     for _ in range(5):
         node.ask(target, headers=headers_of(client))
-    assert private.asked(path) - before == expected_requests
+    # A 401 to an anonymous request counts for its repository for a moment.
+    anonymous = client not in PERMITTED_CLIENTS
+    assert expected_requests - anonymous <= private.asked(path) - before <= expected_requests
 
 
 def config_of(private: PrivateRegistry) -> dict[str, object]:

@@ -69,12 +69,12 @@ def test_node_without_password_answers_404(node: Node, htpasswd_registry: Regist
         assert "www-authenticate" not in reply.headers
 
 
-def test_blob_pulled_with_client_password_is_shared(node: Node, htpasswd_registry: Registry) -> None:
+def test_blob_pulled_with_client_password_stays_private(node: Node, htpasswd_registry: Registry) -> None:
     target, data = blob(htpasswd_registry, "the client's own")
     assert node.ask(target).status == 404
     reply = node.ask(target, headers={"Authorization": AUTHORIZATION})
     assert (reply.status, reply.body) == (200, data)
-    assert node.ask(target).body == data, "all clients of the cluster may read it, unless --consent upstream is set"
+    assert node.ask(target).status == 404
 
 
 def test_wrong_password_is_404(node: Node, htpasswd_registry: Registry) -> None:
@@ -105,7 +105,7 @@ def test_client_credential_is_not_sent_after_redirect(node: Node, origin: Origin
         assert (reply.status, reply.body) == (200, data)
 
     asked = origin.asked_for(path) + origin.asked_for(f"{path}/by-url")
-    assert {one.authorization for one in asked} == {"Bearer a-clients-token"}
+    assert {one.authorization for one in asked} == {None, "Bearer a-clients-token"}
     redirected = storage.asked_for("/somewhere/else")
     assert redirected
     assert {one.authorization for one in redirected} == {None}
@@ -163,7 +163,7 @@ def test_logs_and_cache_contain_no_credentials(new_folder: NewFolder, htpasswd_r
         for behind in (url, quote(url, safe=""), quote(quote(url, safe=""), safe="")):
             nodes[0].ask(f"/blobs/{behind}", headers={"Authorization": AUTHORIZATION})
         wait_until_agreed(nodes)
-        assert nodes[1].ask(target).body == data
+        assert nodes[1].ask(target, headers={"Authorization": AUTHORIZATION}).body == data
     for path in (path for path in folder.rglob("*") if path.is_file()):
         written = path.read_bytes()
         assert secret.encode() not in written, path

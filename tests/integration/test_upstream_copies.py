@@ -43,16 +43,21 @@ def image_in_events(node: Node, name: str, holds: Callable[[dict[str, Any]], boo
     raise AssertionError(f"{node.name} ended its events")
 
 
-def test_file_on_three_nodes_is_one_copy(nodes: list[Node], blob_store: BlobStore) -> None:
-    data = made.content("shared file", SIZE)
-    (blob_store.files / "disk.img").write_bytes(data)
-    url = f"{blob_store.url}/disk.img?sig=secret&sv=2024-01-01"
-    download(nodes, f"/blobs/{url}", data)
-    name = f"127.0.0.1:{blob_store.port}/disk.img"
+@pytest.mark.parametrize(
+    ("path", "query", "shown"), [("/disk.img", "", "/disk.img"), ("/signed.img", "?sig=secret&sv=2024-01-01", "")]
+)
+def test_file_on_three_nodes_is_one_copy(
+    nodes: list[Node], blob_store: BlobStore, path: str, query: str, shown: str
+) -> None:
+    """The path of a file that needs a signature is not shown to all clients."""
+    data = made.content(path, SIZE)
+    (blob_store.files / path[1:]).write_bytes(data)
+    download(nodes, f"/blobs/{blob_store.url}{path}{query}", data)
+    name = f"127.0.0.1:{blob_store.port}{shown}"
     for node in nodes:
         image = image_in_events(node, name, lambda image: bool(image["distinct_bytes"] == SIZE))
         assert image["size_bytes"] == SIZE
-        logged = blob_store.sent_of("/disk.img")
+        logged = blob_store.sent_of(path)
         assert logged * (1 - PROBES) <= image["upstream_bytes"] <= logged
         assert image["copies"] == pytest.approx(logged / SIZE, rel=PROBES)
         assert image["copies"] < 1.05

@@ -119,8 +119,8 @@ def test_a_file_is_preheated_on_all_nodes(
     assert {(node.done_bytes, node.total_bytes) for node in done.nodes} == {(len(data), len(data))}
     for node in nodes:
         assert node.ask(f"/blobs/{url}").body == data
-    # One copy. Two nodes request one byte to learn size and version: for the preheat, and again for the clients.
-    assert len(data) <= blob_store.sent_of("/preheated.bin") <= len(data) + 2 * 2
+    # One copy. Each node requests one byte with the signature, and two nodes another for the clients without one.
+    assert len(data) <= blob_store.sent_of("/preheated.bin") <= len(data) + len(nodes) + 2
 
 
 def test_cached_content_is_not_fetched_again(

@@ -1,0 +1,71 @@
+"""Records of consent on disk."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from app.cache.chunk_cache import ChunkCache
+from app.cache.layout import Meta
+from app.cache.small import store
+from app.concurrency.threads import Threads
+from app.consent.records import Records
+from app.consent.rule import Record
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.names import Name
+from app.hub.response import MEDIA_TYPE
+from app.reading.fingerprints import Fingerprints
+
+PRIVATE, SCOPE = Record(is_private=True, grants={"alice": 4}), Name.of_scope("reg.test/team/app")
+
+
+@pytest.fixture
+async def cache(tmp_path: Path) -> AsyncIterator[ChunkCache]:
+    async with (
+        Threads() as threads,
+        ChunkCache.open(tmp_path, quota=1 << 20, chunk_size=4096, threads=threads) as cache,
+    ):
+        yield cache
+
+
+def cached(cache: ChunkCache, data: bytes, **more: str) -> ContentKey:
+    key = ContentKey.of_digest(Digest.of(data))
+    store(cache, Meta(key, len(data), 4096, Digest.of(data), source="reg.test", **more), data)
+    return key
+
+
+async def test_record_survives_a_restart_and_a_damaged_one_is_private(cache: ChunkCache) -> None:
+    key = cached(cache, b"data")
+    Records(cache, dict).put(key, PRIVATE)
+    assert Records(cache, dict).get(key) == PRIVATE
+    (file,) = cache.layout.consents()
+    file.write_text("")
+    assert Records(cache, dict).get(key) == Record(is_private=True)
+
+
+async def test_flood_of_records_does_not_displace_those_of_held_content(cache: ChunkCache) -> None:
+    in_containerd = Digest.of(b"in containerd")
+    held = [cached(cache, b"data"), ContentKey.of_digest(in_containerd), SCOPE]
+    records = Records(cache, lambda: {SCOPE: {in_containerd}}, limit=20)
+    for subject in (*held, *(Name.of_scope(f"reg.test/made-up-{number}") for number in range(200))):
+        records.put(subject, PRIVATE)
+    assert len(list(cache.layout.consents())) <= 20
+    assert [Records(cache, dict).get(subject) for subject in held] == [PRIVATE] * 3
+
+
+async def test_content_is_only_from_its_own_host(cache: ChunkCache) -> None:
+    records, blob, response = (
+        Records(cache, dict),
+        cached(cache, b"blob"),
+        cached(cache, b"said", media_type=MEDIA_TYPE),
+    )
+    asked = [(blob, "reg.test"), (blob, "REG.test:443"), (blob, "other.test"), (response, "reg.test")]
+    assert [records.report(key, SCOPE, host).is_from_host for key, host in asked] == [True, True, False, False]
+
+
+async def test_fingerprints_are_the_same_in_every_process_and_differ_by_host() -> None:
+    """Stored records depend on the value."""
+    one = await Fingerprints().of("Basic a", "reg.test")
+    assert one == "6ba1079520d46eba92663ce6a25b4f65c518c0e64f2300c5249c9235537373a4"
+    assert one not in (await Fingerprints().of("Basic b", "reg.test"), await Fingerprints().of("Basic a", "other.test"))

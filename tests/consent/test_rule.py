@@ -1,0 +1,70 @@
+"""Who may read content while upstream does not answer, by what nodes have recorded."""
+
+import pytest
+
+from app.consent.rule import GRANTS_MAX, PUBLIC, Record, Report, Standing, Verdict, without_upstream
+
+PRIVATE, REFUSED = Record(is_private=True), Record(is_private=True, is_refused=True)
+IN_OUTAGE = Verdict(needs_outage=True)
+
+
+def verdict(report: Report, standing: Standing = Standing.UNKNOWN, *, is_fixed: bool = True) -> Verdict | None:
+    return without_upstream(report, "nobody here", standing, is_anonymous=True, is_fixed=is_fixed)
+
+
+@pytest.mark.parametrize(
+    ("report", "expected"),
+    [
+        pytest.param(Report(), None, id="no node has it under this name"),
+        pytest.param(Report(content=Record(grants={PUBLIC: 7})), Verdict(7), id="public"),
+        pytest.param(
+            Report(content=Record(grants={PUBLIC: 7}), scope=REFUSED), Verdict(7), id="in a private image too"
+        ),
+        pytest.param(Report(content=Record(grants={"nobody here": 7})), Verdict(7), id="public at this host"),
+        pytest.param(Report(content=Record(grants={"alice": 7})), None, id="granted to another"),
+        pytest.param(Report(is_from_host=True), IN_OUTAGE, id="cached by an older version"),
+        pytest.param(Report(is_from_host=True, content=PRIVATE), None, id="cached with a credential"),
+        pytest.param(Report(is_from_host=True, scope=REFUSED), None, id="cached, and refused since"),
+        pytest.param(Report(is_in_scope=True), IN_OUTAGE, id="imported"),
+        pytest.param(Report(is_in_scope=True, content=PRIVATE), IN_OUTAGE, id="imported, and in a private image too"),
+        pytest.param(Report(is_in_scope=True, scope=PRIVATE), None, id="containerd has pulled it with a credential"),
+        pytest.param(Report(is_in_scope=True) | Report(scope=PRIVATE), None, id="only another node knows that"),
+    ],
+)
+def test_digest_for_anonymous_client(report: Report, expected: Verdict | None) -> None:
+    assert verdict(report) == expected
+
+
+def test_file_is_public_until_upstream_refuses_it() -> None:
+    public = Report(content=Record(grants={PUBLIC: None}), is_from_host=True)
+    assert verdict(public, is_fixed=False) == verdict(public | Report(scope=PRIVATE), is_fixed=False) == Verdict()
+    assert verdict(public | Report(scope=REFUSED), is_fixed=False) is None
+
+
+def test_standing_of_a_hubs_response_counts_without_a_record() -> None:
+    held = Report(is_from_host=True)
+    assert verdict(held, Standing.PUBLIC, is_fixed=False) == Verdict()
+    assert verdict(held, Standing.PRIVATE, is_fixed=False) is None
+    assert verdict(held | Report(scope=REFUSED), Standing.PUBLIC, is_fixed=False) is None
+
+
+def test_credential_needs_its_own_grant() -> None:
+    report = Report(content=PRIVATE.granted("alice", 7), scope=REFUSED, is_from_host=True, is_in_scope=True)
+    found = [
+        without_upstream(report, one, Standing.UNKNOWN, is_anonymous=False, is_fixed=True) for one in ("alice", "bob")
+    ]
+    assert found == [Verdict(7), None]
+
+
+def test_oldest_grants_are_dropped_but_not_the_public_one() -> None:
+    record = Record().granted(PUBLIC, 1).granted("old", 1).granted("used again", 1)
+    for number in range(GRANTS_MAX):
+        record = record.granted(f"token {number}", 1).granted("used again", 1)
+    assert len(record.grants) == GRANTS_MAX + 1
+    assert {PUBLIC, "used again"} <= record.grants.keys()
+    assert "old" not in record.grants
+
+
+def test_public_grant_for_a_login_page_opens_nothing_to_other_hosts() -> None:
+    report = Report(content=Record(grants={PUBLIC: 300}))
+    assert (report.is_shared_with_host(300), report.is_shared_with_host(50_000)) == (True, False)
