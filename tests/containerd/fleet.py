@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stdout
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -184,18 +184,22 @@ def running_fleet(
     own: Mapping[str, Sequence[str]] | None = None,
     by_api: Collection[str] = (),
     containerd: Callable[[Host, Path], Containerd] = Containerd,
+    etc_hosts: Path | None = None,
 ) -> Iterator[Fleet]:
     """Run the machines a, b, … within this block. Yields when each node sees all others alive.
 
     `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only through its API.
-    `containerd` creates the containerd for a host and its folder of mirror files.
+    `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in `Host`.
     """
     with ExitStack() as stack:
         net = stack.enter_context(network())
         registry = stack.enter_context(
             running_registry_host(folder / "registry", net.host(100), with_password=with_password)
         )
-        hosts = {name: net.host(number) for number, name in enumerate("abcdefgh"[:count], start=1)}
+        hosts = {
+            name: replace(net.host(number), etc_hosts=etc_hosts)
+            for number, name in enumerate("abcdefgh"[:count], start=1)
+        }
         tls_options = certificates(folder / "certs", hosts)
         join = ("--join", f"{hosts['a'].address}:5002")
         machines = []

@@ -33,9 +33,14 @@ class Host:
     """The namespace with the other end of the virtual cable, `port`."""
 
     port: str
+    etc_hosts: Path | None = None
+    """What its programs see as /etc/hosts."""
 
     def command(self, *command: str | Path) -> list[str | Path]:
         """The command line that runs `command` on this host. The process keeps its pid."""
+        if self.etc_hosts is not None:
+            script = 'mount --bind "$0" /etc/hosts && exec "$@"'
+            command = ("unshare", "--mount", "sh", "-c", script, self.etc_hosts, *command)
         return ["nsenter", f"--net={_NAMESPACES / self.namespace}", "--", *command]
 
     def inside(self, function: Callable[[], Result]) -> Result:
