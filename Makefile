@@ -15,7 +15,8 @@ CHECK ?= tests/api tests/consent tests/content tests/gossip/unit tests/http1 tes
 	--ignore tests/swarm/test_simulated_clusters.py
 BENCH ?=
 SOAK ?= tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
-	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py
+	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
+	tests/consent/test_properties.py
 # Number of test processes. With two cores, a third process uses the time in which the others wait.
 JOBS ?= 3
 
@@ -59,6 +60,7 @@ soak: export PEERD_HANDOVER_SECONDS ?= 60
 soak: export PEERD_LEAKS_SECONDS ?= 300
 soak: export PEERD_LAYER_MIB ?= 1024
 soak: export PEERD_PAUSE_ROUNDS ?= 20
+soak: export PEERD_CONSENT_SEEDS ?= $(shell seq -s ' ' 1 9)
 soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
 soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
 	scripts/test_requirements.sh python3-torch

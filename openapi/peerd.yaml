@@ -453,8 +453,8 @@ paths:
       description: |
         For clients with `HF_ENDPOINT=http://127.0.0.1:5000/hf`. Each hub in `--hub` has such a path under its own name.
 
-        Nodes cache files (`…/resolve/REVISION/PATH`) and the metadata and file lists of repositories. Files of a commit never change; the
-        commit of a branch is checked again after `--tag-ttl`. While the hub is unreachable or responds 429, nodes serve what they have
+        Nodes cache files (`…/resolve/REVISION/PATH`) and the metadata and file lists of repositories. The commit of a branch and a
+        description are checked again after `--tag-ttl`, access to a file after `--consent-ttl`. While the hub is unreachable or responds 429, nodes serve what they have
         cached. Nodes remove offers of Xet storage from the hub's responses, so that clients download from this node.
 
         Requests without a token can read public repositories. For all others the hub checks the client's own token, and the node returns
