@@ -1,4 +1,4 @@
-"""Who may read content while upstream does not answer, by what nodes have recorded."""
+"""Which clients may read content while upstream does not answer, by what nodes have recorded."""
 
 import pytest
 
