@@ -125,7 +125,7 @@ async def running(
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = _peer_client(stack, settings, certificates)
         peers = _peers(gossip, client, threads, metrics) if gossip else None
-        registry_hosts = RegistryNames(config).netlocs()
+        registry_hosts = RegistryNames(config).origins()
         core = _core(
             settings,
             cache,

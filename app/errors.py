@@ -15,6 +15,7 @@ PeerdError
 │   ├── UpstreamRefused             401, 403: it requires another credential
 │   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
 │   │   ├── UpstreamDown                no connection, no response, or 5xx: an outage
+│   │   ├── UpstreamRejected            another 4xx, such as 400 for an expired signature
 │   │   └── UpstreamUntrusted           its certificate is not trusted
 │   └── UpstreamForbidden           this node's own policy forbids requests to this host
 ├── RangeNotSatisfiable         416 (RFC 9110, section 15.5.17)
@@ -101,6 +102,10 @@ class UpstreamUnavailable(UpstreamError):
 
 class UpstreamDown(UpstreamUnavailable):
     """Upstream has an outage, as far as this node can tell: no address, no connection, no response, or status 5xx."""
+
+
+class UpstreamRejected(UpstreamUnavailable):
+    """Upstream answered with a 4xx that has no class of its own. It may be about the credential, so it is no outage."""
 
 
 class UpstreamUntrusted(UpstreamUnavailable):

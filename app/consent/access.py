@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from app.concurrency.single_flight import SingleFlight
 from app.consent.gate import Gate, Subject, Version, WrongSize
-from app.consent.outages import NoAnswer, Outages, Substitute
+from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.rule import ANONYMOUS, Identity, Mode
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -21,7 +21,7 @@ from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
 from app.content.signatures import canonical_url, is_signed
 from app.content.source import Delegate, ManifestStat, Nobody, Stat
-from app.content.url_digest import is_registry_host
+from app.content.url_digest import is_at_registry
 from app.errors import (
     ContentUnknown,
     PeerdError,
@@ -36,6 +36,9 @@ from app.upstream import normal_registry, normal_repository
 
 T = TypeVar("T")
 InRegistry = BlobInRegistry | ManifestInRegistry
+
+_ANY_SIGNATURE = "any"
+"""With `--consent cluster` all signatures count as one. That must not make the file public for a later `auto`."""
 
 
 class Staleness(Enum):
@@ -154,7 +157,7 @@ class Access:
             async def serve(reason: PeerdError) -> tuple[Resolution, PeerdError | None]:
                 return known, reason
 
-            return Substitute(serve, staleness is Staleness.IN_OUTAGE, silent_seconds=0, is_reusable=False)
+            return Substitute(serve, staleness is Staleness.IN_OUTAGE, SILENT_IMAGE_SECONDS, is_reusable=False)
 
         request = self._hash.of(repr((str(location), location.authorization)))
         return await self._outages.answer(request, location, ask, last_known)
@@ -225,7 +228,7 @@ class Access:
             client = Identity(location.authorization, query or None)
             identities = [client] if query else [ANONYMOUS, client]
             scope = Name.of_scope(place)
-            is_trusted = is_registry_host(location.host, registry_hosts=self._registry_hosts)
+            is_trusted = is_at_registry(location.url, registry_hosts=self._registry_hosts)
         else:
             self._check_registry(location.registry)
             client = Identity(location.authorization)
@@ -264,8 +267,8 @@ class Access:
     def _file(self, location: FileAtUrl) -> Subject[Found]:
         """A URL. Its resolution for a client is upstream's consent, because each client may get another version."""
         library, mode = self._library, self.gate.mode
-        is_checked = mode is not Mode.CLUSTER and is_signed(location.url)
-        client = Identity(location.authorization, urlsplit(location.url).query if is_checked else None)
+        signature = _ANY_SIGNATURE if mode is Mode.CLUSTER else urlsplit(location.url).query
+        client = Identity(location.authorization, signature if is_signed(location.url) else None)
 
         async def version_of(asked: FileAtUrl, resolution: Resolution) -> Version[Found]:
             key = await library.key_of(asked, resolution)
@@ -291,7 +294,7 @@ class Access:
             location=replace(location, authorization=None),
             scope=Name.of_scope(canonical_url(location.url)),
             client=client,
-            identities=[client] if client.signature else list(dict.fromkeys((client, ANONYMOUS))),
+            identities=[client],
             ask=ask,
             last_known=last_known,
             stale_kind="file",

@@ -15,7 +15,7 @@ from typing import Generic, Literal, Protocol, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
 from app.consent.memory import ConsentMemory, Granted
-from app.consent.outages import NoAnswer, Outages, Substitute
+from app.consent.outages import SILENT_IMAGE_SECONDS, SILENT_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.records import Records
 from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Standing, Verdict, without_upstream
 from app.content.key import ContentKey
@@ -28,7 +28,9 @@ from app.errors import (
     PeerdError,
     SourceLied,
     UpstreamDown,
+    UpstreamForbidden,
     UpstreamRefused,
+    UpstreamRejected,
     UpstreamUnavailable,
     anew,
 )
@@ -191,7 +193,8 @@ class Gate:
     def record_refusal(self, scope: Name, key: ContentKey | None, refusal: UpstreamRefused) -> None:
         """Record that upstream has refused an anonymous request."""
         schemes = {one.scheme for one in challenges(refusal.challenge)}
-        self._records.put(scope, Record(is_private=True, is_refused=True, wants_password=schemes == {"basic"}))
+        refused = Record(is_private=True, is_refused=True, wants_password=schemes == {"basic"})
+        self._records.put(scope, refused | Record(grants=self._records.get(scope).grants))
         self._record_private(key)
 
     def served_stale(self, kind: StaleKind, what: object, age_seconds: float, reason: PeerdError) -> None:
@@ -222,7 +225,7 @@ class Gate:
     async def _ask_all(self, subject: Subject[T]) -> T:
         """Ask with one identity after the other. Raises upstream's refusal of the client, or NoAnswer."""
         identities = subject.identities
-        if self._is_strict or self._records.get(subject.scope).is_private:
+        if self._is_strict or self._records.get(subject.scope).is_refused:
             identities = sorted(identities, key=lambda one: one == ANONYMOUS)
         errors: dict[Identity, PeerdError] = {}
         for identity in identities:
@@ -252,6 +255,7 @@ class Gate:
         try:
             opened = await self._accept(subject, identity, version)
         except WrongSize as error:
+            await self._withdraw(subject, identity, error)
             raise _NoConsent(error) from None
         if identity == ANONYMOUS:
             self._records.put(subject.scope, Record())
@@ -292,14 +296,17 @@ class Gate:
         seal, began = self._seal(subject, identity), self._clock()
         try:
             version = await subject.ask(identity)
-        except (UpstreamRefused, ContentUnknown) as error:
+        except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
             self._tally.consent("refused", "upstream")
+            await self._withdraw(subject, identity, error)
             self._memory.put(seal, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
                 self.record_refusal(subject.scope, subject.fixed.key if subject.fixed else None, error)
             raise
-        except PeerdError:
+        except PeerdError as error:
             self._tally.consent("unknown", "upstream")
+            if isinstance(error, SourceLied):  # Such as a page that asks for a login.
+                await self._withdraw(subject, identity, error)
             raise
         answered_at = self._clock() - version.age_seconds
         self._tally.consent("given", "upstream" if answered_at >= began else "memory")
@@ -322,8 +329,26 @@ class Gate:
     async def _record_grant(self, subject: Subject[T], identity: Identity, version: Version[T]) -> None:
         if version.key is not None and not self._is_strict:
             is_public = identity == ANONYMOUS and subject.is_trusted
-            grantee = PUBLIC if is_public else await self._grantee(subject, identity)
+            grantee = PUBLIC if is_public else await self._grantee(subject, identity, is_accepted=True)
             self._records.put(version.key, self._records.get(version.key).granted(grantee, version.size))
+            if identity != ANONYMOUS and subject.fixed is not None:
+                self._records.put(subject.scope, self._records.get(subject.scope).granted(grantee, None))
+
+    async def _withdraw(self, subject: Subject[T], identity: Identity, error: PeerdError) -> None:
+        """Forget what a credential was granted, because upstream has answered it with something else."""
+        if identity == ANONYMOUS:
+            return
+        seal = self._seal(subject, identity)
+        earlier = subject.fixed or self._memory.get(seal)
+        self._memory.put(seal, anew(error), requested_at=self._clock())
+        if isinstance(earlier, Version | Granted) and earlier.key is not None:
+            # A 404 is about one blob, not about the repository.
+            scopes = [] if isinstance(error, ContentUnknown) else [subject.scope]
+            subjects: list[ContentKey | Name] = [earlier.key, *scopes]
+            if any(self._records.get(one).grants.keys() - {PUBLIC} for one in subjects):
+                grantee = await self._grantee(subject, identity, is_accepted=False)
+                for one in subjects:
+                    self._records.put(one, self._records.get(one).revoked(grantee))
 
     # Without an answer
 
@@ -331,6 +356,7 @@ class Gate:
         """What the client gets if upstream does not answer: the version that needs the least evidence of an outage."""
         found: list[Substitute[T]] = []
         reports: dict[ContentKey, Report] = {}
+        silent_seconds = SILENT_SECONDS if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
             seal = self._seal(subject, identity)
             if isinstance(self._memory.get(seal), PeerdError):
@@ -344,14 +370,17 @@ class Gate:
                 reports[key] = reports.get(key) or await self._report(subject, key)
                 verdict = await self._verdict(subject, identity, version, reports[key])
             if verdict is not None:
-                found.append(Substitute(partial(self._serve, subject, version, verdict.size), verdict.needs_outage))
+                serve = partial(self._serve, subject, version, verdict.size)
+                found.append(Substitute(serve, verdict.needs_outage, silent_seconds))
                 if not verdict.needs_outage:
                     return found[-1]
         if subject.is_open_in_outage and subject.fixed is not None:
             found.append(Substitute(partial(self._serve, subject, subject.fixed, None), needs_outage=True))
         scopes = [self._records.get(subject.scope), *(report.scope for report in reports.values())]
         if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
-            found.append(Substitute(_ask_for_password, needs_outage=True, is_reusable=False))
+            found.append(
+                Substitute(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
+            )
         return found[0] if found else None
 
     async def _report(self, subject: Subject[T], key: ContentKey, *, thorough: bool = True) -> Report:
@@ -368,9 +397,9 @@ class Gate:
     async def _verdict(
         self, subject: Subject[T], identity: Identity, version: Version[T], report: Report
     ) -> Verdict | None:
-        if identity != ANONYMOUS and not report.content.grants:
+        if identity != ANONYMOUS and not (report.content.grants or report.scope.grants):
             return None  # No need to compute a fingerprint.
-        grantee = await self._grantee(subject, identity)
+        grantee = await self._grantee(subject, identity, is_accepted=False)
         is_anonymous, is_fixed = identity == ANONYMOUS, subject.fixed is not None
         return without_upstream(report, grantee, version.standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
 
@@ -392,8 +421,9 @@ class Gate:
         )
         return self._hash.of(repr((what, identity.secret, identity.signature, identity.is_node)))
 
-    async def _grantee(self, subject: Subject[T], identity: Identity) -> str:
-        secret = identity.secret and await self._fingerprints.of(identity.secret, subject.location.host)
+    async def _grantee(self, subject: Subject[T], identity: Identity, *, is_accepted: bool) -> str:
+        host = subject.location.host
+        secret = identity.secret and await self._fingerprints.of(identity.secret, host, is_accepted=is_accepted)
         return _grantee(subject.scope, secret, identity.signature)
 
 
@@ -411,7 +441,7 @@ async def _within(deadline: float | None, answer: Awaitable[T]) -> T:
             return await answer
     except TimeoutError:
         raise _NoConsent(UpstreamUnavailable("upstream did not answer an anonymous request in time")) from None
-    except (UpstreamRefused, ContentUnknown, UpstreamUnavailable, SourceLied) as error:
+    except (UpstreamRefused, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied) as error:
         raise _NoConsent(error) from None
 
 

@@ -32,6 +32,9 @@ KNOWN_SECONDS = 60.0
 SILENT_SECONDS = 8.0
 """How long to wait for an upstream that accepts connections but does not answer. huggingface_hub gives up after ten."""
 
+SILENT_IMAGE_SECONDS = 4.0
+"""The same for tags and digests: less than `--mirror-timeout`."""
+
 REUSE_SECONDS = 5.0
 """How long at most a substitute is served without asking upstream again."""
 
@@ -154,7 +157,7 @@ class Outages:
         find_substitute: Callable[[], Awaitable[Substitute[T] | None]],
     ) -> tuple[Substitute[T], PeerdError] | None:
         """The substitute and the reason for it, if it is to be served before `asking` ends."""
-        is_known = self._down_hosts.get(location.host)
+        began, is_known = self._clock(), self._down_hosts.get(location.host)
         seconds = KNOWN_SUSPICION_SECONDS if is_known else SUSPICION_SECONDS
         await asyncio.wait({asking}, timeout=seconds)
         if asking.done() or (substitute := await find_substitute()) is None or asking.done():
@@ -164,8 +167,8 @@ class Outages:
         if substitute.needs_outage:
             if not (was_outage or await self._probe(location)):
                 return None
-        elif was_outage is None and substitute.silent_seconds > seconds and not await self._probe(location):
-            await asyncio.wait({asking}, timeout=substitute.silent_seconds - seconds)
+        elif was_outage is None and not await self._probe(location):
+            await asyncio.wait({asking}, timeout=began + substitute.silent_seconds - self._clock())
         return None if asking.done() else (substitute, UpstreamUnavailable(f"{location.host} does not answer"))
 
     async def _probe(self, location: Requested) -> bool:

@@ -54,6 +54,7 @@ class Record(BaseModel):
             between pulls, so it can be recognised during an outage.
         grants: of content: the size that upstream reported, by grantee: PUBLIC, or a hash of a scope and an identity.
             A page that asks for a login may have status 200, but it has another size than the content.
+            Of a scope: the grantees that got some of its content.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -89,6 +90,7 @@ class Report(BaseModel):
     Attributes:
         is_from_host: whether a cache has the content from that host. It does not know from which repository.
         is_in_scope: whether a containerd has the content in an image of that repository.
+        is_at_older_node: whether a node has it that keeps no records, and serves its content under any name.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -97,6 +99,7 @@ class Report(BaseModel):
     scope: Record = Record()
     is_from_host: bool = False
     is_in_scope: bool = False
+    is_at_older_node: bool = False
 
     def __or__(self, other: "Report") -> "Report":
         """What two nodes know together."""
@@ -105,6 +108,7 @@ class Report(BaseModel):
             scope=self.scope | other.scope,
             is_from_host=self.is_from_host or other.is_from_host,
             is_in_scope=self.is_in_scope or other.is_in_scope,
+            is_at_older_node=self.is_at_older_node or other.is_at_older_node,
         )
 
     def is_shared_with_host(self, size: int | None) -> bool:
@@ -143,7 +147,10 @@ def without_upstream(
     """
     content, scope = report.content, report.scope
     if not is_anonymous:
-        return Verdict(content.grants[grantee]) if grantee in content.grants else None
+        if grantee in content.grants:
+            return Verdict(content.grants[grantee])
+        # containerd does not request a layer that it has from another image, so nobody may have asked about that one.
+        return Verdict() if report.is_in_scope and grantee in scope.grants else None
     if is_fixed or not scope.is_refused:
         for one in (PUBLIC, grantee):
             if one in content.grants:
@@ -153,7 +160,7 @@ def without_upstream(
     # Imported images, and what older versions have cached, are served under the names that they came by. Otherwise a
     # client could name any digest at a registry that does not exist. A layer of a private image can also be in an
     # imported one.
-    is_at_origin = report.is_in_scope or (report.is_from_host and not content.is_private)
+    is_at_origin = report.is_in_scope or ((report.is_from_host or report.is_at_older_node) and not content.is_private)
     if standing is Standing.UNKNOWN and is_at_origin and not scope.is_private:
         return Verdict(needs_outage=True)
     return None

@@ -36,7 +36,8 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
 
     Args:
         url: as the client wrote it.
-        registry_hosts: host and port of registries that options name, in lower case, as written in URLs.
+        registry_hosts: `scheme://host[:port]` of registries that options name, in lower case, as written in URLs.
+            With the other scheme a client would get no connection, which counts as an outage.
     """
     if _UNSENDABLE.search(url):
         return None
@@ -45,7 +46,7 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
     except ValueError:
         return None
     host = parts.netloc.lower()
-    if host in registry_hosts and parts.scheme in ("http", "https"):
+    if f"{parts.scheme}://{host}" in registry_hosts:
         claims = [*_in_blob_path(parts), *_in_storage_path(parts), *_in_query(parts)]
     elif parts.scheme != "https":
         # With plain http, anybody on the network path can answer for a public host.
@@ -62,10 +63,12 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
     return _parsed(claims[0]) if len(set(claims)) == 1 else None
 
 
-def is_registry_host(host: str, *, registry_hosts: Collection[str]) -> bool:
-    """Whether only a registry stores content at a host of `digest_in_url`. Any client may own a storage account."""
-    host = host.lower()
-    return host in registry_hosts or any(known.fullmatch(host) for known in (_AZURE_REGISTRY, _MICROSOFT_REGISTRY))
+def is_at_registry(url: str, *, registry_hosts: Collection[str]) -> bool:
+    """Whether only a registry stores content at a URL that has a digest. Any client may own a storage account."""
+    parts = urlsplit(url)
+    host = parts.netloc.lower()
+    is_known = any(known.fullmatch(host) for known in (_AZURE_REGISTRY, _MICROSOFT_REGISTRY))
+    return is_known or f"{parts.scheme}://{host}" in registry_hosts
 
 
 def _in_blob_path(parts: SplitResult) -> Iterator[str]:

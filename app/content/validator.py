@@ -5,8 +5,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Self
 
-# MD5 at S3 and Google Cloud Storage, SHA-1 at Artifactory and Nexus, SHA-256 at registries.
-_HASH = re.compile(r"[0-9a-fA-F]{32}")
+# MD5 at S3 and Google Cloud Storage, SHA-1 at Artifactory and Nexus, SHA-256 at registries; and
+# Azure Storage's time of the write, in units of 100 ns.
+_UNIQUE = re.compile(r'[0-9a-fA-F]{32}|^"?0x[0-9A-F]{15}"?$')
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +36,9 @@ class Validator:
         return None
 
     @property
-    def is_hash(self) -> bool:
-        """Whether the ETag is a hash of the bytes. Others, such as nginx's time and size, can be equal by chance."""
-        return self.etag is not None and _HASH.search(self.etag) is not None
+    def is_unique(self) -> bool:
+        """Whether other bytes have another ETag. Others, such as nginx's time and size, can be equal by chance."""
+        return self.etag is not None and _UNIQUE.search(self.etag) is not None
 
     def __str__(self) -> str:
         return self.etag if self.etag is not None else f"{self.last_modified}/{self.size}"

@@ -233,6 +233,8 @@ class Hub:
         return admitted
 
     def _version(self, admitted: _Admitted, resolution: Resolution | None) -> Version[_Admitted]:
+        """Consent is recorded for the hub's response. A file is reached only through the response that describes it."""
+
         async def open_(_size: int | None) -> _Admitted:
             return admitted
 

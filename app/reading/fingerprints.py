@@ -17,18 +17,21 @@ REMEMBERED_MAX = 4096
 
 
 class Fingerprints:
-    """Computes one fingerprint at a time, in a thread, and remembers the latest ones."""
+    """Computes fingerprints in threads, and remembers the latest ones."""
 
     def __init__(self) -> None:
         self._hash = KeyedHash()
         self._known: OrderedDict[bytes, str] = OrderedDict()
-        self._turn = asyncio.Lock()
+        self._accepted, self._doubtful = asyncio.Lock(), asyncio.Lock()
 
-    async def of(self, secret: str, host: str) -> str:
-        """The fingerprint, in hexadecimal, of a secret that is presented to `host`."""
+    async def of(self, secret: str, host: str, *, is_accepted: bool = True) -> str:
+        """The fingerprint, in hexadecimal, of a secret that is presented to `host`.
+
+        Clients can make up any number of secrets, so those that upstream has not accepted wait in a queue of their own.
+        """
         key = self._hash.of(f"{host} {secret}")
         if key not in self._known:
-            async with self._turn:
+            async with self._accepted if is_accepted else self._doubtful:
                 if key not in self._known:
                     self._known[key] = await asyncio.to_thread(_stretched, secret, host)
                     if len(self._known) > REMEMBERED_MAX:

@@ -156,7 +156,9 @@ class Library:
         if stat is None and self._may_ask(location):
             stat = reported or await self._upstream.stat(location)
         if stat is None:
-            raise ContentUnknown(f"no node has {digest}, and this node does not ask registries (--no-pull-through)")
+            raise ContentUnknown(
+                f"no node has {digest}, and this node does not fetch from registries (--no-pull-through)"
+            )
         # The digest identifies the content better than the host's validator, which can change with each redirect of a
         # registry.
         return Stat(stat.size, None, stat.media_type, stat.ranged, encoding=stat.encoding)
@@ -215,12 +217,12 @@ class Library:
         """The key of a version of a URL for this client; None if it cannot be cached.
 
         A response to a request with `Authorization` is for that credential only (RFC 9111, section 3.5), unless its
-        ETag is a hash of its bytes.
+        ETag is unique to its bytes.
         """
         if version.validator is None:
             return None
         key = ContentKey.of_url(location.url, version.validator, version.encoding)
-        if location.authorization is None or version.validator.is_hash:
+        if location.authorization is None or version.validator.is_unique:
             return key
         return key.personal(await self.fingerprints.of(location.authorization, location.host))
 

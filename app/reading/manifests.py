@@ -79,7 +79,7 @@ class Manifests:
         """
         if not self._pull_through:
             raise ContentUnknown(
-                "only upstream can resolve a tag, and this node does not ask registries (--no-pull-through)"
+                "only upstream can resolve a tag, and this node does not fetch from registries (--no-pull-through)"
             )
         name = _name(location)
         if location.authorization is not None:
@@ -160,7 +160,9 @@ class Manifests:
         if entry is not None and (found := self._read(location, digest, entry)) is not None:
             return found
         if not self._pull_through:
-            raise ContentUnknown(f"no node has {digest}, and this node does not ask registries (--no-pull-through)")
+            raise ContentUnknown(
+                f"no node has {digest}, and this node does not fetch from registries (--no-pull-through)"
+            )
         told = await delegate.manifest(location)
         if told is not None:
             try:

@@ -244,7 +244,7 @@ class UpstreamOptions(Options):
     )
     air_gapped: bool = _option(
         False,
-        "If this node cannot reach a registry, answer with the last known tag at once. Otherwise containerd first tries "
+        "If this node cannot reach a registry, answer with the last known tag. Otherwise containerd first tries "
         "the registry itself, which takes 30 s if its packets are dropped.",
     )
     consent: Annotated[Literal["auto", "cluster", "upstream"], _AnyCase] = _option(

@@ -65,8 +65,7 @@ class NodeWitnesses:
             document = await loop.run_in_executor(self.executor, self.client.get_document, member, path)
             return Report.model_validate_json(document)
         except Declined as declined:
-            # An older version, which keeps no records and serves its content under any name.
-            return Report(is_from_host=True) if is_holder and declined.answer is Answer.LACKS else None
+            return Report(is_at_older_node=True) if is_holder and declined.answer is Answer.LACKS else None
         except SourceError as error:
             log.debug("%s: %s", member.name, error)
         except ValueError as error:

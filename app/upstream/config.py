@@ -89,9 +89,9 @@ class RegistryNames:
         """The registries that options name, as `normal_registry` spells them."""
         return self._listed
 
-    def netlocs(self) -> frozenset[str]:
-        """Hosts of `--registry`, as written in URLs, for `app.content.url_digest`."""
-        return frozenset(url.netloc.lower() for url in self._bases.values())
+    def origins(self) -> frozenset[str]:
+        """Schemes and hosts of `--registry`, as written in URLs, for `app.content.url_digest`."""
+        return frozenset(f"{url.origin.scheme}://{url.netloc.lower()}" for url in self._bases.values())
 
     def _hosts_of_options(self, config: UpstreamConfig) -> Iterator[tuple[str, int]]:
         for url in self._bases.values():

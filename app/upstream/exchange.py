@@ -8,7 +8,7 @@ import re
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 
-from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamUnavailable
+from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamRejected, UpstreamUnavailable
 from app.upstream.guard import Guard
 from app.upstream.patience import Waiting
 from app.upstream.url import Origin, UpstreamUrl
@@ -16,6 +16,9 @@ from app.upstream.url import Origin, UpstreamUrl
 # Statuses that mean "send the same request there" (RFC 9110, section 15.4). 300 has no single target, and 304 and 305 are not redirects.
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 # As in browsers (WHATWG Fetch, "HTTP-redirect fetch"). Go stops after 10, curl after 50.
+_NOT_ABOUT_THE_REQUEST = (407, 408, 421, 425, 429)
+"""Statuses about a proxy, the connection or the load."""
+
 _REDIRECTS_MAX = 20
 # The explanation in the error document of a blob store (XML) or a registry (JSON). It ends before anything that could be a credential or the query
 # of a URL: a word with ? or =, or one that is as long as a personal access token (26 characters at GitLab, 36 at Docker Hub).
@@ -118,6 +121,8 @@ def failure(answer: Answer, what: str) -> PeerdError:
             return ContentUnknown(f"upstream answers {status} for {what}: not found")
         case status if status >= 500:
             return UpstreamDown(refusal_text(answer, what))
+        case status if status >= 400 and status not in _NOT_ABOUT_THE_REQUEST:
+            return UpstreamRejected(refusal_text(answer, what))
         case _:
             return UpstreamUnavailable(refusal_text(answer, what))
 

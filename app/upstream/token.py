@@ -10,6 +10,7 @@ registry uses TLS, the credential is never sent to a token server without TLS.
 
 import asyncio
 import re
+import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from urllib.parse import quote, urlencode
@@ -33,6 +34,7 @@ _MARGIN_SECONDS_MAX = 10.0
 # Maximum time to use a token, even if it is valid for a year, so that revoked permissions take effect.
 _EXPIRES_SECONDS_MAX = 3600.0
 _BASIC_SECONDS = 300.0
+_THIS_PROCESS = secrets.token_hex()
 # Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter than that of a layer.
 _CLIENT_TOKEN_SECONDS_MAX = 60.0
 _TOKEN_BYTES_MAX = 256 * 1024
@@ -170,9 +172,13 @@ class Tokens:
         return [*await self._of_node(asker), None]
 
     async def node_secret(self, asker: Asker) -> str | None:
-        """A text that identifies the node's credentials for `asker`; None if it has none."""
-        found = await self._of_node(asker)
-        return " ".join(one.identity_token or one.basic for one in found) or None
+        """A text that identifies the node's credentials for `asker`; None without `--registry-auth`.
+
+        A registry without an entry may redirect to one that has an entry. The text then holds for this process only.
+        """
+        if self._credentials.is_absent:
+            return None
+        return " ".join(one.identity_token or one.basic for one in await self._of_node(asker)) or _THIS_PROCESS
 
     async def _of_node(self, asker: Asker) -> Sequence[Credential]:
         if self._credentials.is_absent:

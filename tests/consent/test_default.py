@@ -69,20 +69,23 @@ def test_public_image_costs_the_cluster_one_question_for_each_part(world: World,
     assert [len(world.origin.asked_for(target.partition("?")[0])) for target in parts] == [2, 2]
 
 
-@pytest.mark.parametrize("trouble", ["closes connections", "500"])
+@pytest.mark.parametrize("trouble", ["closes connections", "500", "429"])
 def test_accepted_credentials_work_on_another_node_after_a_restart_in_an_outage(
     world: World, tmp_path: Path, trouble: str
 ) -> None:
     private = private_content(world)
+    old = {"Cache-Control": "max-stale"} if trouble == "429" else {}  # A 429 is no reason for an old tag.
     with running_nodes(tmp_path, 2, *world.options, *NOW) as (first, second):
         assert {request: gets(first, *request) for request in private} == private
         world.cause(trouble)
         restart(first)
         wait_until_agreed([first, second])
         for (target, authorization), data in private.items():
-            assert gets(second, target.replace("sig=right", "sig=forged"), BOB if authorization else None) is None
-            assert gets(second, target, authorization) == data
-        challenge = second.ask(next(iter(private))[0], headers={"User-Agent": "containerd/v2.2.0"})
+            assert (
+                gets(second, target.replace("sig=right", "sig=forged"), BOB if authorization else None, **old) is None
+            )
+            assert gets(second, target, authorization, **old) == data
+        challenge = second.ask(next(iter(private))[0], headers={"User-Agent": "containerd/v2.2.0", **old})
         assert (challenge.status, challenge.headers["www-authenticate"]) == (401, 'Basic realm="peerd"')
     secrets = [ALICE.split()[1].encode(), b"sig=right", TOKEN.split()[1].encode()]
     assert not [
@@ -95,9 +98,54 @@ def test_revoked_credential_stays_refused_in_an_outage(world: World, tmp_path: P
     with running_alone(tmp_path, *world.options, *NOW) as node:
         assert {request: gets(node, *request) for request in private} == private
         world.revoked |= {ALICE, "right"}
-        for trouble in (None, "500"):
+        for trouble in (None, "500", "429"):
             world.cause(trouble)
+            if trouble == "429":
+                restart(node)
             assert [gets(node, *request) for request in private] == [None] * len(private)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [response(400), response(412), response(200, b"<html>log in</html>", Content_Type="text/html")],
+    ids=["400", "412", "login page"],
+)
+def test_any_other_answer_to_a_credential_ends_its_grant(world: World, tmp_path: Path, answer: bytes) -> None:
+    private = {request: data for request, data in private_content(world).items() if request[1] != TOKEN}
+    with running_alone(tmp_path, *world.options, *NOW) as node:
+        assert {request: gets(node, *request) for request in private} == private
+        world.refusal = answer
+        world.revoked |= {ALICE, "right"}
+        assert not [request for request, data in private.items() if gets(node, *request) == data]
+
+
+def test_refused_credential_gets_the_refusal_not_the_page_for_anonymous_clients(world: World, tmp_path: Path) -> None:
+    async def script(asked: Asked, wire: Wire) -> None:
+        await (always(response(401)) if asked.authorization else file(b"<html>log in</html>"))(asked, wire)
+
+    world.origin.at("/files/report", script)
+    with running_alone(tmp_path, *world.options) as node:
+        assert node.ask(f"/blobs/{world.origin.url}/files/report", headers={"Authorization": WRONG}).status == 401
+
+
+def test_signed_file_from_consent_cluster_does_not_become_public(world: World, tmp_path: Path) -> None:
+    target = f"/blobs/{world.origin.url}/files/signed?sv=1&sig="
+    with running_alone(tmp_path, *world.options, *NOW, "--consent", "cluster") as node:
+        assert gets(node, f"{target}right") == world.files["signed"]
+        world.cause("500")
+        assert gets(node, f"{target}other") == world.files["signed"]
+    with running_alone(tmp_path, *world.options, *NOW) as node:
+        assert gets(node, f"{target}forged") is None
+
+
+def test_registry_that_redirects_gets_the_credential_of_the_node(world: World, tmp_path: Path) -> None:
+    (tmp_path / "auth.json").write_text(json.dumps({"auths": {world.origin.netloc: {"auth": ALICE.split()[1]}}}))
+    private = {target.replace("reg.test", "van.test"): data for target, data in image(world, "alice/app").items()}
+    for path in (target.partition("?")[0] for target in private):
+        world.own.at(path, always(response(307, Location=f"{world.origin.url}{path}")))
+    options = ("--registry", f"van.test={world.own.url}", "--registry-auth", str(tmp_path / "auth.json"))
+    with running_alone(tmp_path, *world.options, *options) as node:
+        assert {target: gets(node, target) for target in private} == private
 
 
 def test_cache_without_records_is_served_in_an_outage_only_and_under_its_own_host(world: World, tmp_path: Path) -> None:
@@ -248,3 +296,12 @@ def test_cache_control_says_when_an_old_tag_is_served(
         asked = {value: {"Cache-Control": value} if value else {} for value in ("max-stale=0", None, "max-stale")}
         assert [value for value, headers in asked.items() if gets(node, target, **headers)] == served
         assert node.metric("peerd_stale_responses_total", kind="tag") == len(served)
+
+
+@pytest.mark.parametrize(("etag", "copies"), [("1-1388", 2), ("0x8DC5F1A2B3C4D5E", 1), ("0123456789abcdef" * 2, 1)])
+def test_credentials_share_a_file_if_its_etag_is_unique(world: World, tmp_path: Path, etag: str, copies: int) -> None:
+    world.origin.at("/files/report", file(world.files["team"], ETag=f'"{etag}"'))
+    with running_alone(tmp_path, *world.options) as node:
+        for authorization in (ALICE, BOB):
+            assert gets(node, f"/blobs/{world.origin.url}/files/report", authorization) == world.files["team"]
+        assert len(json.loads(node.ask("/api/v1/contents").body)["contents"]) == copies

@@ -89,6 +89,11 @@ async def test_dropped_packets_cost_less_than_the_mirror_timeout_and_recovery_is
 
 
 @in_virtual_time
+async def test_probe_does_not_add_to_the_wait_for_a_silent_server() -> None:
+    assert await Upstream(20).get(needs_outage=False) == ("old", SILENT_SECONDS)
+
+
+@in_virtual_time
 async def test_server_that_hangs_is_down_after_one_time_out() -> None:
     upstream = Upstream(30, DOWN)
     assert [await upstream.get(needs_outage=True) for _ in range(2)] == [("old", 30), ("old", 1)]

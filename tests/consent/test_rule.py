@@ -56,6 +56,22 @@ def test_credential_needs_its_own_grant() -> None:
     assert found == [Verdict(7), None]
 
 
+def test_credential_gets_a_layer_that_containerd_has_in_an_image_of_its_repository() -> None:
+    accepted = REFUSED.granted("alice", None)
+    reports = [
+        Report(scope=accepted, is_in_scope=True),
+        Report(scope=accepted),
+        Report(scope=REFUSED, is_in_scope=True),
+    ]
+    found = [without_upstream(one, "alice", Standing.UNKNOWN, is_anonymous=False, is_fixed=True) for one in reports]
+    assert found == [Verdict(), None, None]
+
+
+def test_older_node_counts_in_an_outage_but_vouches_for_no_host() -> None:
+    report = Report(is_at_older_node=True)
+    assert (verdict(report), report.is_shared_with_host(7)) == (IN_OUTAGE, False)
+
+
 def test_oldest_grants_are_dropped_but_not_the_public_one() -> None:
     record = Record().granted(PUBLIC, 1).granted("old", 1).granted("used again", 1)
     for number in range(GRANTS_MAX):

@@ -70,6 +70,7 @@ class World:
     Attributes:
         trouble: one of TROUBLES, or None while upstreams answer.
         revoked: credentials and signatures that are refused from now on.
+        refusal: the origin's response to a client without the right.
     """
 
     origin: Origin
@@ -78,6 +79,7 @@ class World:
     seed: str
     trouble: str | None = None
     revoked: set[str] = field(default_factory=set)
+    refusal: bytes = response(401, WWW_Authenticate='Basic realm="tests"')
 
     def __post_init__(self) -> None:
         self.images = {name: Image.of(f"{self.seed} {name}") for name in OWNERS}
@@ -180,7 +182,7 @@ class World:
                 asked.authorization,
             )
             is_missing &= asked.authorization not in self.revoked
-            await wire.send(response(404) if is_missing else response(401, WWW_Authenticate='Basic realm="tests"'))
+            await wire.send(response(404) if is_missing else self.refusal)
         elif "/manifests/" in asked.target:
             await file(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data))(asked, wire)
         else:

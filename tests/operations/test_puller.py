@@ -136,7 +136,7 @@ async def test_pull_from_nodes_waits_for_the_announcement(tmp_path: Path) -> Non
             it.cache,
             cast("Access", library),
             {},
-            registry_hosts=("upstream.test",),
+            registry_hosts=("http://upstream.test",),
             is_announced=lambda _: library.is_announced,
         )
         url = f"http://upstream.test/v2/app/blobs/{Digest.of(DATA)}"

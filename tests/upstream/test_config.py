@@ -103,9 +103,9 @@ def test_hosts_in_options_are_allowed() -> None:
             rules.host_rule(host, port)
 
 
-def test_netlocs_of_registries() -> None:
+def test_origins_of_registries() -> None:
     names = RegistryNames(UpstreamConfig(registries={"a": "http://Example.local:5500", "b": "https://b.example"}))
-    assert names.netlocs() == {"example.local:5500", "b.example"}
+    assert names.origins() == {"http://example.local:5500", "https://b.example"}
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from app.content.url_digest import digest_in_url
 HEX = "ab" + "0123456789abcdef" * 3 + "0123456789abcd"
 WANT = Digest("sha256", HEX)
 PATH = f"docker/registry/v2/blobs/sha256/ab/{HEX}/data"
-NAMED = frozenset({"example.local:5500"})
+NAMED = frozenset({"http://example.local:5500"})
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ NAMED = frozenset({"example.local:5500"})
         pytest.param(f"https://eus2.z12.blob.storage.azure.net/0123abc//{PATH}", id="blob storage, DNS zone endpoint"),
         pytest.param(f"https://a123.blob.core.chinacloudapi.cn/c/{PATH}", id="blob storage in China"),
         pytest.param(f"http://example.local:5500/v2/test/app/blobs/sha256:{HEX}", id="a named registry, over http"),
-        pytest.param(f"https://EXAMPLE.local:5500/{PATH}", id="a named registry's storage"),
+        pytest.param(f"HTTP://EXAMPLE.local:5500/{PATH}", id="a named registry's storage"),
     ],
 )
 def test_trusted_digest(url: str) -> None:
@@ -62,7 +62,9 @@ def test_trusted_digest(url: str) -> None:
         pytest.param(f"https://my-account.blob.core.windows.net/a//{PATH}", id="an account with a dash"),
         pytest.param(f"https://blob.core.windows.net/a//{PATH}", id="without an account"),
         pytest.param(f"http://example.local/v2/test/app/blobs/sha256:{HEX}", id="a named registry at another port"),
-        pytest.param(f"ftp://example.local:5500/v2/test/app/blobs/sha256:{HEX}", id="a named registry, another scheme"),
+        pytest.param(
+            f"https://example.local:5500/v2/test/app/blobs/sha256:{HEX}", id="a named registry, another scheme"
+        ),
         pytest.param(f"https://me.azurecr.io/?d=sha256:{HEX}\n", id="a line end"),
         pytest.param(f"https://[me.azurecr.io/?d=sha256:{HEX}", id="invalid URL"),
         pytest.param("", id="nothing"),
