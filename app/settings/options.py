@@ -22,6 +22,7 @@ from app.settings.values import (
     Directory,
     ExistingFile,
     FilePath,
+    FreeSpace,
     HostMaybePort,
     HostName,
     HostPattern,
@@ -33,6 +34,7 @@ from app.settings.values import (
     RegistryName,
     RegistryUrl,
     Seconds,
+    TaintKey,
     Word,
     ZoneName,
 )
@@ -192,6 +194,11 @@ class CacheOptions(Options):
         "Maximum size of the cache; less if the disk is smaller or full. It should hold the images that start together.",
         gt=0,
     )
+    cache_min_free: FreeSpace = _option(
+        "20%",
+        "Share of the file system that the cache leaves free; 0 for none. The cache shrinks when other programs fill "
+        "the disk. Keep it above the kubelet's thresholds (15%).",
+    )
     chunk_size: Bytes = _option(
         "1MiB",
         "Size of the pieces that nodes cache and exchange; the same on all nodes. Smaller chunks spread sooner but "
@@ -294,11 +301,23 @@ class ContainerdOptions(Options):
         "containerd's configuration file; read, never written.",
         shown=f"found: that of the Kubernetes distribution, else {distributions.USUAL_CONFIG}",
     )
+    startup_taint: TaintKey | None = _option(
+        None, "Key of a taint that this node removes from its Kubernetes Node when containerd can use it."
+    )
 
 
 class TransferOptions(Options):
-    """Uploads and shutdown."""
+    """Bandwidth and shutdown."""
 
+    download_limit: BytesPerSecond | None = _option(
+        None,
+        "Maximum bytes per second that this node receives from other nodes and upstreams in total. Reads that a client "
+        "waits for go before prefetching.",
+        gt=0,
+    )
+    cluster_upstream_limit: BytesPerSecond | None = _option(
+        None, "Maximum bytes per second that all nodes together receive from upstreams; the same on all nodes.", gt=0
+    )
     upload_limit: BytesPerSecond | None = _option(None, "Maximum bytes per second sent to other nodes in total.", gt=0)
     max_uploads: int = _option(
         16,

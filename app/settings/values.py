@@ -76,6 +76,32 @@ def format_size(size: int) -> str:
     return str(size)
 
 
+@dataclass(frozen=True, slots=True)
+class Reserve:
+    """How much of a file system is left free: a percentage of it, or a number of bytes."""
+
+    percent: float = 0
+    size: int = 0
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """`20%` or `10GiB`; raises ValueError."""
+        if match := re.fullmatch(r"(\d+(?:\.\d+)?)\s*%", text.strip()):
+            if float(match[1]) >= 100:
+                raise ValueError("is not below 100%")
+            return cls(percent=float(match[1]))
+        if re.fullmatch(r"\d+(\.\d+)?", text.strip()) and 0 < float(text) <= 100:  # 20 or 0.2 is not meant as bytes
+            raise ValueError("has neither % nor a unit")
+        return cls(size=parse_size(text))
+
+    def bytes_of(self, capacity: int) -> int:
+        """The bytes to leave free on a file system of `capacity` bytes."""
+        return self.size or int(capacity * self.percent / 100)
+
+    def __str__(self) -> str:
+        return f"{self.percent:g}%" if self.percent else format_size(self.size)
+
+
 _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?\.?")
 
 
@@ -272,6 +298,18 @@ def _parse_label(text: str) -> str:
     return text
 
 
+_DNS_LABEL: Final = r"[a-z0-9]([a-z0-9-]*[a-z0-9])?"
+_DNS_SUBDOMAIN: Final = re.compile(rf"(?=.{{1,253}}$){_DNS_LABEL}(\.{_DNS_LABEL})*")
+
+
+def _parse_qualified_name(text: str) -> str:
+    """`name` or `prefix/name`, as `IsQualifiedName` in Kubernetes' apimachinery accepts them."""
+    prefix, slash, name = text.rpartition("/")
+    if len(name) > 63 or not _NODE_NAME.fullmatch(name) or (slash and not _DNS_SUBDOMAIN.fullmatch(prefix)):
+        raise ValueError("is not a valid key")
+    return text
+
+
 def _existing(path: Path) -> Path:
     try:
         if not path.is_file():
@@ -285,6 +323,9 @@ _NAME = "letters, digits, dots, dashes and underscores, beginning and ending wit
 
 Bytes = Annotated[int, _text(parse_size), Notation("SIZE", "bytes, or a number with a unit, e.g. 64MiB or 10GiB")]
 BytesPerSecond = Annotated[int, _text(parse_rate), Notation("SIZE", "bytes per second, or with a unit, e.g. 50MiB")]
+FreeSpace = Annotated[
+    Reserve, _text(Reserve.parse), Notation("SHARE|SIZE", "a percentage or a size, e.g. 20% or 10GiB")
+]
 Seconds = Annotated[
     float, _text(parse_duration), Notation("TIME", "seconds, or a number with a unit, e.g. 30s, 500ms or 5m")
 ]
@@ -328,6 +369,11 @@ HostPattern = Annotated[
 ]
 NodeName = Annotated[str, _text(parse_node_name), Notation("NAME", f"at most 100 {_NAME}")]
 ZoneName = Annotated[str, _text(_parse_label), Notation("NAME", f"at most 63 {_NAME}")]
+TaintKey = Annotated[
+    str,
+    _text(_parse_qualified_name),
+    Notation("KEY", "a Kubernetes qualified name, without value and effect, e.g. example.com/peerd-not-ready"),
+]
 ExistingFile = Annotated[Path, AfterValidator(_existing), Notation("FILE", "the path of a file that exists")]
 FilePath = Annotated[Path, Notation("FILE", "a path")]
 Directory = Annotated[Path, Notation("DIR", "the path of a folder")]
