@@ -107,6 +107,7 @@ async def running(
             ChunkCache.open(
                 settings.cache_dir,
                 quota=settings.cache_size,
+                min_free=settings.cache_min_free,
                 chunk_size=settings.chunk_size,
                 threads=threads,
                 evicted=metrics.evicted.inc,

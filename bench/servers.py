@@ -38,7 +38,9 @@ def free_port() -> int:
 @contextmanager
 def running(command: Sequence[str | Path], port: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run a server that listens at `port` on loopback during this block."""
-    with subprocess.Popen(command, cwd=Path(__file__).parent.parent) as process:
+    # Results must not depend on how full this machine's disk is. Not an option, which older versions would refuse.
+    environment = {**os.environ, "PEERD_CACHE_MIN_FREE": "0"}
+    with subprocess.Popen(command, cwd=Path(__file__).parent.parent, env=environment) as process:
         try:
             deadline = time.monotonic() + _READY_SECONDS
             while True:

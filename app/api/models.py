@@ -70,6 +70,15 @@ class Cache(BaseModel):
     model_config = ConfigDict(frozen=True)
     used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
     quota_bytes: Annotated[int, Field(description="Maximum disk space (`--cache-size`).", ge=0)]
+    limit_bytes: Annotated[
+        int | None,
+        Field(
+            description="Disk space that the cache may use now: `quota_bytes`, or less if its disk has less room.", ge=0
+        ),
+    ] = None
+    min_free_bytes: Annotated[
+        int | None, Field(description="Disk space that the cache leaves free (`--cache-min-free`).", ge=0)
+    ] = None
     contents: Annotated[
         int, Field(description="Number of cached blobs, manifests and files, including incomplete ones.", ge=0)
     ]

@@ -1,11 +1,15 @@
 """The chunk cache: blobs, files and manifests on local disk, within a quota.
 
 It knows all entries and their sizes, and reports what this node can serve. Runs on the event loop; threads hash and
-delete. See also `entry` (the chunks of one entry), `layout` (the files on disk) and `eviction` (what is evicted first).
+delete. See also `entry` (the chunks of one entry), `layout` (the files on disk), `room` (how much of the disk may be
+used) and `eviction` (what is evicted first).
 """
 
+import asyncio
 import contextlib
+import heapq
 import logging
+import math
 import shutil
 import time
 from collections import OrderedDict
@@ -17,21 +21,36 @@ from pathlib import Path
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.entry import Entry
-from app.cache.eviction import CHUNKS_MIN, EVICT_AHEAD, MEASURE_SECONDS, beyond_share, victims
+from app.cache.eviction import (
+    EVICT_AHEAD,
+    FREEING_SECONDS,
+    LOAN_SECONDS,
+    MEASURE_SECONDS,
+    STEP_BYTES,
+    STEP_ENTRIES,
+    WATCH_SECONDS,
+    beyond_share,
+    victims,
+)
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
 from app.cache.loading import load_entries
 from app.cache.ownership import RECENT_SECONDS, Ownership, owned
+from app.cache.room import NO_RESERVE, Disk, Room, room_on, surplus_entries
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.key import ContentKey
 from app.errors import SourceError
+from app.settings.values import Reserve
 
 log = logging.getLogger(__name__)
 
 TRUST_SECONDS = 600.0
 """How long a chunk is served without being hashed again. The first read after that detects corruption on disk."""
+
+WARN_SECONDS = 3600.0
+"""How often a disk with less than `--cache-min-free` is logged."""
 
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
@@ -40,7 +59,7 @@ EMPTY_MAX = 4096
 class ChunkCache:
     """Entries by key, each with its cached chunks.
 
-    `quota` is the configured limit in bytes; `limit` is the current one, which is lower if the disk has less room.
+    `quota` is the configured limit in bytes; `limit` is the current one, which is lower if the disk has less `room`.
     """
 
     def __init__(
@@ -51,6 +70,7 @@ class ChunkCache:
         quota: int,
         chunk_size: int,
         threads: Threads,
+        min_free: Reserve = NO_RESERVE,
         clock: Callable[[], float] = time.monotonic,
         evicted: Callable[[int], None] = lambda _count: None,
         corrupt: Callable[[], None] = lambda: None,
@@ -59,6 +79,8 @@ class ChunkCache:
         self.layout = layout
         self._ownership = ownership
         self.quota = self.limit = quota
+        self.room = Room(0, quota, quota)
+        self._min_free = min_free
         self.chunk_size = chunk_size
         self.used_bytes = 0
         self.clock = clock
@@ -70,6 +92,9 @@ class ChunkCache:
         self._empty: OrderedDict[Entry, None] = OrderedDict()
         self._reserved_bytes = 0
         self._measured_at = 0.0
+        self._needed_at = self._evicted_at = self._warned_at = -math.inf
+        self._freeing_bytes = 0
+        self._deleting = 0
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._tasks = Tasks()
         self._is_handed_over = False
@@ -83,6 +108,7 @@ class ChunkCache:
         quota: int,
         chunk_size: int,
         threads: Threads,
+        min_free: Reserve = NO_RESERVE,
         clock: Callable[[], float] = time.monotonic,
         evicted: Callable[[int], None] = lambda _count: None,
         corrupt: Callable[[], None] = lambda: None,
@@ -102,6 +128,7 @@ class ChunkCache:
                 quota=quota,
                 chunk_size=chunk_size,
                 threads=threads,
+                min_free=min_free,
                 clock=clock,
                 evicted=evicted,
                 corrupt=corrupt,
@@ -112,6 +139,7 @@ class ChunkCache:
             listener.held(cache.advertised())
             async with cache._tasks:
                 cache._tasks.create_task(cache._wait_for_former_owner(), name="former owner of the cache")
+                cache._tasks.create_task(cache._watch_disk(), name="free space of the cache's disk")
                 yield cache
             for entry in cache:
                 entry.close()
@@ -124,7 +152,42 @@ class ChunkCache:
             self.used_bytes += entry.held_bytes
             if not entry.present:
                 self._empty[entry] = None
-        self._measure_disk()
+        self._set_limit(self.layout.disk(), self.used_bytes)
+
+    async def _watch_disk(self) -> None:
+        while True:
+            await asyncio.sleep(WATCH_SECONDS)
+            await self.give_way()
+
+    async def give_way(self) -> None:
+        """Measure the disk, and free the bytes and inodes that other programs have taken from its reserve."""
+        used, was_deleting = self.used_bytes, self._deleting
+        disk = await asyncio.to_thread(self.layout.disk)
+        if self._is_handed_over:
+            return
+        self._set_limit(disk, max(used, self.used_bytes))  # It may have changed before or after the measurement.
+        if self.room.spare < 0 and self.clock() - self._warned_at >= WARN_SECONDS:
+            self._warned_at = self.clock()
+            log.warning(
+                "other programs leave less than --cache-min-free %s of the disk of %s free: the cache keeps only what "
+                "is being transferred",
+                self._min_free,
+                self.layout.root,
+            )
+        if not was_deleting and (surplus := surplus_entries(disk, self._min_free, len(self._entries))):
+            idle = (entry for entry in self._entries.values() if entry.owned and not entry.is_in_use)
+            for entry in heapq.nsmallest(min(surplus, STEP_ENTRIES), idle, key=lambda entry: entry.last_read):
+                self._evicted(self.forget(entry))
+        while not self._is_handed_over and self._evict(0, self._limit_now()):  # noqa: ASYNC110 -- lets requests run
+            await asyncio.sleep(0)
+
+    def _limit_now(self) -> int:
+        """`limit`, but without what was borrowed if nobody uses the cache."""
+        if self.room.spare == self.room.in_use:
+            return self.limit
+        if any(entry.is_in_use for entry in self._entries.values() if entry.owned):
+            self._needed_at = self.clock()
+        return self.limit if self.clock() - self._needed_at < LOAN_SECONDS else min(self.limit, max(0, self.room.spare))
 
     async def _wait_for_former_owner(self) -> None:
         await self._ownership.is_sole()
@@ -228,28 +291,47 @@ class ChunkCache:
         return max(1, min(most, self.limit // (4 * self.chunk_size)))
 
     def make_room(self, count: int) -> None:
-        """Evict chunks until `count` more bytes fit, or nothing more can be evicted."""
+        """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
+
+        If the limit has fallen far, `give_way` does most of that.
+        """
         # Reads of cached chunks pass 0, and must not wait for the disk.
-        if count and (self.limit < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS):
-            self._measure_disk()
-        count += self._reserved_bytes
-        if self.used_bytes + count <= self.limit:
-            return
-        goal = self.limit - count - int(self.limit * EVICT_AHEAD)
+        if count:
+            self._needed_at = self.clock()
+            if self.limit < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS:
+                self._set_limit(self.layout.disk(), self.used_bytes)
+        self._evict(count, self.limit)
+
+    def _evict(self, count: int, limit: int) -> int:
+        """Evict one step towards room for `count` more bytes within `limit`. Returns the number of evicted bytes."""
+        used, wanted = self.used_bytes, count + self._reserved_bytes
+        if used + wanted <= limit:
+            return 0
+        goal = max(limit - wanted - int(limit * EVICT_AHEAD), used - wanted - STEP_BYTES)
         for entry, group in victims([entry for entry in self._entries.values() if entry.owned]):
             if self.used_bytes <= goal:
                 break
             before = entry.held_bytes
             self._drop(entry, group)
             self._evicted(before - entry.held_bytes)
+            self._evicted_at = self.clock()
             if not entry.present and not entry.readers:
                 self._remove(entry)
+        self._freeing_bytes += used - self.used_bytes
+        return used - self.used_bytes
 
-    def _measure_disk(self) -> None:
-        """Set `limit` from the free disk space. It stays as it is while fetches may have allocated their reserved bytes."""
+    def _set_limit(self, disk: Disk, used: int) -> None:
+        """Set `room` and `limit` from a measurement.
+
+        The limit does not fall for bytes that only seem to be another program's: those that fetches may have allocated,
+        and, up to a tenth of the reserve, those that were just evicted. Else each eviction could cause the next.
+        """
         self._measured_at = self.clock()
-        least = max(self.used_bytes + self.layout.free_bytes(), CHUNKS_MIN * self.chunk_size)
-        self.limit = min(self.quota, max(least, min(self.limit, least + self._reserved_bytes)))
+        if self._measured_at - self._evicted_at >= FREEING_SECONDS:
+            self._freeing_bytes = 0
+        self.room = room = room_on(disk, self._min_free, used=used, chunk_size=self.chunk_size)
+        doubtful = self._reserved_bytes + min(self._freeing_bytes, room.min_free // 10)
+        self.limit = min(self.quota, max(room.in_use, min(self.limit, room.in_use + doubtful)))
 
     def clear_place(self, entry: Entry, index: int) -> None:
         """Make chunk `index` writable in the data file if possible; evicts its group if clients were sent its bytes."""
@@ -344,7 +426,14 @@ class ChunkCache:
             # If the disk refuses the rename, the folder stays, and the next start loads it again.
             with contextlib.suppress(OSError):
                 trash = self.layout.discard(folder)
-                self._tasks.create_task(self._threads.disk(shutil.rmtree, trash, True), name=f"delete {trash.name}")
+                self._deleting += 1
+                self._tasks.create_task(self._delete(trash), name=f"delete {trash.name}")
+
+    async def _delete(self, trash: Path) -> None:
+        try:
+            await self._threads.disk(shutil.rmtree, trash, True)
+        finally:
+            self._deleting -= 1
 
     def is_fresh(self, entry: Entry, index: int) -> bool:
         """Whether chunk `index` was hashed recently and was correct."""
@@ -358,6 +447,8 @@ class ChunkCache:
         """
         if not self._has(entry, index):
             return False
+        if entry.owned:
+            self._needed_at = self.clock()
         if self.is_fresh(entry, index):
             return True
         # One check for all callers: a second, slower one could drop the chunk that has replaced a corrupt one.

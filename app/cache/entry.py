@@ -62,6 +62,7 @@ class Entry(Pins):
 
     `owned`: whether the cache owns the data, which then counts for its quota; if not, it is a file of another program.
     `bits` has bit i set for each cached chunk i.
+    `dropped_bytes` counts all bytes that were cached and then dropped.
     `sources` has the sources of chunks that no client has read yet.
     `begun` has the chunks of which a failed fetch left the beginning.
     `is_shared`: another process reads the data file too, so no holes are punched into it.
@@ -79,6 +80,7 @@ class Entry(Pins):
         self.folder = folder
         self.readers = 0
         self.disagreements = 0
+        self.dropped_bytes = 0
         self.is_shared = False
         self.last_read = 0.0
         self.last_read_wall: float | None = None
@@ -128,6 +130,11 @@ class Entry(Pins):
     def whole(self) -> bool:
         """Whether every chunk is cached."""
         return self.present == len(self.states)
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether a client reads it, or a chunk is being fetched or sent."""
+        return bool(self.readers or self._pins)
 
     @property
     def is_known(self) -> bool:
@@ -277,6 +284,7 @@ class Entry(Pins):
             if self.has(index):
                 self.present -= 1
                 self.held_bytes -= len(self.span(index))
+                self.dropped_bytes += len(self.span(index))
                 self._set(index, GONE, self.checksum(index) or bytes(CHECKSUM_SIZE))
                 self.bits &= ~(1 << index)
                 self.sources.pop(index, None)

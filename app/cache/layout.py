@@ -39,6 +39,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Literal
 
+from app.cache.room import Disk
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
 from app.content.json_text import parsed
@@ -129,13 +130,13 @@ class Layout:
         for left_over in (self._base / "trash").iterdir():
             shutil.rmtree(left_over, ignore_errors=True)
 
-    def free_bytes(self) -> int:
-        """Free disk space in bytes; unlimited if the file system does not report it."""
-        try:
-            disk = os.statvfs(self.root)
-        except OSError:
-            return sys.maxsize
-        return disk.f_bavail * disk.f_frsize if disk.f_blocks else sys.maxsize
+    def disk(self) -> Disk:
+        """The folder's file system; without limits if it reports no size."""
+        with contextlib.suppress(OSError):
+            if (found := os.statvfs(self.root)).f_blocks:
+                unit = found.f_frsize
+                return Disk(found.f_blocks * unit, found.f_bavail * unit, found.f_files, found.f_ffree)
+        return Disk(sys.maxsize, sys.maxsize)
 
     @property
     def lock(self) -> Path:

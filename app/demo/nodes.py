@@ -99,6 +99,7 @@ class Cluster:
             "--advertise-host": host,
             "--membership": "static",
             "--cache-dir": str(self._directory / name),
+            "--cache-min-free": "0",  # The demo needs little space, and must work on a nearly full disk.
             "--cache-size": "2GiB",
             "--registry": f"{self._registry_name}=http://{self._registry_address}",
             "--upstream-allow": self._registry_address,

@@ -150,11 +150,16 @@ def check_disk(facts: DiskFacts) -> Finding:
     summary = f"{facts.folder} has {_gib(facts.free_bytes)} free, the cache {_gib(facts.used_bytes)} of {_gib(facts.quota_bytes)}"
     if facts.free_bytes < min(_FREE_BYTES_MIN, facts.quota_bytes):
         return failed(subject, summary, "free some space, or set a smaller --cache-size")
-    if facts.free_bytes < facts.quota_bytes - facts.used_bytes:
-        return warning(
-            subject, summary, "free some space, or set a smaller --cache-size: the cache cannot grow to its limit"
-        )
-    return ok(subject, summary)
+    room = facts.free_bytes + facts.used_bytes - facts.min_free_bytes
+    if room >= facts.quota_bytes:
+        return ok(subject, summary)
+    if facts.min_free_bytes:
+        summary += f", and it leaves {_gib(facts.min_free_bytes)} free"
+    if room <= 0:
+        advice = "free some space, or lower --cache-min-free: the cache keeps only what is being transferred"
+    else:
+        advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {_gib(room)}"
+    return warning(subject, summary, advice)
 
 
 def _gib(size: int) -> str:

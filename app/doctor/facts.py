@@ -140,12 +140,13 @@ class ClockFacts:
 
 @dataclass(frozen=True, slots=True)
 class DiskFacts:
-    """The disk of the cache folder: its free bytes, and the cache's current and maximum size."""
+    """The disk of the cache folder: its free bytes, the cache's current and maximum size, and what it leaves free."""
 
     folder: Path
     free_bytes: int = 0
     used_bytes: int = 0
     quota_bytes: int = 0
+    min_free_bytes: int = 0
     error: str | None = None
 
 

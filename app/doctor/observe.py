@@ -172,4 +172,6 @@ def observe_disk(settings: Settings, status: Status | None) -> DiskFacts:
         return DiskFacts(folder, error=f"{existing} cannot be written to by this user")
     used = status.cache.used_bytes if status else 0
     quota = status.cache.quota_bytes if status else settings.cache_size
-    return DiskFacts(folder, shutil.disk_usage(existing).free, used, quota)
+    disk = shutil.disk_usage(existing)
+    min_free = (status.cache.min_free_bytes or 0) if status else settings.cache_min_free.bytes_of(disk.total)
+    return DiskFacts(folder, disk.free, used, quota, min_free)

@@ -183,7 +183,7 @@ class Flights:
     def received(self, entry: Entry) -> int:
         """A number of bytes that grows whenever anything of this entry is received."""
         under_way = sum(fill.position - fill.span.start for (of, _), fill in self._fills.items() if of is entry)
-        return entry.held_bytes + under_way
+        return entry.held_bytes + entry.dropped_bytes + under_way
 
     def progress(self, entry: Entry) -> int:
         """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.

@@ -2,8 +2,8 @@
 
 Each file is prefetched only once at a time, and all files share a limit of a few chunks. If a client reads a whole
 file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues for a
-while after the last reader has left. It stops when the file is complete or evicted, when a chunk cannot be obtained, or
-when nobody has read the file for a while.
+while after the last reader has left. It stops when the file is complete, when the cache has no room for it, when a
+chunk cannot be obtained, or when nobody has read the file for a while.
 """
 
 import asyncio
@@ -67,8 +67,9 @@ class Prefetcher:
         if entry in self._under_way:
             self._under_way[entry] = first
             return True
-        fits = entry.meta.size <= self._cache.limit * QUOTA_SHARE_MAX
-        if not (self._enabled or whole) or not fits or entry.whole or entry.folder is None:
+        if not (self._enabled or whole) or not self._fits(entry) or entry.whole or entry.folder is None:
+            return False
+        if entry.meta.size + sum(other.meta.size for other in self._under_way) > self._cache.limit:
             return False
         stopped_at = self._stopped_at.get(entry)
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
@@ -88,11 +89,14 @@ class Prefetcher:
 
     async def _work(self, content: Content, entry: Entry, begun: int) -> None:
         every = (1 << entry.meta.chunks) - 1
-        put_back = 0
+        put_back, dropped = 0, entry.dropped_bytes
         while True:
             async with self._slots.one(begun):
                 wanted = every & ~(entry.bits | self._flights.pending(entry))
                 if not wanted or not self._is_wanted(entry):
+                    return
+                if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.
+                    self._stopped_at[entry] = self._cache.clock()
                     return
                 index = self._asker.choose(content, wanted, self._under_way[entry])
                 fill = self._flights.join(content, entry, index, awaited=False)
@@ -106,6 +110,9 @@ class Prefetcher:
                 log.info("stopped prefetching %s at chunk %d: %s", content.key, index, fill.error or "not cached")
                 self._stopped_at[entry] = self._cache.clock()
                 return
+
+    def _fits(self, entry: Entry) -> bool:
+        return entry.meta.size <= self._cache.limit * QUOTA_SHARE_MAX
 
     def _is_wanted(self, entry: Entry) -> bool:
         if self._cache.get(entry.meta.key) is not entry:

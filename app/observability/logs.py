@@ -2,6 +2,7 @@
 
 import copy
 import logging
+import math
 import re
 import sys
 from typing import Literal, TextIO
@@ -34,9 +35,30 @@ class _Output(logging.StreamHandler[TextIO]):
         return super().format(record)
 
 
+class Repetitions(logging.Filter):
+    """Lets each kind of warning about a failing disk through once a minute; there would be one for each chunk."""
+
+    _LOGGERS = ("app.cache.entry", "app.fetching.fill")
+    _SECONDS = 60.0
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._shown_at: dict[object, float] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Whether to show the record."""
+        if record.name not in self._LOGGERS:
+            return True
+        if abs(record.created - self._shown_at.get(record.msg, -math.inf)) < self._SECONDS:
+            return False
+        self._shown_at[record.msg] = record.created
+        return True
+
+
 def set_up(*, level: str, form: Literal["json", "text"], node: str, version: str) -> None:
     """Send all logs to stderr."""
     handler = _Output(sys.stderr)
+    handler.addFilter(Repetitions())
     if form == "json":
         fields = "%(asctime)s %(levelname)s %(name)s %(message)s"
         names = {"asctime": "time", "levelname": "level"}

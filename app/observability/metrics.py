@@ -77,9 +77,19 @@ class Metrics:
         self.received = {kind: received.labels(kind.value) for kind in (SourceKind.PEER, SourceKind.UPSTREAM)}
         self.uploaded = Counter("peerd_uploaded_bytes_total", "Bytes sent to other nodes.", registry=registry)
         self.cache_bytes = Gauge("peerd_cache_bytes", "Size of the chunk cache in bytes.", registry=registry)
+        self.cache_limit = Gauge(
+            "peerd_cache_limit_bytes",
+            "Size to which the chunk cache may grow now: --cache-size, or less if its disk has less room.",
+            registry=registry,
+        )
+        self.cache_disk_full = Gauge(
+            "peerd_cache_disk_full",
+            "1 while other programs leave less than --cache-min-free of the cache's disk free.",
+            registry=registry,
+        )
         self.evicted = Counter(
             "peerd_cache_evicted_bytes_total",
-            "Bytes evicted from the chunk cache to stay within its size.",
+            "Bytes evicted from the chunk cache to stay within its limit.",
             registry=registry,
         )
         self.corrupt = Counter(

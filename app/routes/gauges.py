@@ -10,6 +10,8 @@ def refresh(node: Node) -> None:
     """Update the gauges, and the counters that the membership service keeps."""
     metrics = node.metrics
     metrics.cache_bytes.set(node.cache.used_bytes)
+    metrics.cache_limit.set(node.cache.limit)
+    metrics.cache_disk_full.set(node.cache.room.spare < 0)
     metrics.tasks.set(len(asyncio.all_tasks()))
     if node.certificates is not None:
         node.certificates.refresh()

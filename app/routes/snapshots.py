@@ -62,6 +62,8 @@ def status_of(node: Node) -> Status:
         cache=Cache(
             used_bytes=node.cache.used_bytes,
             quota_bytes=node.cache.quota,
+            limit_bytes=node.cache.limit,
+            min_free_bytes=node.cache.room.min_free,
             contents=len(node.cache),
             chunks=node.cache.chunks,
         ),

@@ -57,6 +57,13 @@ def test_status_shows_node_members_and_transfers(node: Any, peerd: Peerd) -> Non
     assert "90.0 %" in transfers
 
 
+def test_status_says_when_the_disk_limits_the_cache(node: Any, peerd: Peerd) -> None:
+    assert "--cache-min-free" not in peerd("status", "--node", node.url).stdout
+    status = example("/api/v1/status")
+    node.answers("GET /api/v1/status", json.dumps(status | {"cache": status["cache"] | {"limit_bytes": 1 << 30}}))
+    assert "room for a cache of 1.0 GiB; --cache-min-free is 20.0 GiB" in peerd("status", "--node", node.url).stdout
+
+
 def test_status_says_that_there_are_no_transfers(node: Any, peerd: Peerd) -> None:
     node.answers("GET /api/v1/transfers", '{"transfers": []}')
     assert "No transfers" in peerd("status", "--node", node.url).stdout

@@ -4,11 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from app.settings import SettingsError, load_settings
 from app.settings.values import (
     Address,
     JoinTarget,
     MirroredRegistry,
     RegistryLocation,
+    Reserve,
     format_size,
     parse_duration,
     parse_host_pattern,
@@ -42,6 +44,28 @@ def test_invalid_size_is_refused(text: str) -> None:
 @given(st.integers(min_value=0, max_value=2**60))
 def test_displayed_size_can_be_parsed(size: int) -> None:
     assert parse_size(format_size(size)) == size
+
+
+@pytest.mark.parametrize(("text", "size"), [("20%", 2000), ("2.5 %", 250), ("1KiB", 1024), ("0", 0), ("0%", 0)])
+def test_reserve_is_a_share_or_a_size(text: str, size: int) -> None:
+    assert Reserve.parse(text).bytes_of(10_000) == size
+
+
+@pytest.mark.parametrize("text", ["100%", "-1%", "%", "20", "0.2", "much"])
+def test_invalid_or_ambiguous_reserve_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"is not|has neither"):
+        Reserve.parse(text)
+
+
+@pytest.mark.parametrize("key", ["not-ready", "example.com/Not_ready.1"])
+def test_taint_key_is_a_qualified_name(key: str) -> None:
+    assert load_settings({"startup_taint": key}, {}).startup_taint == key
+
+
+@pytest.mark.parametrize("key", ["a=b", "a:NoSchedule", "/a", "a/", "a/b/c", "Example.com/a", "a" * 64])
+def test_invalid_taint_key_is_refused(key: str) -> None:
+    with pytest.raises(SettingsError, match="is not a valid key"):
+        load_settings({"startup_taint": key}, {})
 
 
 def test_rate_may_end_with_per_second() -> None:

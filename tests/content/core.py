@@ -15,6 +15,7 @@ from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import Meta
+from app.cache.room import NO_RESERVE
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
@@ -30,6 +31,7 @@ from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
 from app.reading.reader import Reader, Reading
+from app.settings.values import Reserve
 
 CHUNK = 1024
 UPSTREAM = FileAtUrl("http://upstream.test/file")
@@ -135,6 +137,7 @@ async def heart(
     sources: Sequence[Source] | Asker,
     *,
     quota: int = 1 << 20,
+    min_free: Reserve = NO_RESERVE,
     chunk_size: int = CHUNK,
     prefetch: bool = False,
     clock: Clock | None = None,
@@ -147,7 +150,7 @@ async def heart(
     async with (
         Threads() as threads,
         ChunkCache.open(
-            root, quota=quota, chunk_size=chunk_size, threads=threads, clock=clock, listener=listener
+            root, quota=quota, min_free=min_free, chunk_size=chunk_size, threads=threads, clock=clock, listener=listener
         ) as cache,
         Tasks() as tasks,
     ):

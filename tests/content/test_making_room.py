@@ -124,7 +124,7 @@ async def test_cached_reads_do_not_wait_for_the_disk(tmp_path: Path, monkeypatch
         content, entry = core.content(data)
         await core.read(content, entry)
         await core.settled()
-        monkeypatch.setattr(Layout, "free_bytes", lambda _layout: pytest.fail("a cached read called statvfs"))
+        monkeypatch.setattr(Layout, "disk", lambda _layout: pytest.fail("a cached read called statvfs"))
         assert await core.read(content, entry) == data
         held = core.reader.hold(content, entry, 0, CHUNK)
         assert held is not None

@@ -166,6 +166,8 @@ FAULTS: dict[str, dict[str, object]] = {
     "the certificate is not valid yet": {"certificate": replace(CERTIFICATE, valid_from=NOW + dt.timedelta(days=1))},
     "the clock is not synchronised": {"clock": ClockFacts(NOW, False)},
     "the disk is full": {"disk": replace(DISK, free_bytes=10 << 20)},
+    "the disk is fuller than --cache-min-free": {"disk": replace(DISK, min_free_bytes=60 << 30)},
+    "--cache-min-free limits the cache": {"disk": replace(DISK, min_free_bytes=48 << 30)},
     "the cache cannot grow": {"disk": replace(DISK, free_bytes=5 << 30)},
     "the cache's folder is not writable": {
         "disk": DiskFacts(Path("/var/lib/peerd"), error="/var/lib cannot be written to by this user")

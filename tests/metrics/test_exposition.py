@@ -36,6 +36,8 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_received_bytes": ("counter", {"source": {"peer", "upstream"}}),
     "peerd_uploaded_bytes": ("counter", {}),
     "peerd_cache_bytes": ("gauge", {}),
+    "peerd_cache_limit_bytes": ("gauge", {}),
+    "peerd_cache_disk_full": ("gauge", {}),
     "peerd_cache_evicted_bytes": ("counter", {}),
     "peerd_corrupt_chunks": ("counter", {"source": SOURCES}),
     "peerd_chunks_not_kept": ("counter", {}),

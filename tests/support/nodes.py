@@ -146,6 +146,7 @@ def start_node(folder: Path, name: str, host: str, options: Sequence[str], *, ar
         *("--gossip-addr", f"{host}:{gossip}"),
         *("--serf-bind", f"{host}:{serf}"),
         *("--cache-dir", str(folder / name)),
+        *("--cache-min-free", "0"),  # This machine's disk may be nearly full.
         *("--drain-timeout", "2s"),
         *("--log-format", "text"),
         *("--upstream-allow", "127.0.0.1:*"),

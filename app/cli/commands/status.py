@@ -66,6 +66,12 @@ def _node_table(status: Status) -> Table:
         f"{bytes_text(cache.used_bytes)} of {bytes_text(cache.quota_bytes)} "
         f"({share_text(cache.used_bytes, cache.quota_bytes)}), {cache.contents} blobs and files",
     )
+    if cache.limit_bytes is not None and cache.limit_bytes < cache.quota_bytes:
+        table.add_row(
+            "disk",
+            f"has room for a cache of {bytes_text(cache.limit_bytes)}; "
+            f"--cache-min-free is {bytes_text(cache.min_free_bytes or 0)}",
+        )
     if "containerd_asked_at" in node.model_fields_set:  # Older nodes do not report this.
         last_request = node.containerd_asked_at
         seconds = max(0.0, (datetime.now(UTC) - last_request).total_seconds()) if last_request else 0.0

@@ -1,0 +1,147 @@
+"""The cache leaves a part of its file system free (`--cache-min-free`)."""
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from app.cache.eviction import LOAN_SECONDS
+from app.cache.layout import Layout, Meta
+from app.cache.room import LOAN_BYTES_MAX, Disk, room_on, surplus_entries
+from app.cache.small import store
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.settings.values import Reserve
+from tests.content.core import CHUNK, FakeSource, Heart, heart, pattern
+
+pytestmark = pytest.mark.usefixtures("small_folios")
+
+MIB, GIB = 1 << 20, 1 << 30
+FIFTH = Reserve(percent=20)
+CAPACITY = 1000 * CHUNK
+
+
+@dataclass
+class SharedDisk:
+    """A disk of 1,000 chunks, of which other programs use `others` bytes."""
+
+    core: Heart | None = None
+    others: int = 0
+    reports_freed_space: bool = True
+    inodes: int = 0
+
+    def measure(self) -> Disk:
+        cache = self.core.cache if self.core else ()
+        used = sum(entry.held_bytes + (0 if self.reports_freed_space else entry.dropped_bytes) for entry in cache)
+        return Disk(CAPACITY, CAPACITY - self.others - used, self.inodes, max(0, self.inodes - 4 * len(cache)))
+
+
+@pytest.fixture
+def disk(monkeypatch: pytest.MonkeyPatch) -> SharedDisk:
+    shared = SharedDisk()
+    monkeypatch.setattr(Layout, "disk", lambda _layout: shared.measure())
+    return shared
+
+
+async def read_all(core: Heart, data: bytes) -> None:
+    assert await core.read(*core.content(data, digest=Digest.of(data))) == data
+    await core.settled()
+
+
+@pytest.mark.parametrize(
+    ("reserve", "expected"), [(FIFTH, 40 * GIB), (Reserve(size=5 * GIB), 55 * GIB), (Reserve(), 60 * GIB)]
+)
+def test_room_is_what_others_and_the_reserve_leave(reserve: Reserve, expected: int) -> None:
+    assert room_on(Disk(100 * GIB, 50 * GIB), reserve, used=10 * GIB, chunk_size=MIB).in_use == expected
+
+
+@pytest.mark.parametrize("threshold", [0.15, 0.10])
+@pytest.mark.parametrize("margin", [16 * MIB, 100 * MIB, 300 * MIB, 900 * MIB])
+def test_loan_crosses_no_threshold_of_the_kubelet(threshold: float, margin: int) -> None:
+    disk = Disk(20 * GIB, int(20 * GIB * threshold) + margin)
+    assert 16 * MIB <= room_on(disk, FIFTH, used=0, chunk_size=MIB).in_use <= margin
+
+
+@pytest.mark.parametrize("percent_free", [3, 8, 13, 18])
+def test_fuller_disk_has_room_for_sharing(percent_free: int) -> None:
+    assert room_on(Disk(100 * GIB, percent_free * GIB), FIFTH, used=0, chunk_size=MIB).in_use == LOAN_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    ("inodes", "free", "entries", "surplus"),
+    [(10**6, 100_000, 5000, 0), (10**6, 96_000, 5000, 1000), (10**6, 0, 300, 44), (0, 0, 5000, 0)],
+)
+def test_entries_go_when_inodes_are_short(inodes: int, free: int, entries: int, surplus: int) -> None:
+    assert surplus_entries(Disk(100 * GIB, 50 * GIB, inodes, free), FIFTH, entries) == surplus
+
+
+async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, disk: SharedDisk) -> None:
+    disk.others = 700 * CHUNK
+    data = pattern(400 * CHUNK)
+    async with heart(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+        await read_all(disk.core, data)
+        assert 200 * CHUNK <= disk.measure().free <= 220 * CHUNK
+
+
+async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.cache.chunk_cache.STEP_BYTES", 10 * CHUNK)
+    data = pattern(300 * CHUNK)
+    async with heart(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+        await read_all(disk.core, data)
+        disk.others = 690 * CHUNK
+        async with asyncio.timeout(20):
+            while disk.measure().free < 200 * CHUNK:
+                await asyncio.sleep(0.01)
+        assert disk.core.cache.used_bytes >= 100 * CHUNK
+
+
+async def test_loan_is_returned_after_use(tmp_path: Path, disk: SharedDisk, caplog: pytest.LogCaptureFixture) -> None:
+    disk.others = 910 * CHUNK
+    data = pattern(200 * CHUNK)
+    upstream = FakeSource(data)
+    async with heart(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
+        cache = disk.core.cache
+        await read_all(disk.core, data)
+        assert len(upstream.fetched) == 200
+        await cache.give_way()
+        assert 30 * CHUNK < cache.used_bytes <= 45 * CHUNK
+        disk.core.clock.now += LOAN_SECONDS
+        await cache.give_way()
+        assert cache.used_bytes == 0
+    assert len([record for record in caplog.records if record.levelno >= logging.WARNING]) == 1
+
+
+async def test_space_that_is_freed_late_causes_no_more_evictions(tmp_path: Path, disk: SharedDisk) -> None:
+    data = pattern(300 * CHUNK)
+    async with heart(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+        await read_all(disk.core, data)
+        disk.others, disk.reports_freed_space = 505 * CHUNK, False
+        for _ in range(20):
+            await disk.core.cache.give_way()
+        assert 280 * CHUNK <= disk.core.cache.used_bytes <= 295 * CHUNK
+
+
+async def test_oldest_entries_give_their_inodes_back(tmp_path: Path, disk: SharedDisk) -> None:
+    disk.inodes = 400
+    async with heart(tmp_path, [], quota=GIB, min_free=FIFTH) as disk.core:
+        cache, keys = disk.core.cache, [ContentKey(f"url:{number}") for number in range(100)]
+        for key in keys:
+            disk.core.clock.now += 1
+            store(cache, Meta(key, 1, CHUNK), b"x")
+        await cache.give_way()
+        assert [entry.meta.key for entry in cache] == keys[10:]
+
+
+async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: SharedDisk) -> None:
+    data = pattern(300 * CHUNK)
+    upstream = FakeSource(data)
+    async with heart(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
+        content, entry = disk.core.content(data)
+        await disk.core.read(content, entry, ByteRange(0, 1))
+        disk.others = 750 * CHUNK
+        await disk.core.cache.give_way()
+        await disk.core.settled()
+        assert len(upstream.fetched) < 300

@@ -1,0 +1,24 @@
+"""Nodes whose disks are fuller than `--cache-min-free` allows."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from tests.support import made
+from tests.support.blob_store import BlobStore
+from tests.support.nodes import running_nodes
+
+SIZE = 12 << 20
+
+
+def test_crowd_still_shares_one_download(tmp_path: Path, blob_store: BlobStore) -> None:
+    made.write(blob_store.files / "crowd", "crowd", SIZE)
+    with running_nodes(tmp_path, 3, "--cache-min-free", "1000TiB") as nodes, ThreadPoolExecutor(3) as clients:
+        bodies = clients.map(lambda node: node.ask(f"/blobs/{blob_store.url}/crowd").body, nodes)
+        assert set(bodies) == {made.content("crowd", SIZE)}
+        assert sum(node.metric("peerd_received_bytes_total", source="upstream") for node in nodes) < 1.5 * SIZE
+        node = nodes[0]
+        assert node.metric("peerd_cache_disk_full") == 1
+        assert json.loads(node.ask("/api/v1/status").body)["cache"]["limit_bytes"] <= 256 << 20
+        node.program.wait_until(lambda: node.metric("peerd_cache_bytes") == 0, "returning the space")
+        assert node.program.log.read_text().count("--cache-min-free") == 1
