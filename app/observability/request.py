@@ -99,8 +99,9 @@ def new_correlation_id() -> bytes:
 def log_request(
     method: str, raw_path: bytes, status: int, ending: Ending, seconds: float, correlation_id: bytes
 ) -> None:
-    """Log a request."""
-    level = logging.DEBUG if raw_path.startswith(_OFTEN) else logging.INFO
+    """Log a request. Successful ranged reads are logged at level DEBUG: a container's disk makes hundreds a second."""
+    is_routine = (status == 206 and ending is Ending.WHOLE) or raw_path.startswith(_OFTEN)
+    level = logging.DEBUG if is_routine else logging.INFO
     if log.isEnabledFor(level):
         log.log(
             level,
