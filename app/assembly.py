@@ -23,6 +23,8 @@ from app.content.source import Asker, Catalogue, Nobody
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
+from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
+from app.fetching.paced import PacedUpstream
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
@@ -66,6 +68,7 @@ from app.swarm.peer_listener import PeerListener
 from app.swarm.peers import Peers
 from app.swarm.ranking import Conduct
 from app.swarm.replaced import ReplacedNotifier, replaced_route
+from app.swarm.shared_schedule import SharedSchedule, posting, schedule_route
 from app.swarm.swarm import Swarm
 from app.swarm.witnesses import NodeWitnesses, consent_route
 from app.upstream import RegistryNames, UpstreamSource
@@ -125,14 +128,13 @@ async def running(
         store = store_for(settings, threads.upstream, lambda change: shared.changed(change))  # noqa: PLW0108 -- each needs the other
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = _peer_client(stack, settings, certificates)
-        peers = _peers(gossip, client, threads, metrics) if gossip else None
         registry_hosts = RegistryNames(config).origins()
         core = _core(
             settings,
             cache,
             store,
             shared,
-            peers,
+            gossip,
             upstream,
             advertiser=advertiser,
             client=client,
@@ -248,6 +250,7 @@ class _Core:
     hubs: Mapping[str, Hub]
     delegate: NameDelegate | Nobody
     leases: Leases
+    schedule: Keeper
 
 
 def _core(
@@ -255,7 +258,7 @@ def _core(
     cache: ChunkCache,
     store: ContainerdStore,
     shared: SharedBlobs,
-    peers: Peers | None,
+    gossip: Gossip | None,
     upstream: UpstreamSource,
     *,
     advertiser: Advertiser,
@@ -266,6 +269,10 @@ def _core(
     copies: Copies,
     registry_hosts: frozenset[str],
 ) -> _Core:
+    download = Limit(settings.download_limit, OwnSchedule(), tasks, waited=metrics.download_waited.inc)
+    schedule = OwnSchedule()
+    keeper: Keeper = schedule
+    peers = _peers(gossip, client, threads, metrics, download) if gossip else None
     catalogues: list[Catalogue] = [store] if peers is None else [store, peers]
     asker: Asker = InOrder([shared, upstream])
     delegate: NameDelegate | Nobody = Nobody()
@@ -277,6 +284,8 @@ def _core(
         delegate = NameDelegate(swarm.roster, client, threads.peers)
         announce = ReplacedNotifier(peers.gossip, swarm.roster, client, threads.peers, tasks).tell
         witnesses = NodeWitnesses(peers, swarm.roster, client, threads.peers)
+        keeper = SharedSchedule(swarm.roster, posting(client, threads.peers), schedule)
+    limits = Limits(download, Limit(settings.cluster_upstream_limit, keeper, tasks, waited=metrics.upstream_waited.inc))
     resolver = Resolver(
         NameTable(cache.layout),
         catalogues,
@@ -293,11 +302,12 @@ def _core(
         on_committed=lambda content, fill: proofs.follow(content, fill),  # noqa: PLW0108 -- each needs the other
         on_changed=replaced.changed,
         from_upstream=copies.came_in,
+        limits=limits,
     )
     proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
     prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=settings.prefetch)
     reader = Reader(cache, flights, proofs, prefetcher, replaced)
-    parts = (cache, reader, resolver, catalogues, upstream)
+    parts = (cache, reader, resolver, catalogues, PacedUpstream(upstream, limits))
     sizes, through = KnownSizes(), settings.pull_through
     mode = Mode(settings.consent)
     library = Library(
@@ -331,7 +341,9 @@ def _core(
     access = gated(mode)
     own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else access
     hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, own_access)
-    return _Core(flights, reader, resolver, library, manifests, records, access, own_access, hubs, delegate, leases)
+    return _Core(
+        flights, reader, resolver, library, manifests, records, access, own_access, hubs, delegate, leases, schedule
+    )
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:
@@ -354,7 +366,7 @@ def _chance() -> random.Random:
     return random.Random()  # noqa: S311
 
 
-def _peers(gossip: Gossip, client: PeerClient, threads: Threads, metrics: Metrics) -> Peers:
+def _peers(gossip: Gossip, client: PeerClient, threads: Threads, metrics: Metrics, download: Limit) -> Peers:
     return Peers(
         gossip,
         client,
@@ -362,6 +374,7 @@ def _peers(gossip: Gossip, client: PeerClient, threads: Threads, metrics: Metric
         Knowledge(_chance()),
         executor=threads.peers,
         metrics=metrics,
+        received=download.charge,
     )
 
 
@@ -394,6 +407,6 @@ def _peer_listener(
         zone_of=zone_of,
         zone=node.settings.zone or "",
         store=store,
-        more=[*names, *orders.routes],
+        more=[*names, *orders.routes, schedule_route(core.schedule)],
     )
     return MembersOnly(listener, lambda name: zone_of(name) is not None)

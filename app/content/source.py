@@ -142,7 +142,7 @@ class Source(Protocol):
         """Offers for this chunk, best first. Only reads memory, takes microseconds, and never raises."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Want:
     """How urgent a chunk is. Shared with the fetch in progress, so that its urgency can increase.
 
@@ -151,10 +151,19 @@ class Want:
             are busy.
         elsewhere: if this node waits while another node fetches the chunk: how many bytes of the content that node has
             received.
+        asked_for: whether another node has asked for the chunk, and relies on this fetch.
+        ticks: grows while the fetch waits for a limit, which counts as progress.
     """
 
     awaited: bool
     elsewhere: int = 0
+    asked_for: bool = False
+    ticks: int = 0
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether a client or another node needs the chunk."""
+        return self.awaited or self.asked_for
 
 
 class Asker(Protocol):

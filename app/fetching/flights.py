@@ -3,6 +3,9 @@
 `Flights` knows which chunks are being fetched. If a source fails, it continues with the next one at the same byte until
 the chunk is complete. A fetch belongs to the task group of `Flights`, not to its first client: clients can disconnect
 without ending it.
+
+A fetch waits for the node's download limit before it asks anybody, so it has no lease meanwhile. It waits for the
+cluster's limit before each request to upstream, and keeps its lease, because no other node would be faster.
 """
 
 import asyncio
@@ -33,6 +36,7 @@ from app.errors import (
     without_frames,
 )
 from app.fetching.fill import Fill, FillSink
+from app.fetching.limit import Limit, Limits, no_limits
 from app.fetching.sequential import AHEAD_CHUNKS, SequentialRun
 
 log = logging.getLogger(__name__)
@@ -87,7 +91,10 @@ class Flights:
         on_committed: Callable[[Content, Fill], None],
         on_changed: Callable[[Content], Awaitable[None]],
         from_upstream: Callable[[Content, ByteRange], None] = lambda _content, _span: None,
+        limits: Limits | None = None,
     ) -> None:
+        self._limits = limits or no_limits(tasks)
+        self._queued: dict[Fill, SequentialRun | None] = {}
         self._cache = cache
         self._asker = asker
         self._tasks = tasks
@@ -165,6 +172,14 @@ class Flights:
         """A bit set of the chunks that are being fetched: bit i for chunk i."""
         return self._pending.get(entry, 0)
 
+    def promise(self, entry: Entry, index: int) -> bool:
+        """Whether another node that asks for this chunk should wait for this node's fetch, which is then urgent."""
+        fill = self._fills.get((entry, index))
+        if fill is None or self._limits.download.is_waiting(fill.want):
+            return False
+        fill.want.asked_for = True
+        return True
+
     def _ended(self, fill: Fill) -> None:
         """Remove an ended fetch. Its chunk is now in the cache, which may evict it at once."""
         entry, index = fill.entry, fill.index
@@ -181,9 +196,11 @@ class Flights:
             self._pending[entry] = pending
 
     def received(self, entry: Entry) -> int:
-        """A number of bytes that grows whenever anything of this entry is received."""
-        under_way = sum(fill.position - fill.span.start for (of, _), fill in self._fills.items() if of is entry)
-        return entry.held_bytes + entry.dropped_bytes + under_way
+        """A number that grows whenever anything of this entry is received, or waits for a limit."""
+        fills = (fill for (of, _), fill in self._fills.items() if of is entry)
+        under_way = sum(fill.position - fill.span.start + fill.want.ticks for fill in fills)
+        runs = sum(run.urgency.ticks for run in self._runs.get(entry, ()))
+        return entry.held_bytes + entry.dropped_bytes + under_way + runs
 
     def progress(self, entry: Entry) -> int:
         """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.
@@ -219,6 +236,7 @@ class Flights:
         """Try one offer after another until the chunk is complete. With a `run`, wait for that first."""
         problems: list[PeerdError] = []
         try:
+            run = run or await self._wait_for_download(content, fill)
             if run is not None:
                 try:
                     await run.reach(fill)
@@ -245,7 +263,26 @@ class Flights:
             fill.fail(Unobtainable(f"the fetch of chunk {fill.index} of {content.key} was aborted"))
             raise
         finally:
+            self._limits.release(fill.want)
             self._ended(fill)
+
+    async def _wait_for_download(self, content: Content, fill: Fill) -> SequentialRun | None:
+        """`_wait_for` the download limit, unless the chunk is on this node. Its best source may change meanwhile."""
+        if self._limits.download.rate is None:
+            return None
+        best = next(self._offers(content, fill), None)
+        if best is None or best.kind is SourceKind.CONTAINERD:
+            return None
+        return await self._wait_for(self._limits.download, fill)
+
+    async def _wait_for(self, limit: Limit, fill: Fill) -> SequentialRun | None:
+        """Wait until the rest of a chunk may be requested. Returns a run that has taken it over meanwhile (`_claim`)."""
+        self._queued[fill] = None
+        try:
+            await limit.hold(len(fill.remaining()), fill.want)
+            return self._queued[fill]
+        finally:
+            del self._queued[fill]
 
     async def _told(self, problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:
         """The error to report to clients that wait for a chunk. Calls `on_changed` if upstream has another version."""
@@ -256,6 +293,10 @@ class Flights:
 
     async def _attempt(self, offer: Offer, content: Content, fill: Fill) -> None:
         """Fetch the missing bytes of a chunk from one offer, and cache the chunk."""
+        is_upstream = offer.kind is SourceKind.UPSTREAM
+        if is_upstream and (run := await self._wait_for(self._limits.upstream, fill)) is not None:
+            await run.reach(fill)
+            return
         sink, start, began = fill.sink(offer), fill.position, self._cache.clock()
         try:
             try:
@@ -264,9 +305,13 @@ class Flights:
                     self._tally.source_answered(offer.kind, sink.received, self._cache.clock() - began)
             finally:
                 self._came_in(content, offer.kind, start, sink.received)
+                if is_upstream:  # `Peers` charges what other nodes send, because only it sees hedged requests.
+                    self._limits.charge_upstream(sink.received)
+                    self._limits.upstream.release(fill.want)
             self._land(content, fill, sink)
         except RangesUnsupported:
             sink.close()
+            self._limits.release(fill.want)  # The run waits for the limits itself.
             await self._run(offer, content, fill).reach(fill)
         except SourceLied as error:
             log.warning("%s: chunk %d of %s: %s", offer.name, fill.index, content.key, error)
@@ -325,6 +370,7 @@ class Flights:
         run = SequentialRun(
             entry,
             offer,
+            limits=self._limits,
             ahead=self._cache.chunks_ahead(AHEAD_CHUNKS),
             claim=lambda run, index: self._claim(content, run, index),
             land=lambda fill, sink: self._land_from_run(content, fill, sink),
@@ -353,6 +399,11 @@ class Flights:
         if fill is None:
             fill = self._begin(content, entry, index, Want(awaited=False))
             self._tasks.create_task(self._drive(content, fill, run), name=f"pass {content.key} {index}")
+            return fill
+        # If the run skipped a chunk that waits for a limit, another run would have to start from the beginning.
+        if fill in self._queued and self._queued[fill] is None:
+            self._queued[fill] = run
+            self._limits.release(fill.want)
             return fill
         return fill if run.awaits(fill) else None
 

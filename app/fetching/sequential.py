@@ -17,9 +17,11 @@ from typing import TypeVarTuple, Unpack
 
 from app.cache.entry import Entry
 from app.content.byte_range import ByteRange
-from app.content.source import Abandoned, Offer, SourceKind
+from app.content.source import Abandoned, Offer, SourceKind, Want
 from app.errors import PeerdError, SourceLied, SourceUnavailable, Unobtainable, anew, without_frames
 from app.fetching.fill import Fill, FillSink
+from app.fetching.limit import Limits
+from app.fetching.paced import PacedOffer
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +43,7 @@ class SequentialRun:
 
     `claim` returns the fill of a chunk to the run, or None to skip the chunk. `land` caches a completed chunk; it
     raises SourceLied if the chunk is wrong. `received` is called with the source, position and number of received
-    bytes. All three are called on the event loop.
+    bytes. All three are called on the event loop. The bytes are received within `limits`.
     """
 
     def __init__(
@@ -49,6 +51,7 @@ class SequentialRun:
         entry: Entry,
         offer: Offer,
         *,
+        limits: Limits,
         ahead: int = AHEAD_CHUNKS,
         claim: Callable[["SequentialRun", int], Fill | None],
         land: Callable[[Fill, FillSink], None],
@@ -59,7 +62,8 @@ class SequentialRun:
         self.ended = False
         self.next_chunk = 0
         self.source = offer.name
-        self._offer = offer
+        self.urgency = Want(awaited=True)
+        self._offer = PacedOffer(offer, limits, self.urgency)
         self._ahead = ahead
         self._claim = claim
         self._land = land

@@ -76,6 +76,13 @@ class Metrics:
         self.served = {kind: served.labels(kind.value) for kind in SourceKind}
         self.received = {kind: received.labels(kind.value) for kind in (SourceKind.PEER, SourceKind.UPSTREAM)}
         self.uploaded = Counter("peerd_uploaded_bytes_total", "Bytes sent to other nodes.", registry=registry)
+        waited = Counter(
+            "peerd_limit_wait_seconds_total",
+            "Time during which any download waited for --download-limit or --cluster-upstream-limit.",
+            ["limit"],
+            registry=registry,
+        )
+        self.download_waited, self.upstream_waited = waited.labels("download"), waited.labels("cluster_upstream")
         self.cache_bytes = Gauge("peerd_cache_bytes", "Size of the chunk cache in bytes.", registry=registry)
         self.cache_limit = Gauge(
             "peerd_cache_limit_bytes",

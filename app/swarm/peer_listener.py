@@ -199,8 +199,7 @@ class PeerListener:
                 return self._decline(409, entry, span.start, [ahead] if ahead else [])
 
     def _is_fetching(self, entry: Entry, span: ByteRange) -> bool:
-        pending = self._flights.pending(entry)
-        return any(pending >> index & 1 for index in span.chunks(entry.meta.chunk_size))
+        return any(self._flights.promise(entry, index) for index in span.chunks(entry.meta.chunk_size))
 
     async def _answer(self, asker: str, entry: Entry, span: ByteRange) -> "Response | _ChunkAnswer":
         """Send a chunk that should be here. It is protected from eviction from now until it has been sent (`send`)."""

@@ -59,7 +59,10 @@ class Members(Protocol):
 
 
 class Peers:
-    """Sends requests to other nodes, and records how they behave."""
+    """Sends requests to other nodes, and records how they behave.
+
+    `received` is called with the number of bytes of each request for a chunk, also of those that fail or are not needed.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,9 @@ class Peers:
         *,
         executor: Executor,
         metrics: Metrics,
+        received: Callable[[int], None] = lambda _count: None,
     ) -> None:
+        self._received = received
         self.gossip = gossip
         self.conduct = conduct
         self.knowledge = knowledge
@@ -96,6 +101,7 @@ class Peers:
                 self._client.abort(lane)
                 raise
             finally:
+                self._received(lane.received)
                 if member.zone != self.gossip.me.zone:
                     self._metrics.cross_zone_bytes.labels("received").inc(lane.received)
         if request.lease_without is None:  # The duration of a home's response may include the time of other nodes.

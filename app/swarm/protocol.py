@@ -8,6 +8,7 @@
     POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
     GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
     POST /replaced               JSON: upstream has replaced this version of a file (`replaced`)
+    POST /schedule               JSON: book time within the limit for all nodes' traffic from upstream (`shared_schedule`)
     POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines the documents of orders)
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
     GET  /load                   JSON: cache size and traffic, for the status page
@@ -18,7 +19,8 @@ responses:
     404   the node does not have the chunk
     503   it has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that recently received it. `X-MS-Peerd-Received` is the number
           of hashed bytes of a blob of containerd, which the node hashes once before it sends the first chunk
-    202   it is fetching the chunk; ask again. `X-MS-Peerd-Received`, the number of bytes that it has of the blob, shows its progress
+    202   it is fetching the chunk; ask again. `X-MS-Peerd-Received`, which grows with the bytes that it receives of the blob and while it
+          waits for a limit, shows its progress
     409   from a home: the asker has the lease for the next step, which is the home over all zones or upstream. An alternate, if given, has
           a lease in another zone and must be asked before upstream
     423   from a home: another node has the lease; it is the alternate
@@ -64,6 +66,7 @@ MANIFEST_PATH = "/manifest"
 PUBLIC_PATH = "/public"
 CONSENT_PATH = "/consent"
 REPLACED_PATH = "/replaced"
+SCHEDULE_PATH = "/schedule"
 PURGE_PATH = "/orders/purge"
 PULL_PATH = "/orders/bring"
 LOAD_PATH = "/load"

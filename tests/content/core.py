@@ -27,6 +27,7 @@ from app.errors import RangesUnsupported, SourceUnavailable
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
+from app.fetching.limit import Limits
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
@@ -140,6 +141,7 @@ async def heart(
     min_free: Reserve = NO_RESERVE,
     chunk_size: int = CHUNK,
     prefetch: bool = False,
+    limits: Limits | None = None,
     clock: Clock | None = None,
     listener: HeldListener = NO_LISTENER,
     on_committed: Callable[[Content, Fill], None] | None = None,
@@ -162,6 +164,7 @@ async def heart(
             on_committed=on_committed or (lambda content, fill: proofs.follow(content, fill)),  # noqa: PLW0108
             on_changed=ignore,
             from_upstream=counts.came_from_upstream,
+            limits=limits,
         )
         proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
         prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch)

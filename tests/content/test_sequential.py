@@ -9,8 +9,10 @@ import pytest
 
 from app.cache.entry import Entry
 from app.cache.layout import Meta
+from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.fetching import sequential
+from app.fetching.limit import no_limits
 from app.fetching.sequential import SequentialRun
 
 CHUNK = 100
@@ -20,6 +22,7 @@ def sequential_run(fetch: Any = None, claim: Any = lambda _run, _index: None) ->
     return SequentialRun(
         Entry(Meta(key=ContentKey("url:" + 64 * "a"), size=10 * CHUNK, chunk_size=CHUNK), None),
         cast("Any", SimpleNamespace(name="upstream", fetch=fetch)),
+        limits=no_limits(Tasks()),
         ahead=2,
         claim=claim,
         land=lambda _fill, _sink: None,

@@ -1,0 +1,173 @@
+"""A limit for received bytes per second, and the fetches that wait for it.
+
+A chunk waits before it is requested, and is then received at full speed. So waiting takes no thread and no place at
+another node, and no source seems slow. A fetch *holds* the bytes that it expects, is *charged* those that arrive, and
+then *releases* its hold: a refused request costs nothing, and a repeated one counts twice.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from app.concurrency.tasks import Tasks
+from app.content.source import Want
+from app.fetching.schedule import Booking, Schedule
+
+TICK_SECONDS = 0.1
+"""How often fetches that wait report progress (`Want.ticks`)."""
+
+BATCH_SECONDS = 0.05
+"""Time for several fetches is booked together up to this length, because a booking may take a round trip."""
+
+BOOKING_SECONDS_MAX = 10.0
+
+CREDIT_SECONDS = 1.0
+"""How long bytes that were booked but not needed are kept for the next fetch."""
+
+
+class Keeper(Protocol):
+    """Keeps the schedule of a link."""
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        """See `Schedule.book`. Never fails."""
+
+
+class OwnSchedule:
+    """A `Keeper` in this process."""
+
+    def __init__(self) -> None:
+        self._schedule = Schedule()
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        """See `Keeper`."""
+        return self._schedule.book(seconds, asyncio.get_running_loop().time(), is_urgent=is_urgent)
+
+
+@dataclass(frozen=True, slots=True)
+class _Waiting:
+    count: int
+    called: "asyncio.Future[None]"
+
+
+class Limit:
+    """`rate` bytes per second, or no limit if it is None. Urgent fetches go first, and otherwise the earlier ones.
+
+    `waited` is called with the seconds during which any fetch waited.
+    """
+
+    def __init__(
+        self, rate: int | None, keeper: Keeper, tasks: Tasks, *, waited: Callable[[float], None] = lambda _seconds: None
+    ) -> None:
+        self.rate = rate
+        self._keeper = keeper
+        self._tasks = tasks
+        self._waited = waited
+        self._waiting: dict[Want, _Waiting] = {}
+        self._held: dict[Want, int] = {}
+        self._credit = 0
+        self._credited_at = 0.0
+        self._is_booking = self._is_ticking = False
+
+    async def hold(self, count: int, want: Want) -> None:
+        """Wait until `count` bytes may be received, or until `release`, which must follow in any case."""
+        if self.rate is None:
+            return
+        loop = asyncio.get_running_loop()
+        if not self._waiting and loop.time() - self._credited_at > CREDIT_SECONDS:
+            self._credit = min(self._credit, 0)
+        waiting = self._waiting[want] = _Waiting(count, loop.create_future())
+        self._call()
+        if self._waiting and not self._is_booking:
+            self._is_booking = True
+            self._tasks.create_task(self._book(self.rate), name="book time within a limit")
+        if self._waiting and not self._is_ticking:
+            self._is_ticking = True
+            loop.call_later(TICK_SECONDS, self._tick)
+        await asyncio.shield(waiting.called)
+
+    def is_waiting(self, want: Want) -> bool:
+        """Whether this fetch waits in `hold`."""
+        return want in self._waiting
+
+    def charge(self, count: int) -> None:
+        """`count` bytes were received."""
+        if self.rate is not None:
+            self._credit -= count
+
+    def release(self, want: Want) -> None:
+        """End the hold of this fetch, or its wait for one."""
+        if (waiting := self._waiting.pop(want, None)) is not None:
+            waiting.called.set_result(None)
+        elif (count := self._held.pop(want, None)) is not None:
+            self._add(count)
+
+    def _add(self, count: int) -> None:
+        self._credit += count
+        self._credited_at = asyncio.get_running_loop().time()
+        self._call()
+
+    def _next(self) -> list[Want]:
+        """The urgent fetches that wait, or all if there is none."""
+        return [want for want in self._waiting if want.is_urgent] or list(self._waiting)
+
+    def _call(self) -> None:
+        while self._waiting and self._waiting[want := self._next()[0]].count <= self._credit:
+            waiting = self._waiting.pop(want)
+            self._credit -= waiting.count
+            self._held[want] = waiting.count
+            waiting.called.set_result(None)
+
+    async def _book(self, rate: int) -> None:
+        try:
+            self._call()
+            while wants := self._next():
+                counts = [self._waiting[want].count for want in wants]
+                count = max(counts[0], min(sum(counts), int(rate * BATCH_SECONDS))) - self._credit
+                count = min(count, int(rate * BOOKING_SECONDS_MAX))
+                booking = await self._keeper.book(count / rate, is_urgent=wants[0].is_urgent)
+                if booking.is_granted:
+                    await asyncio.sleep(booking.wait_seconds)
+                    self._add(count)
+                else:
+                    await self._pause(booking.wait_seconds)
+                    self._call()
+        finally:
+            self._is_booking = False
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait for this time, or until a fetch is urgent."""
+        while seconds > 0 and not any(want.is_urgent for want in self._waiting):
+            await asyncio.sleep(min(seconds, TICK_SECONDS))
+            seconds -= TICK_SECONDS
+
+    def _tick(self) -> None:
+        self._is_ticking = bool(self._waiting)
+        if self._is_ticking:
+            self._waited(TICK_SECONDS)
+            for want in self._waiting:
+                want.ticks += 1
+            asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """`--download-limit` and `--cluster-upstream-limit`. Bytes from upstream count for both."""
+
+    download: Limit
+    upstream: Limit
+
+    def charge_upstream(self, count: int) -> None:
+        """`count` bytes were received from upstream."""
+        self.download.charge(count)
+        self.upstream.charge(count)
+
+    def release(self, want: Want) -> None:
+        """See `Limit.release`."""
+        self.download.release(want)
+        self.upstream.release(want)
+
+
+def no_limits(tasks: Tasks) -> Limits:
+    """Limits that let everything pass."""
+    return Limits(Limit(None, OwnSchedule(), tasks), Limit(None, OwnSchedule(), tasks))

@@ -1,0 +1,104 @@
+"""Applies the limits to responses of upstream that are longer than a chunk (`sequential`, `uncached`).
+
+They cannot wait before their request, so their thread waits before it passes each piece on, and TCP slows the sender
+down. They are always urgent, because upstream closes a connection that is not read.
+"""
+
+import asyncio
+import concurrent.futures
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from app.content.byte_range import ByteRange
+from app.content.location import Location, ManifestInRegistry
+from app.content.source import Abandoned, Content, ManifestStat, Offer, Sink, Stat, Upstream, Want, WrappedOffer
+from app.fetching.limit import TICK_SECONDS, Limits
+
+
+class _PacedSink:
+    """Created and closed on the event loop; one thread writes to it."""
+
+    def __init__(self, sink: Sink, limits: Limits, want: Want) -> None:
+        self.expect_checksum = sink.expect_checksum
+        self._sink = sink
+        self._limits = limits
+        self._want = want
+        self._loop = asyncio.get_running_loop()
+        self._is_closed = False
+
+    def write(self, data: bytes | memoryview) -> None:
+        if self._is_closed:
+            raise Abandoned
+        paid = asyncio.run_coroutine_threadsafe(self._pay(len(data)), self._loop)
+        while not self._is_closed:  # After that, the event loop may have ended.
+            if concurrent.futures.wait([paid], TICK_SECONDS).done:
+                self._sink.write(data)
+                return
+        paid.cancel()
+        raise Abandoned
+
+    async def _pay(self, count: int) -> None:
+        limits = self._limits
+        try:
+            await asyncio.gather(limits.download.hold(count, self._want), limits.upstream.hold(count, self._want))
+            limits.charge_upstream(count)
+        finally:
+            limits.release(self._want)
+
+    def close(self) -> None:
+        self._is_closed = True
+
+
+@contextmanager
+def _paced(sink: Sink, limits: Limits, want: Want) -> Iterator[Sink]:
+    if limits.download.rate is None and limits.upstream.rate is None:
+        yield sink
+        return
+    paced = _PacedSink(sink, limits, want)
+    try:
+        yield paced
+    finally:
+        paced.close()
+
+
+@dataclass(frozen=True, slots=True)
+class PacedOffer(WrappedOffer):
+    """An offer of upstream whose bytes are received within the limits. `want` must be urgent."""
+
+    limits: Limits
+    want: Want
+
+    async def fetch(self, span: ByteRange, sink: Sink) -> None:
+        """See `Offer.fetch`."""
+        with _paced(sink, self.limits, self.want) as paced:
+            await self.offer.fetch(span, paced)
+
+
+@dataclass(frozen=True, slots=True)
+class PacedUpstream:
+    """An `Upstream` for files that are passed on without being cached."""
+
+    upstream: Upstream
+    limits: Limits
+
+    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
+        """See `Source`."""
+        return (PacedOffer(offer, self.limits, Want(awaited=True)) for offer in self.upstream.offers(content, chunk))
+
+    async def fetch_all(self, location: Location, sink: Sink, *, encoding: str | None = None) -> None:
+        """See `Upstream`."""
+        with _paced(sink, self.limits, Want(awaited=True)) as paced:
+            await self.upstream.fetch_all(location, paced, encoding=encoding)
+
+    async def stat(self, location: Location) -> Stat:
+        """See `Upstream`."""
+        return await self.upstream.stat(location)
+
+    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
+        """See `Upstream`."""
+        return await self.upstream.manifest_stat(location)
+
+    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
+        """See `Upstream`."""
+        return await self.upstream.manifest(location)

@@ -1,0 +1,110 @@
+"""The schedule of `--cluster-upstream-limit`, in which nodes book time before they ask upstream for a chunk.
+
+One node keeps it: the home of a fixed key (`home`). A single node that fetches thus gets the whole limit, and idle nodes
+cost nothing. If the keeper fails, or its version keeps no schedule, all nodes turn to the next in the same order, which
+needs no state from it. Nodes book seconds and not bytes, so the keeper need not know the limit.
+"""
+
+import asyncio
+import json
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, PlainTextResponse, Response
+from starlette.routing import Route
+
+from app.content.json_text import parsed
+from app.errors import SourceError
+from app.fetching.limit import BOOKING_SECONDS_MAX, Keeper
+from app.fetching.schedule import Booking
+from app.swarm import protocol
+from app.swarm.asking import Answer
+from app.swarm.home import Roster, chunk_hash
+from app.swarm.peer_client import Declined, PeerClient
+from peerd_gossip import Member
+
+log = logging.getLogger(__name__)
+
+KEY = chunk_hash("cluster-upstream-limit", 0)
+
+ASKED_MAX = 8
+"""How many nodes may fail for one booking. It then goes to this node's own schedule, so that no pull fails."""
+
+FAILED_SECONDS = 10.0
+"""How long a keeper that failed is not asked."""
+
+WAIT_SECONDS_MAX = 600.0
+
+Post = Callable[[Member, bytes], Awaitable[bytes]]
+"""Sends a booking to a node, and returns the response. Raises SourceError."""
+
+
+class SharedSchedule:
+    """A `Keeper` for the cluster. `own` is the schedule that this node keeps, if it is its turn."""
+
+    def __init__(self, roster: Callable[[], Roster], post: Post, own: Keeper) -> None:
+        self._roster = roster
+        self._post = post
+        self._own = own
+        self._skipped_until: dict[Member, float] = {}
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        """See `Keeper`."""
+        loop = asyncio.get_running_loop()
+        for _ in range(ASKED_MAX):
+            if (keeper := self._keeper(loop.time())) is None:
+                break
+            try:
+                answer = await self._post(keeper, json.dumps({"seconds": seconds, "urgent": is_urgent}).encode())
+                return Booking(*_read(answer, "wait", WAIT_SECONDS_MAX, "granted"))
+            except (SourceError, ValueError) as error:
+                log.debug("%s does not keep the schedule of --cluster-upstream-limit: %s", keeper.name, error)
+                is_older = isinstance(error, Declined) and error.answer is Answer.LACKS
+                self._skipped_until[keeper] = math.inf if is_older else loop.time() + FAILED_SECONDS
+        return await self._own.book(seconds, is_urgent=is_urgent)
+
+    def _keeper(self, now: float) -> Member | None:
+        """The node to ask, or None if that is this one. A node that has restarted is another `Member`."""
+        roster = self._roster()
+        if self._skipped_until:
+            alive = set(roster.members.members)
+            self._skipped_until = {
+                member: until for member, until in self._skipped_until.items() if until > now and member in alive
+            }
+        keeper = roster.members.home(KEY, zone=None, without={member.name for member in self._skipped_until})
+        return None if keeper == roster.me else keeper
+
+
+def posting(client: PeerClient, executor: Executor) -> Post:
+    """Send bookings through this client."""
+    return lambda member, body: asyncio.get_running_loop().run_in_executor(
+        executor, client.post_question, member, protocol.SCHEDULE_PATH, body
+    )
+
+
+def schedule_route(own: Keeper) -> Route:
+    """The route at which other nodes book time in this node's schedule."""
+
+    async def book(request: Request) -> Response:
+        try:
+            body = await protocol.read_body(request.stream())
+            seconds, is_urgent = _read(body, "seconds", BOOKING_SECONDS_MAX, "urgent")
+        except ValueError as error:
+            return PlainTextResponse(str(error), 400)
+        booking = await own.book(seconds, is_urgent=is_urgent)
+        return JSONResponse({"wait": booking.wait_seconds, "granted": booking.is_granted})
+
+    return Route(protocol.SCHEDULE_PATH, book, methods=["POST"])
+
+
+def _read(document: bytes, duration: str, seconds_max: float, flag: str) -> tuple[float, bool]:
+    """The fields with these names; the duration is cut to `seconds_max`. Raises ValueError."""
+    fields = parsed(document)
+    if isinstance(fields, dict):
+        seconds, value = fields.get(duration), fields.get(flag)
+        if isinstance(seconds, int | float) and seconds >= 0 and isinstance(value, bool):
+            return min(seconds, seconds_max), value
+    raise ValueError(f"expected `{duration}` and `{flag}`")

@@ -1,0 +1,154 @@
+"""Limits for received bytes: their logic in virtual time, and fetches that wait for them."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from app.concurrency.tasks import Tasks
+from app.content.byte_range import ByteRange
+from app.content.source import SourceKind, Want
+from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
+from app.fetching.schedule import BURST_SECONDS, RETRY_SECONDS_MAX, Booking, Schedule
+from tests.content.core import CHUNK, Conduct, FakeSource, heart, ignores_ranges, pattern
+from tests.support.virtual_time import in_virtual_time
+
+MIB = 1 << 20
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+async def receive(limit: Limit, count: int, want: Want, *, arrive: int | None = None) -> float:
+    """Fetch `count` bytes, of which `arrive` arrive. Returns when the fetch could begin."""
+    await limit.hold(count, want)
+    began = now()
+    await asyncio.sleep(0.002)
+    limit.charge(count if arrive is None else arrive)
+    limit.release(want)
+    return began
+
+
+async def receive_many(limit: Limit, chunks: int, *, awaited: bool, at_once: int = 4, size: int = MIB) -> float:
+    """Fetch chunks, several at once. Returns the time of the end."""
+
+    async def work() -> None:
+        for _ in range(chunks // at_once):
+            await receive(limit, size, Want(awaited))
+
+    await asyncio.gather(*(work() for _ in range(at_once)))
+    return now()
+
+
+@pytest.mark.parametrize("at_once", [1, 8])
+@pytest.mark.parametrize(("rate", "size"), [(10_000, MIB), (4 * MIB, MIB), (100 * MIB, MIB), (MIB, 4096)])
+@in_virtual_time
+async def test_rate_is_kept(rate: int, size: int, at_once: int) -> None:
+    chunks = max(8, 8 * rate // size)
+    async with Tasks() as tasks:
+        await asyncio.sleep(100)  # Idle time is not saved up.
+        end = await receive_many(Limit(rate, OwnSchedule(), tasks), chunks, awaited=True, at_once=at_once, size=size)
+    assert chunks * size / (end - 100) == pytest.approx(rate, rel=0.03)
+
+
+@in_virtual_time
+async def test_client_goes_before_prefetching() -> None:
+    async with Tasks() as tasks:
+        limit = Limit(MIB, OwnSchedule(), tasks)
+        wants = [Want(awaited=False) for _ in range(5)]
+        fetches = asyncio.gather(*(receive(limit, MIB, want) for want in wants))
+        await asyncio.sleep(0.5)
+        wants[4].awaited = True
+        assert await receive(limit, MIB, Want(awaited=True)) == pytest.approx(2 - BURST_SECONDS)
+        assert [round(began) for began in await fetches] == [3, 4, 5, 6, 1]
+
+
+@pytest.mark.parametrize(("arrive", "seconds"), [(0, 0), (MIB, 1), (3 * MIB, 3)])
+@in_virtual_time
+async def test_only_bytes_that_arrive_count(arrive: int, seconds: int) -> None:
+    async with Tasks() as tasks:
+        limit = Limit(MIB, OwnSchedule(), tasks)
+        first = await receive(limit, MIB, Want(awaited=True), arrive=arrive)
+        assert await receive(limit, MIB, Want(awaited=True)) - first == pytest.approx(seconds, abs=0.01)
+
+
+@in_virtual_time
+async def test_waiting_counts_as_progress() -> None:
+    async with Tasks() as tasks:
+        waited: list[float] = []
+        want = Want(awaited=True)
+        await receive(Limit(MIB, OwnSchedule(), tasks, waited=waited.append), 5 * MIB, want)
+    assert want.ticks >= 45
+    assert sum(waited) == pytest.approx(5, abs=0.25)
+
+
+def test_refused_prefetching_comes_back_one_after_another() -> None:
+    schedule = Schedule()
+    schedule.book(60, 0, is_urgent=True)
+    refusals = [schedule.book(1, 0, is_urgent=False) for _ in range(7)]
+    assert refusals == [Booking(min(wait, RETRY_SECONDS_MAX), is_granted=False) for wait in range(1, 8)]
+
+
+class Gate:
+    """A keeper that grants nothing until it is opened, and then everything."""
+
+    def __init__(self) -> None:
+        self.asked, self.opened = asyncio.Event(), asyncio.Event()
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        self.asked.set()
+        await self.opened.wait()
+        return Booking(0, is_granted=True)
+
+
+@asynccontextmanager
+async def limited(which: str, keeper: Keeper) -> AsyncIterator[Limits]:
+    async with Tasks() as tasks, asyncio.timeout(30):
+        yield Limits(*(Limit(MIB if name == which else None, keeper, tasks) for name in ("download", "upstream")))
+
+
+@pytest.mark.parametrize(("which", "is_promised"), [("download", False), ("upstream", True)])
+async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
+    tmp_path: Path, which: str, is_promised: bool
+) -> None:
+    upstream, gate = FakeSource(pattern(CHUNK)), Gate()
+    async with limited(which, gate) as limits, heart(tmp_path, [upstream], limits=limits) as core:
+        content, entry = core.content(upstream.data)
+        fill = core.flights.join(content, entry, 0, awaited=False)
+        await gate.asked.wait()
+        assert core.flights.promise(entry, 0) is is_promised
+        assert fill.want.is_urgent is is_promised
+        while not core.flights.received(entry):
+            await asyncio.sleep(0.01)
+        assert upstream.fetched == []
+        gate.opened.set()
+        assert await core.read(content, entry) == upstream.data
+
+
+@pytest.mark.parametrize("which", ["download", "upstream"])
+async def test_content_of_this_node_is_not_limited(tmp_path: Path, which: str) -> None:
+    source = FakeSource(pattern(3 * CHUNK), kind=SourceKind.CONTAINERD)
+    async with limited(which, Gate()) as limits, heart(tmp_path, [source], limits=limits) as core:
+        assert await core.read(*core.content(source.data)) == source.data
+
+
+class OnlyUrgent:
+    """The keeper of a link that clients keep busy."""
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        return Booking(0 if is_urgent else 1, is_granted=is_urgent)
+
+
+@pytest.mark.parametrize("which", ["download", "upstream"])
+async def test_run_takes_over_a_chunk_that_waits(tmp_path: Path, which: str) -> None:
+    """Otherwise an upstream without ranges would send the file once more for that chunk."""
+    upstream = FakeSource(pattern(3 * CHUNK + 1), [Conduct(ignores_ranges)])
+    async with limited(which, OnlyUrgent()) as limits, heart(tmp_path, [upstream], limits=limits) as core:
+        content, entry = core.content(upstream.data)
+        starved = core.flights.join(content, entry, 1, awaited=False)
+        assert await core.read(content, entry, ByteRange(3 * CHUNK, 3 * CHUNK + 1)) == upstream.data[-1:]
+        assert starved.done
+        assert {chunk for chunk, _ in upstream.fetched} == {3}
