@@ -17,7 +17,7 @@ from app.fetching.limit import TICK_SECONDS, Limits
 
 
 class _PacedSink:
-    """Created and closed on the event loop; one thread writes to it."""
+    """Created and closed by the task of the transfer; one thread writes to it."""
 
     def __init__(self, sink: Sink, limits: Limits, want: Want) -> None:
         self.expect_checksum = sink.expect_checksum
@@ -25,7 +25,13 @@ class _PacedSink:
         self._limits = limits
         self._want = want
         self._loop = asyncio.get_running_loop()
-        self._is_closed = False
+        self._task = asyncio.current_task()
+        self._has_ended = False
+
+    @property
+    def _is_closed(self) -> bool:
+        """A cancelled transfer waits for its thread, so the thread must not wait for `close`."""
+        return self._has_ended or (self._task is not None and self._task.cancelling() > 0)
 
     def write(self, data: bytes | memoryview) -> None:
         if self._is_closed:
@@ -47,7 +53,7 @@ class _PacedSink:
             limits.release(self._want)
 
     def close(self) -> None:
-        self._is_closed = True
+        self._has_ended = True
 
 
 @contextmanager

@@ -145,3 +145,25 @@ async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: Sha
         await disk.core.cache.give_way()
         await disk.core.settled()
         assert len(upstream.fetched) < 300
+
+
+async def test_only_files_that_fit_together_are_prefetched(tmp_path: Path) -> None:
+    data = pattern(40 * CHUNK)
+    async with heart(tmp_path, [FakeSource(data)], quota=100 * CHUNK, prefetch=True) as core:
+        files = [core.content(data, digest=Digest.of(data), host=host) for host in "abc"]
+        assert [core.prefetcher.read(*file, 0, whole=True) for file in files] == [True, True, False]
+
+
+async def test_evicted_chunks_are_not_prefetched_again(tmp_path: Path) -> None:
+    data = pattern(100 * CHUNK)
+    upstream = FakeSource(data)
+    async with heart(tmp_path, [upstream], prefetch=True) as core:
+        content, entry = core.content(data)
+        with core.reader.reading(content, entry):
+            await core.read(content, entry, ByteRange(0, 1))
+            await core.flights.at_rest(entry)
+            received = core.flights.received(entry)
+            core.cache.make_room(core.cache.quota)
+            assert core.flights.received(entry) >= received, "other nodes would take this one for stalled"
+            await core.settled()
+        assert len(upstream.fetched) == len({chunk for chunk, _ in upstream.fetched})

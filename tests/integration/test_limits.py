@@ -74,3 +74,11 @@ def test_long_wait_is_no_failure(tmp_path: Path, registry: Registry) -> None:
     with running_nodes(tmp_path, 3, *options) as nodes:
         seconds_to_read([(node, layer, data) for node in nodes], {"User-Agent": "containerd/v2.1.0"})
         assert received(nodes, "upstream") == len(data)
+
+
+def test_response_that_waits_does_not_delay_the_shutdown(tmp_path: Path, origin: Origin) -> None:
+    url = origin.at("/waits", always(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % RATE + bytes(RATE)))
+    with ThreadPoolExecutor(1) as client, running_alone(tmp_path, "--download-limit", "100") as node:
+        client.submit(node.ask, f"/blobs/{url}")
+        node.program.wait_until(lambda: node.metric("peerd_limit_wait_seconds_total") > 0, "waiting for the limit")
+        assert node.program.end() == 0

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from starlette.requests import Request
 
+from app.cache.room import Room
 from app.observability.metrics import Metrics
 from app.routes.operations import get_metrics
 
@@ -13,7 +14,10 @@ from app.routes.operations import get_metrics
 async def test_unknown_version_is_answered_in_the_oldest_text_format(accept: str) -> None:
     """The first one is valid (RFC 9110, section 5.6.6), but unknown to Prometheus' library."""
     node = SimpleNamespace(
-        metrics=Metrics("node-1"), cache=SimpleNamespace(used_bytes=0), certificates=None, gossip=None
+        metrics=Metrics("node-1"),
+        cache=SimpleNamespace(used_bytes=0, limit=1, room=Room(0, 1, 1)),
+        certificates=None,
+        gossip=None,
     )
     request = Request({"type": "http", "app": SimpleNamespace(state=SimpleNamespace(node=node))})
     response = await get_metrics(request, accept=accept)
