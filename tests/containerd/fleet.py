@@ -290,6 +290,7 @@ def _machine(
             # The script next to this interpreter, not the one in PATH.
             str(Path(sys.executable).with_name("peerd")),
             "serve",
+            *("--cache-min-free", "0"),
             *("--node-name", name),
             *("--advertise-host", host.address),
             *("--membership", "static"),

@@ -49,6 +49,7 @@ def site(new_folder: Callable[[], Path]) -> Iterator[Site]:
                 # The console script of this interpreter's environment, independent of PATH.
                 str(Path(sys.executable).with_name("peerd")),
                 "serve",
+                *("--cache-min-free", "0"),
                 *("--http-addr", "127.0.0.1:5001", "--membership", "static"),
                 *("--cache-dir", str(folder / "cache"), "--drain-timeout", "2s"),
                 *("--registry", f"docker.io={hub.url}"),

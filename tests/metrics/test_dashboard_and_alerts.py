@@ -368,7 +368,9 @@ def test_alerts_for_an_exposed_listener_and_no_node(new_folder: Callable[[], Pat
                 str(folder / "sock"),
             ),
         ]
-        command = host.command(Path(sys.executable).with_name("peerd"), "serve", "--node-name", "node-1", *options)
+        command = host.command(
+            Path(sys.executable).with_name("peerd"), "serve", "--node-name", "node-1", "--cache-min-free", "0", *options
+        )
         with running_prometheus(new_folder(), host) as prometheus:
             ready = lambda: host.inside(lambda: is_ready(host.address, 5000))  # noqa: E731
             node = HostedNode(

@@ -151,6 +151,7 @@ def running_node(folder: Path, host: Host, *options: str, port: int = NODE_PORT)
         *with_resolv_conf,
         str(Path(sys.executable).with_name("peerd")),
         "serve",
+        *("--cache-min-free", "0"),
         *("--cache-dir", str(folder / "cache"), "--membership", "static", "--log-format", "text"),
         *("--http-addr", f"127.0.0.1:{port}", "--drain-timeout", "2s"),
         *("--registry", f"origin.test=http://127.0.0.1:{ORIGIN_PORT}"),

@@ -53,6 +53,7 @@ def _started(folder: Path, name: str, host: Host, options: Sequence[str], progra
         # The console script of this interpreter's environment, independent of PATH.
         str(program or Path(sys.executable).with_name("peerd")),
         "serve",
+        *("--cache-min-free", "0"),
         *("--node-name", name),
         *("--advertise-host", host.address),
         *("--cache-dir", str(folder / name)),
