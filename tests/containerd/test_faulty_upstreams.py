@@ -153,4 +153,4 @@ def test_correct_upstream_is_sufficient(
     publish(origin, repository, image, lambda _kind: None)
     assert pull(running_containerd, tmp_path, node, repository, image) == []
     blobs = [origin.asked_for(f"/v2/{repository}/blobs/{layer}") for layer in image.layers]
-    assert [len(asked) for asked in blobs] == [3, 3], "once for each chunk: its size stands in the manifest"
+    assert [len(asked) for asked in blobs] == [4, 4], "once whether it is public, and once for each chunk"

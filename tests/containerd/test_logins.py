@@ -26,7 +26,10 @@ USERS = {"pod": "secret", "another-pod": "another"}
 
 @dataclass
 class TokenRegistry:
-    """A registry with a token server. A token expires after `uses` requests. `sent` lists the successful requests."""
+    """A registry with a token server. A token expires after `uses` requests.
+
+    `sent` lists the successful requests, except those for one byte, with which a node asks for consent.
+    """
 
     origin: Origin
     sent: list[str] = field(default_factory=list)
@@ -42,7 +45,8 @@ class TokenRegistry:
                 token = (asked.authorization or "").removeprefix("Bearer ")
                 if token in self.uses and self.uses[token] < uses and (public or not token.startswith("anybodys")):
                     self.uses[token] += 1
-                    self.sent.append(f"/v2/{repository}/{place}")
+                    if asked.headers.get("range") != "bytes=0-0":
+                        self.sent.append(f"/v2/{repository}/{place}")
                     await send(asked, wire)
                     return
                 challenge = (

@@ -196,6 +196,6 @@ def test_process_that_fails_to_start_does_not_take_over(new_folder: Callable[[],
         successor = node.program.beside("--upstream-ca", str(folder / "ca.crt"))
         node.program.wait_until(lambda: not successor.runs, "the only process")
         assert successor.end() != 0
-        assert "it contains no certificate" in node.program.log.read_text()
+        assert "it contains no valid certificate" in node.program.log.read_text()
         assert is_ready(node.host, node.http_port)
         assert "taking over" not in node.program.log.read_text()

@@ -139,7 +139,7 @@ def test_recent_errors(browser: Browser, cluster: Cluster, blob_store: BlobStore
 
         def is_shown() -> bool:
             assert node.ask(url).correct
-            return "using the last known resolution" in browser.text("#errors")
+            return "serving the last known version" in browser.text("#errors")
 
         browser.wait_until(is_shown, "showing that upstream is unreachable")
     assert str(blob_store.port) in browser.text("#errors")
