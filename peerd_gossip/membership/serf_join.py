@@ -78,7 +78,7 @@ class JoinList:
             try:
                 return await client.join(next_addresses, timeout_s=12.0 * len(next_addresses)) > 0
             except SerfError as error:
-                failure = error
+                failure = failure or error  # At the previous port, it is usual that nothing answers.
         if failure is not None:
             await self._log(client, failure)
         return False

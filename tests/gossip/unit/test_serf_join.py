@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import socket
 from collections.abc import Sequence
@@ -27,7 +28,7 @@ class Agent:
         del timeout_s
         self.joined.append(list(addresses))
         if not (count := len(set(addresses) & set(self._reachable))):
-            raise SerfError("refused")
+            raise SerfError(f"refused at {addresses[0]}")
         return count
 
     async def others_alive(self) -> int:
@@ -97,6 +98,13 @@ async def test_only_a_few_nodes_dial_the_previous_port_of_a_missing_node() -> No
     assert 0 < dialled < 5 * PREVIOUS_PORT_NODES
 
 
+async def test_log_names_the_current_port(caplog: pytest.LogCaptureFixture) -> None:
+    """Nobody has opened the previous port of a new cluster."""
+    caplog.set_level(logging.INFO)
+    await join_list("127.0.0.2:5003").join_some(Agent(), known=set(), former=set())
+    assert caplog.messages == ["no other node has been reached yet: refused at 127.0.0.2:5003"]
+
+
 async def test_isolated_node_logs_the_reason_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -115,7 +123,7 @@ async def test_isolated_node_logs_the_reason_once(
         await nodes.join_some(Agent(), known=set(), former=set())
     expected = [
         "node-b.example cannot be resolved (no such name); trying again",
-        "no other node has been reached yet: refused",
+        "no other node has been reached yet: refused at 127.0.0.2:5003",
     ]
     assert caplog.messages == expected
     nodes.reached()
