@@ -1,12 +1,13 @@
 """Requests to the Kubernetes API server, through the official client's `ApiClient`.
 
-The client's generated classes for the core API are not used: they would take most of its memory, and peerd needs three paths. Calls block,
+The client's generated classes for the core API are not used: they would take most of its memory, and peerd needs four paths. Calls block,
 so make them in a thread.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +26,14 @@ from app.kubernetes.pod import SERVICE_ACCOUNT, Pod
 CONNECT_SECONDS = 2.0
 READ_SECONDS = 5.0
 EVENTS = "/api/v1/namespaces/{namespace}/events"
+NODES = "/api/v1/nodes"
+NODES_PER_PAGE = 100
 ZONE_LABEL = "topology.kubernetes.io/zone"
 METADATA_ONLY = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json"
 """Leaves out the rest of a Node object, which lists all images of the node (Kubernetes, API Concepts, "Metadata-only fetches")."""
+
+_MERGE_PATCH = {"Content-Type": "application/merge-patch+json"}
+_WHOLE_OBJECT = {"Accept": "application/json"}
 
 _INVALID = (400, 405, 406, 413, 415, 422)
 """Statuses for an invalid request, which would fail again."""
@@ -69,7 +75,7 @@ class ApiServer:
                     f"{EVENTS}/{{name}}",
                     {"namespace": self._pod.namespace, "name": self._pod.event_name(post.name)},
                     patched(post, self._pod),
-                    {"Content-Type": "application/merge-patch+json"},
+                    _MERGE_PATCH,
                 )
             else:
                 status, document = self._ask(
@@ -87,17 +93,50 @@ class ApiServer:
         """The zone label of the pod's node; None if it has none.
 
         Raises:
-            LookupError: the server did not answer; retry later.
-            PermissionError: this pod may not read its node, or the node does not exist.
+            LookupError: the server did not answer, or the node has changed meanwhile; retry later.
+            PermissionError: this pod may not do this, or the node does not exist.
         """
+        labels = self._ask_nodes("GET", self._pod.node).get("metadata", {}).get("labels") or {}
+        return labels.get(ZONE_LABEL) or None
+
+    @property
+    def node(self) -> str:
+        """The name of the pod's node."""
+        return self._pod.node
+
+    def remove_taint(self, node: str, key: str) -> bool:
+        """Try once to remove the taints with this key from a node; False if it has none. Raises as `zone_of_node`."""
+        document = self._ask_nodes("GET", node, headers=_WHOLE_OBJECT)
+        others = [taint for taint in _taints(document) if taint["key"] != key]
+        if others == _taints(document):
+            return False
+        # A patch replaces the whole list. With the version, it fails if another program has changed the node meanwhile.
+        patch = {"metadata": {"resourceVersion": document["metadata"]["resourceVersion"]}, "spec": {"taints": others}}
+        self._ask_nodes("PATCH", node, body=patch, headers=_MERGE_PATCH)
+        return True
+
+    def nodes_with_taint(self, key: str) -> Iterator[tuple[str, datetime]]:
+        """The nodes that have a taint with this key, and when they joined. Raises as `zone_of_node`."""
+        query = {"limit": str(NODES_PER_PAGE)}
+        while True:
+            page = self._ask_nodes("GET", None, headers=_WHOLE_OBJECT, query=query)
+            for node in page["items"]:
+                if any(taint["key"] == key for taint in _taints(node)):
+                    yield node["metadata"]["name"], datetime.fromisoformat(node["metadata"]["creationTimestamp"])
+            if not (following := page["metadata"].get("continue")):
+                return
+            query["continue"] = following
+
+    def _ask_nodes(self, method: str, name: str | None, **request: Any) -> dict[str, Any]:
+        """The document of a successful request for one node, or for all."""
+        path, parameters = (NODES, {}) if name is None else (f"{NODES}/{{name}}", {"name": name})
         try:
-            status, document = self._ask("GET", "/api/v1/nodes/{name}", {"name": self._pod.node})
+            status, document = self._ask(method, path, parameters, **request)
         except _Unreachable as error:
             raise LookupError(str(error)) from error
         if status != 200:
-            raise PermissionError(_status_text(status, document))
-        labels = document.get("metadata", {}).get("labels") or {}
-        return labels.get(ZONE_LABEL) or None
+            raise (LookupError if status == 409 else PermissionError)(_status_text(status, document))
+        return document
 
     def _uid(self) -> str:
         """The pod's uid; empty if this pod may not read it. Then `kubectl describe` does not list the events."""
@@ -112,6 +151,7 @@ class ApiServer:
         path_parameters: Mapping[str, str],
         body: Mapping[str, Any] | None = None,
         headers: Mapping[str, str] | None = None,
+        query: Mapping[str, str] | None = None,
     ) -> tuple[int, dict[str, Any]]:
         """Send a request; returns the status and the document. Raises _Unreachable if a retry may help."""
         accept = {"Accept": METADATA_ONLY if method == "GET" else "application/json"}
@@ -120,6 +160,7 @@ class ApiServer:
                 method,
                 path,
                 path_params=dict(path_parameters),
+                query_params=list((query or {}).items()),
                 header_params={**accept, **(headers or {})},
                 body=body,
                 auth_settings=["BearerToken"],
@@ -157,6 +198,10 @@ def _answer(post: Post, status: int, document: Mapping[str, Any]) -> Answer:
             return Invalid(why)
         case _:
             return Refused(why)
+
+
+def _taints(node: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return node.get("spec", {}).get("taints") or []
 
 
 def _status_text(status: int, document: Mapping[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""Reports a node's state as events on its pod, and takes its zone from its Kubernetes node."""
+"""Reports a node's state as events on its pod, takes its zone from its Kubernetes node, and removes its startup taint."""
 
 import asyncio
 import logging
@@ -7,8 +7,10 @@ import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
+from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -17,6 +19,7 @@ from app.kubernetes.ledger import Ledger
 from app.kubernetes.lifecycle import Facts, Lifecycle, Occurrence
 from app.kubernetes.pod import pod_of
 from app.kubernetes.recorder import Recorder
+from app.kubernetes.taint import is_due
 from app.observability.logs import remove_secrets
 from app.operations.loads import load_of
 from app.routes.node import Node
@@ -38,6 +41,13 @@ ZONE_SECONDS = 5.0
 
 ZONE_RETRY_SECONDS = 0.5
 
+TAINT_CHECK_SECONDS = 0.25
+TAINT_PAUSE_SECONDS_MAX = 10.0
+TAINT_AT_FAILURE_SECONDS = 5.0
+"""How long a node that fails tries to remove the startup taint."""
+
+_Result = TypeVar("_Result")
+
 
 class Reports:
     """Events on this node's pod; outside a Kubernetes cluster, it does nothing."""
@@ -52,15 +62,22 @@ class Reports:
         """`settings` with the zone of the pod's node, unless one is given. Takes ZONE_SECONDS at most."""
         if self._server is None or settings.zone is not None:
             return settings
-        zone = await _in_daemon_thread(_zone, self._server, timeout_seconds=ZONE_SECONDS)
+        try:
+            async with asyncio.timeout(ZONE_SECONDS):
+                zone = await _in_daemon_thread(partial(_zone, self._server))
+        except TimeoutError:
+            log.warning("no zone: Kubernetes did not answer within %.0f s, and --zone is not set", ZONE_SECONDS)
+            return settings
         return settings.model_copy(update={"zone": zone})
 
     @asynccontextmanager
     async def watching(self, node: Node) -> AsyncIterator[None]:
-        """Report the state of a serving node within this block."""
+        """Report the state of a serving node within this block, and remove its startup taint when that is due."""
         async with Tasks() as tasks:
             if self._server is not None:
                 tasks.create_task(self._watch(node), name="kubernetes events")
+                if key := node.settings.startup_taint:
+                    tasks.create_task(_admit_pods(self._server, key, node), name="startup taint")
             yield
 
     def leaves(self) -> None:
@@ -84,10 +101,13 @@ class Reports:
 async def reporting(settings: Settings, environ: Mapping[str, str]) -> AsyncIterator[Reports]:
     """Reports of one incarnation of the node, including an error that ends the block.
 
-    Raises no errors except those of the block. Leaving it takes recorder.CLOSING_SECONDS at most.
+    Raises no errors except those of the block. Leaving it takes recorder.CLOSING_SECONDS at most, and after an error
+    TAINT_AT_FAILURE_SECONDS more: pods must not wait for a node that cannot start.
     """
     server = _server(settings, environ)
     if server is None:
+        if settings.startup_taint:
+            log.warning("--startup-taint has no effect: this node cannot use a Kubernetes API server")
         yield Reports(None, lambda _: None)
         return
     # Events need unique names, also across nodes.
@@ -98,6 +118,10 @@ async def reporting(settings: Settings, environ: Mapping[str, str]) -> AsyncIter
         yield reports
     except Exception as error:
         reports.fails(error)
+        if settings.startup_taint:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(TAINT_AT_FAILURE_SECONDS):
+                    await _remove_taint(server, settings.startup_taint)
         raise
     finally:
         await asyncio.get_running_loop().run_in_executor(None, recorder.close)
@@ -168,29 +192,47 @@ def _zone(server: "ApiServer") -> str | None:
             time.sleep(ZONE_RETRY_SECONDS)
 
 
-async def _in_daemon_thread(
-    ask: Callable[["ApiServer"], str | None], server: "ApiServer", *, timeout_seconds: float
-) -> str | None:
-    """Call `ask` in a daemon thread; None, with a warning, after `timeout_seconds`."""
-    loop = asyncio.get_running_loop()
-    result: asyncio.Future[str | None] = loop.create_future()
+async def _admit_pods(server: "ApiServer", key: str, node: Node) -> None:
+    """Remove the startup taint when that is due."""
+    began = time.monotonic()
+    while True:
+        await asyncio.sleep(TAINT_CHECK_SECONDS)  # First, because containerd is being checked at this moment.
+        if is_due(_facts(node), serving_seconds=time.monotonic() - began):
+            return await _remove_taint(server, key)
 
-    def set_result(answer: str | None) -> None:
-        if not result.done():
-            result.set_result(answer)
+
+async def _remove_taint(server: "ApiServer", key: str) -> None:
+    """Remove the startup taint from the pod's node. Retries until it is cancelled."""
+    pause, is_logged = TAINT_CHECK_SECONDS, False
+    while True:
+        try:
+            was_there = await _in_daemon_thread(partial(server.remove_taint, server.node, key))
+        except (LookupError, PermissionError) as error:
+            # A new node changes often, so the first attempts may conflict with those of other programs.
+            if not is_logged and (isinstance(error, PermissionError) or pause == TAINT_PAUSE_SECONDS_MAX):
+                log.warning("cannot remove the taint %s from this Kubernetes node: %s; retrying", key, error)
+                is_logged = True
+            await asyncio.sleep(pause)
+            pause = min(pause * 2, TAINT_PAUSE_SECONDS_MAX)
+        else:
+            if was_there:
+                log.info("removed the taint %s from this Kubernetes node", key)
+            return
+
+
+async def _in_daemon_thread(call: Callable[[], _Result]) -> _Result:
+    """Call a function in a daemon thread, so that a silent API server cannot delay the node's exit."""
+    result: Future[_Result] = Future()
+    result.set_running_or_notify_cancel()
 
     def run() -> None:
-        answer = ask(server)
-        with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(set_result, answer)
+        try:
+            result.set_result(call())
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            result.set_exception(error)
 
-    threading.Thread(target=run, name="kubernetes zone", daemon=True).start()
-    try:
-        async with asyncio.timeout(timeout_seconds):
-            return await result
-    except TimeoutError:
-        log.warning("no zone: Kubernetes did not answer within %.0f s, and --zone is not set", timeout_seconds)
-        return None
+    threading.Thread(target=run, name="kubernetes node", daemon=True).start()
+    return await asyncio.wrap_future(result)
 
 
 def _causes(error: BaseException) -> list[str]:

@@ -15,9 +15,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qsl
 
 import jsonschema
 import kubernetes_validate
@@ -100,7 +102,15 @@ class FakeApiServer:
         return uid
 
     def add_node(self, name: str, labels: dict[str, str]) -> None:
-        self.add("nodes", name, labels=labels)
+        self.add("nodes", name, labels=labels, creationTimestamp=f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}")
+
+    def set_taints(self, node: str, *keys: str) -> None:
+        with self._lock:
+            self._patch_node(node, {"spec": {"taints": [{"key": key, "effect": "NoSchedule"} for key in keys]}})
+
+    def taints(self, node: str) -> list[str]:
+        """The keys of a node's taints."""
+        return [taint["key"] for taint in self.objects["nodes", "", node]["spec"].get("taints", [])]
 
     def delete_event(self, name: str) -> None:
         """Delete an event, as the server does after an hour."""
@@ -146,6 +156,7 @@ class FakeApiServer:
         scheme, _, token = headers.get("authorization", "").partition(" ")
         if scheme.lower() != "bearer" or token not in self.tokens:
             raise ApiError(401, "Unauthorized", "Unauthorized")
+        path, _, query = path.partition("?")
         found = PATH.match(path)
         if found is None:
             raise ApiError(404, "NotFound", "the server could not find the requested resource")
@@ -163,6 +174,10 @@ class FakeApiServer:
                     return 200, self._patch(
                         namespace, name, self._parsed(headers, body, "application/merge-patch+json")
                     )
+                case "patch", "nodes", str():
+                    return 200, self._patch_node(name, self._parsed(headers, body, "application/merge-patch+json"))
+                case "get", "nodes", None:
+                    return 200, self._page_of_nodes(dict(parse_qsl(query)))
                 case "get", "pods" | "nodes", str():
                     return 200, self._view(headers, self._object(resource, namespace, name))
         raise ApiError(405, "MethodNotAllowed", f"{method} is not for {path}")
@@ -200,14 +215,30 @@ class FakeApiServer:
             raise ApiError(409, "AlreadyExists", f'events "{name}" already exists')
         return self._store("create", namespace, document)
 
-    def _patch(self, namespace: str, name: str, patch: dict[str, Any]) -> dict[str, Any]:
-        before = self._object("events", namespace, name)
+    def _page_of_nodes(self, query: dict[str, str]) -> dict[str, Any]:
+        nodes = [one for (resource, _, _), one in self.objects.items() if resource == "nodes"]
+        start = int(query.get("continue", 0))
+        end = start + int(query.get("limit", len(nodes)))
+        return {"items": nodes[start:end], "metadata": {"continue": str(end)} if end < len(nodes) else {}}
+
+    def _patched(self, resource: str, namespace: str, name: str, patch: dict[str, Any]) -> dict[str, Any]:
+        before = self._object(resource, namespace, name)
         expected_version = patch.get("metadata", {}).get("resourceVersion")
         if expected_version is not None and expected_version != before["metadata"]["resourceVersion"]:
             raise ApiError(
-                409, "Conflict", f'Operation cannot be fulfilled on events "{name}": the object has been modified'
+                409, "Conflict", f'Operation cannot be fulfilled on {resource} "{name}": the object has been modified'
             )
-        after = _merged(deepcopy(before), patch)
+        return _merged(deepcopy(before), patch)
+
+    def _patch_node(self, name: str, patch: dict[str, Any]) -> dict[str, Any]:
+        after = self._patched("nodes", "", name, patch)
+        self._version += 1
+        after["metadata"]["resourceVersion"] = str(self._version)
+        self.objects["nodes", "", name] = after
+        return after
+
+    def _patch(self, namespace: str, name: str, patch: dict[str, Any]) -> dict[str, Any]:
+        after = self._patched("events", namespace, name, patch)
         self._check(namespace, after)
         return self._store("patch", namespace, after)
 

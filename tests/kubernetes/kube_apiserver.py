@@ -1,7 +1,7 @@
 """A real API server, if `kube-apiserver` and `etcd` are installed. Debian 12 has no package of `kube-apiserver`, and building it from its Go
 modules takes ten minutes (`go build k8s.io/kubernetes/cmd/kube-apiserver`).
 
-The pod has exactly the permissions in docs/operations.md.
+The pod has the permissions in docs/operations.md, and those for the startup taint.
 """
 
 import json
@@ -24,7 +24,7 @@ PERMISSIONS = [
     {"apiGroups": [""], "resources": ["events"], "verbs": ["create", "patch"]},
     {"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]},
 ]
-NODE_PERMISSIONS = [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]
+NODE_PERMISSIONS = [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "patch"]}]
 
 
 def installed() -> bool:
@@ -52,6 +52,24 @@ class KubeApiserver:
 
     def add_node(self, name: str, labels: dict[str, str]) -> None:
         self._request("POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}})
+
+    def set_taints(self, node: str, *keys: str) -> None:
+        taints = [{"key": key, "effect": "NoSchedule"} for key in keys]
+        self.patch_node(node, {"spec": {"taints": taints}})
+
+    def taints(self, node: str) -> list[str]:
+        """The keys of a node's taints."""
+        return [taint["key"] for taint in self._request("GET", f"/api/v1/nodes/{node}")["spec"].get("taints", [])]
+
+    def patch_node(self, node: str, patch: dict[str, Any], headers: dict[str, str] | None = None) -> None:
+        """Send a merge patch. Raises HTTPError if it is refused."""
+        headers = {"Content-Type": "application/merge-patch+json", **(headers or {})}
+        self._request("PATCH", f"/api/v1/nodes/{node}", patch, headers)
+
+    def create(self, document: dict[str, Any]) -> None:
+        """Create an object that has no namespace."""
+        plural = f"{document['kind'].lower()}s".replace("ys", "ies")
+        self._request("POST", f"/apis/{document['apiVersion']}/{plural}", document)
 
     def delete_event(self, name: str) -> None:
         self._request("DELETE", f"/api/v1/namespaces/{NAMESPACE}/events/{name}")
@@ -81,13 +99,15 @@ class KubeApiserver:
             binding = {"metadata": metadata, "subjects": subjects, "roleRef": reference}
             self._request("POST", f"{RBAC}{namespace_path}/{kind.lower()}bindings", binding)
 
-    def _request(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    def _request(
+        self, method: str, path: str, body: dict[str, Any] | None = None, headers: dict[str, str] | None = None
+    ) -> dict[str, Any]:
         host, port = self.address
         request = urllib.request.Request(
             f"https://{host}:{port}{path}",
             method=method,
             data=None if body is None else json.dumps(body).encode(),
-            headers={"Authorization": f"Bearer {ADMIN_TOKEN}", "Content-Type": "application/json"},
+            headers={"Authorization": f"Bearer {ADMIN_TOKEN}", "Content-Type": "application/json", **(headers or {})},
         )
         with urllib.request.urlopen(request, context=self._tls, timeout=30) as reply:
             document: dict[str, Any] = json.load(reply)

@@ -22,6 +22,7 @@ from tests.support.nodes import INSECURE, Node, end_node, start_node
 OUTAGE_SECONDS = float(os.environ.get("PEERD_API_AWAY_SECONDS") or 6)
 """Minimum duration of an outage of the API server. test_ledger.py covers a whole minute, on virtual time."""
 
+TAINT = "example.com/peerd"
 EVENTS = f"/api/v1/namespaces/{NAMESPACE}/events"
 GONE = "all other nodes are gone; serving alone until one joins"
 Server = FakeApiServer | KubeApiserver
@@ -44,6 +45,7 @@ def start(server: Server, tmp_path: Path) -> Iterator[Start]:
             pod, kubernetes_node = f"peerd-{number}", f"worker-{number}"
             uid = server.add_pod(pod)
             server.add_node(kubernetes_node, {"topology.kubernetes.io/zone": f"zone-{number}"})
+            server.set_taints(kubernetes_node, TAINT, "gpu")
             account = server.account(tmp_path / f"account-{number}")
             command_prefix = account.command_prefix(pod, **{"POD_UID": uid, "NODE_NAME": kubernetes_node, **variables})
             node = start_node(
@@ -205,6 +207,33 @@ class TestZone:
         node.program.wait_until_ready()
         assert node.members()["node-1"]["zone"] in ("", None)
         assert "no zone: Kubernetes did not answer within 5 s" in node.program.log.read_text()
+
+
+class TestStartupTaint:
+    @pytest.mark.parametrize("server", ["fake_server", "kube_apiserver"], indirect=True)
+    def test_removed_when_other_nodes_are_known(self, server: Server, start: Start) -> None:
+        first = start(3, *INSECURE)
+        first.program.wait_until_ready()
+        new = start(4, *INSECURE, "--join", f"{first.host}:{first.gossip_port}", "--startup-taint", TAINT)
+        new.program.wait_until(lambda: server.taints("worker-4") == ["gpu"], "without its taint")
+        assert new.sees_alive(2)
+        assert server.taints("worker-3") == [TAINT, "gpu"]
+
+    def test_removed_when_the_start_fails(self, fake_server: FakeApiServer, start: Start) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            address = f"127.0.0.1:{taken.getsockname()[1]}"
+            node = start(1, *INSECURE, "--metrics-addr", address, "--startup-taint", TAINT)
+            assert node.program.end(signal.SIGCONT) == 1  # It ends by itself.
+        assert fake_server.taints("worker-1") == ["gpu"]
+
+    def test_refusal_is_logged_once_and_retried(self, fake_server: FakeApiServer, start: Start) -> None:
+        fake_server.faults.forbidden = {("patch", "nodes")}
+        first = start(1, *INSECURE)
+        new = start(2, *INSECURE, "--join", f"{first.host}:{first.gossip_port}", "--startup-taint", TAINT)
+        new.program.wait_until(lambda: fake_server.asked.count(("PATCH", "/api/v1/nodes/worker-2", 403)) > 1, "refused")
+        fake_server.faults.forbidden = set()
+        new.program.wait_until(lambda: fake_server.taints("worker-2") == ["gpu"], "without its taint")
+        assert new.program.log.read_text().count(f"cannot remove the taint {TAINT}") == 1
 
 
 class TestFaults:

@@ -1,0 +1,40 @@
+"""Removes the startup taint from nodes on which peerd did not start. The chart's CronJob runs it on another node.
+
+python3 -m app.kubernetes.overdue KEY SECONDS
+"""
+
+import os
+import socket
+import sys
+from datetime import UTC, datetime, timedelta
+
+import click
+
+from app.kubernetes.api import ApiServer
+from app.kubernetes.pod import pod_of
+
+
+def release(server: ApiServer, key: str, *, joined_before: datetime) -> bool:
+    """Remove the taint from the nodes that joined before that time. Returns whether all could be changed."""
+    is_done = True
+    for node in [node for node, joined in server.nodes_with_taint(key) if joined < joined_before]:
+        try:
+            if server.remove_taint(node, key):
+                click.echo(f"{node}: removed the taint {key}, because peerd did not")
+        except (LookupError, PermissionError) as error:
+            click.echo(f"{node}: cannot remove the taint {key}: {error}", err=True)
+            is_done = False
+    return is_done
+
+
+@click.command()
+@click.argument("key")
+@click.argument("seconds", type=click.IntRange(0))
+def main(key: str, seconds: int) -> None:
+    """Remove the taint KEY from all nodes that are older than SECONDS."""
+    server = ApiServer(os.environ, pod_of(os.environ, node_name="", host_name=socket.gethostname()))
+    sys.exit(0 if release(server, key, joined_before=datetime.now(UTC) - timedelta(seconds=seconds)) else 1)
+
+
+if __name__ == "__main__":
+    main()
