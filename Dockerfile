@@ -7,7 +7,7 @@ ARG BASE=debian:bookworm-slim
 
 FROM ${BASE} AS build
 RUN apt-get update --quiet --quiet \
-    && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends python3 python3-venv
+    && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends binutils python3 python3-venv
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
 COPY requirements requirements
@@ -17,6 +17,8 @@ RUN python3 -m venv /opt/build \
     && python3 -m venv --without-pip /opt/peerd \
     && /opt/build/bin/pip --python /opt/peerd/bin/python install --require-hashes --only-binary :all: \
         --requirement requirements/run.txt
+COPY scripts/slim_environment.sh scripts/
+RUN sh scripts/slim_environment.sh /opt/peerd/lib/python3.*/site-packages
 COPY pyproject.toml README.md ./
 COPY peerd_gossip peerd_gossip
 COPY app app

@@ -175,6 +175,20 @@ def test_contents_of_the_image(daemon: Daemon) -> None:
     assert not {"tests", "bench", "scripts", "docs", "pip"} & set(folders)
 
 
+def test_image_is_small_and_complete(daemon: Daemon) -> None:
+    """The build removes parts of packages. All of peerd's modules and the clients of the chart's Jobs still load."""
+    sizes = daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled", "debian:bookworm-slim").split()
+    assert int(sizes[0]) - int(sizes[1]) <= 170_000_000
+    script = (
+        "import app, importlib, pkgutil\n"
+        "for module in pkgutil.walk_packages(app.__path__, 'app.'):\n"
+        "    module.name.endswith('__main__') or importlib.import_module(module.name)\n"
+        "from kubernetes import client\n"
+        "client.CoreV1Api(), client.AppsV1Api()\n"
+    )
+    daemon.docker("run", "--rm", "--network=none", "--entrypoint=python3", "peerd:labelled", "-c", script)
+
+
 def test_single_container_is_healthy_and_stops(daemon: Daemon) -> None:
     name = "peerdtest-alone"
     daemon.docker("run", "--detach", f"--name={name}", "--network=none", "--health-interval=1s", "peerd:labelled")
