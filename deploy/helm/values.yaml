@@ -8,12 +8,19 @@ peerd:
   image:
     # The full image reference. `docker build --tag peerd:local .` makes this default; a cluster needs an image that its nodes can pull.
     ref: peerd:local
+    # The same in parts, which take precedence. Empty repository: that of `ref`. Neither tag nor digest: the chart's appVersion.
+    repository: ""
+    tag: ""
+    digest: ""
     pullPolicy: IfNotPresent
     # Names of Secrets in peerd's namespace that the kubelet uses to pull peerd's own image.
     pullSecrets: []
 
+  # Labels of all resources and pods.
+  commonLabels: {}
+
   # Decides where containerd's files are: eks, gke, aks, k3s, rke2, k0s, kind, talos or generic. With auto, Helm asks the cluster;
-  # `helm template` and Argo CD cannot do that, so set the platform for k3s, RKE2, k0s and Talos.
+  # `helm template` and Argo CD cannot do that, so set the platform for GKE, k3s, RKE2, k0s and Talos.
   platform: auto
 
   # debug, info, warning or error
@@ -32,6 +39,16 @@ peerd:
     - https://ghcr.io
     - https://docker.io
     - https://registry.k8s.io
+    - https://quay.io
+    - https://gcr.io
+    - https://public.ecr.aws
+
+  # Keeps other pods off a new node until peerd serves there. Your node pools must set the taint: see docs/kubernetes.md.
+  startupTaint:
+    # --startup-taint, e.g. startup-taint.cluster-autoscaler.kubernetes.io/peerd. Empty: none, and peerd may not change Nodes.
+    key: ""
+    # Every five minutes, a CronJob removes the taint from nodes that are older than this, because peerd did not start there. 0: no CronJob.
+    timeoutSeconds: 300
 
   namespace:
     # Namespace of all resources. The release's own namespace (`--namespace`) is ignored.
@@ -61,9 +78,9 @@ peerd:
   serf:
     # Secret with the key that encrypts Serf's gossip, as `serf keygen` makes it, under `serf.key`. Empty: the chart creates one.
     existingSecret: ""
-    # --serf-previous-port: the port of `addresses.serf` before you changed it; 7946 in older charts. Nodes also look for others there,
-    # so that they stay one cluster during an upgrade. Empty: none.
-    previousPort: 7946
+    # --serf-previous-port: the port of `addresses.serf` before you changed it. Nodes also look for others there, so that they stay one
+    # cluster during an upgrade. auto: that of the running pods, which `helm template` and Argo CD cannot see. Empty: none.
+    previousPort: auto
     # --serf-rpc-addr: use the Serf agent that already runs on each node.
     rpcAddr: ""
     # Secret with the token of that agent's `rpc_auth`, under `rpc-auth`. Empty: the agent has none.
@@ -83,6 +100,8 @@ peerd:
     # A folder on the node. Empty: an emptyDir, which is deleted with the pod.
     hostPath: /var/lib/peerd
     size: 10GiB
+    # --cache-min-free: what the cache leaves free on the disk, as a percentage or a size. Empty: 20%.
+    minFree: ""
     # --chunk-size
     chunkSize: ""
     # --prefetch
@@ -110,6 +129,8 @@ peerd:
     tagTTL: ""
     # --mirror-timeout
     mirrorTimeout: ""
+    # --cluster-upstream-limit: bytes per second for all nodes together, e.g. 100MiB
+    clusterLimit: ""
     # --air-gapped
     airGapped: false
     # --consent: auto, cluster or upstream
@@ -121,7 +142,7 @@ peerd:
     # Paths on the node. null: those of `platform`.
     socket: null
     config: null
-    # A folder for hosts.toml files outside that of `config`. null: peerd reads containerd's configuration to find the folder.
+    # The folder for hosts.toml files, if it is not the usual one of `platform`. null: peerd finds it in containerd's configuration.
     hostsDir: null
     # The folders that follow the first one in containerd's config_path. Mirror files keep the settings that
     # registries have there.
@@ -132,6 +153,10 @@ peerd:
     namespace: k8s.io
     # --share-filter. Empty with configureMirrors: false: the images of `hosts`.
     shareFilter: ""
+
+  downloads:
+    # --download-limit: bytes per second for each node, e.g. 200MiB
+    limit: ""
 
   uploads:
     # --upload-limit
@@ -154,16 +179,21 @@ peerd:
     requests:
       cpu: 100m
       memory: 256Mi
+      # For logs. A cache in a hostPath does not count; add `cache.size` if it is an emptyDir.
+      ephemeral-storage: 128Mi
     limits:
       memory: 1Gi
 
-  # An upgrade starts the new pod next to the old one. It takes over the listeners, so that overlaybd's reads do not fail. false: the old pod
-  # ends first, for nodes that have no room for a second one.
-  takeOver: true
+  # false: in an upgrade, the old pod ends first. For some seconds containerd pulls from the registries, and overlaybd's reads wait.
+  # true: the new pod starts next to the old one and takes over its listeners. Where a node has no room for both, it evicts other pods.
+  takeOver: false
   # How many nodes are updated at the same time. With takeOver: false they are without peerd meanwhile, and pull from the registries.
   maxUnavailable: 10%
-  # Empty: the cluster's default. With system-node-critical, the scheduler evicts other pods to make room for peerd.
-  priorityClassName: ""
+  # Under disk pressure, the kubelet evicts and refuses all pods but those of the system's classes. On a full node, the scheduler evicts
+  # other pods to make room for peerd's first one. Empty: the cluster's default.
+  priorityClassName: system-node-critical
+  # Create a ResourceQuota that admits a class of the system to peerd's namespace, as GKE requires.
+  resourceQuota: true
   # Run on every node, because every node pulls images.
   tolerations:
     - operator: Exists
@@ -173,6 +203,10 @@ peerd:
   podAnnotations: {}
   podLabels: {}
   serviceAccount:
+    # false: it exists. It gets peerd's roles in both cases.
+    create: true
+    # Empty: the name of the other resources.
+    name: ""
     annotations: {}
 
   # Root without capabilities, because containerd's socket and folders belong to root.

@@ -24,7 +24,17 @@ from tests.helm.patches import patched
 ADMINISTRATOR = ""
 """The user of requests without a token. Helm sends no token without TLS; the client of the Jobs does."""
 _RESOURCES = {
-    "v1": ["namespaces", "nodes", "pods", "secrets", "configmaps", "services", "serviceaccounts", "events"],
+    "v1": [
+        "namespaces",
+        "nodes",
+        "pods",
+        "secrets",
+        "configmaps",
+        "services",
+        "serviceaccounts",
+        "events",
+        "resourcequotas",
+    ],
     "apps/v1": ["daemonsets"],
     "batch/v1": ["jobs"],
     "rbac.authorization.k8s.io/v1": ["roles", "rolebindings", "clusterroles", "clusterrolebindings"],
@@ -38,6 +48,7 @@ _KINDS = {
     "services": "Service",
     "serviceaccounts": "ServiceAccount",
     "events": "Event",
+    "resourcequotas": "ResourceQuota",
     "daemonsets": "DaemonSet",
     "jobs": "Job",
     "roles": "Role",

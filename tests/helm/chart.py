@@ -82,11 +82,16 @@ def only(documents: list[Document], kind: str, name: str) -> Document:
     return document
 
 
-def pod_specs(documents: list[Document]) -> Iterator[tuple[str, Document]]:
-    """The pods of DaemonSets and Jobs, with the names of these objects."""
+def pod_templates(documents: list[Document]) -> Iterator[tuple[str, Document]]:
+    """The templates of the pods of DaemonSets, Jobs and CronJobs, with the names of these objects."""
     for document in documents:
-        if document["kind"] in ("DaemonSet", "Job"):
-            yield document["metadata"]["name"], document["spec"]["template"]["spec"]
+        if document["kind"] in ("DaemonSet", "Job", "CronJob"):
+            yield document["metadata"]["name"], document["spec"].get("jobTemplate", document)["spec"]["template"]
+
+
+def pod_specs(documents: list[Document]) -> Iterator[tuple[str, Document]]:
+    """The same without their metadata."""
+    return ((name, template["spec"]) for name, template in pod_templates(documents))
 
 
 def containers(pod: Document) -> list[Document]:

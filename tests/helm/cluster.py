@@ -177,11 +177,11 @@ class Cluster:
             f"peerd of {node}",
             self.hosts[node].command(*with_hosts_file, *arguments),
             log,
-            ready=lambda: self.probe(node, "readiness", document),
+            ready=lambda: self.probe(node, "startup", document),
         )
         self.programs[node] = program
         if previous is not None:
-            # Until then, the previous process answers the probes. In a real cluster, the delay of the first probe and `minReadySeconds` leave this time.
+            # Until then, the previous process answers the probes. In a real cluster, `minReadySeconds` leaves this time.
             program.wait_until(lambda: _waits_for_previous(log, log_size), "running next to the previous one")
             program.wait_until_ready()
             assert previous.end() == 0
@@ -191,7 +191,11 @@ class Cluster:
     def probe(self, node: str, kind: str, document: Document) -> bool:
         """Run a probe like a kubelet, from the node's network."""
         (container,) = document["spec"]["template"]["spec"]["containers"]
-        request = container[f"{kind}Probe"]["httpGet"]
+        probe = container[f"{kind}Probe"]
+        if "exec" in probe:
+            command = ["timeout", "2", *probe["exec"]["command"]]  # Callers also check whether peerd still runs.
+            return subprocess.run(self.hosts[node].command(*command), check=False).returncode == 0
+        request = probe["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in container.get("ports", [])}
         host = request.get("host", self.hosts[node].address)
         try:

@@ -116,7 +116,7 @@ metadata:
   name: peerd
   namespace: peerd-ns
 spec:
-  minReadySeconds: 30
+  minReadySeconds: 5
   selector:
     matchLabels:
       app: peerd
@@ -181,7 +181,8 @@ spec:
         - name: PEERD_GOSSIP_ADDR
           value: 0.0.0.0:5002
         - name: PEERD_HOSTS
-          value: https://mcr.microsoft.com https://ghcr.io https://docker.io https://registry.k8s.io
+          value: https://mcr.microsoft.com https://ghcr.io https://docker.io https://registry.k8s.io https://quay.io https://gcr.io
+            https://public.ecr.aws
         - name: PEERD_HTTP_ADDR
           value: 127.0.0.1:30000
         - name: PEERD_JOIN
@@ -206,10 +207,6 @@ spec:
           value: 0.0.0.0:5003
         - name: PEERD_SERF_KEY_FILE
           value: /run/peerd/serf/serf.key
-        - name: PEERD_SERF_PREVIOUS_PORT
-          value: '7946'
-        - name: PEERD_TAKE_OVER
-          value: 'true'
         - name: PEERD_TLS_CA
           value: /run/peerd/tls/ca/ca.crt
         - name: PEERD_TLS_CERT
@@ -228,17 +225,12 @@ spec:
           periodSeconds: 10
           timeoutSeconds: 5
         name: peerd
-        readinessProbe:
-          httpGet:
-            path: /readyz
-            port: 5004
-          periodSeconds: 5
-          timeoutSeconds: 5
         resources:
           limits:
             memory: 1Gi
           requests:
             cpu: 100m
+            ephemeral-storage: 128Mi
             memory: 256Mi
         securityContext:
           allowPrivilegeEscalation: false
@@ -251,13 +243,21 @@ spec:
           seccompProfile:
             type: RuntimeDefault
         startupProbe:
-          failureThreshold: 150
-          httpGet:
-            path: /healthz
-            port: 5004
-          initialDelaySeconds: 6
-          periodSeconds: 2
-          timeoutSeconds: 2
+          exec:
+            command:
+            - python3
+            - -IS
+            - -c
+            - "\"\"\"The startup probe: waits until peerd is ready at HOST PORT, because each probe that fails is a warning\
+              \ event.\"\"\"\n\nimport http.client\nimport sys\nimport time\nfrom contextlib import closing, suppress\n\n\
+              # The probe's timeout ends this loop.\nwhile True:\n    with suppress(OSError), closing(http.client.HTTPConnection(sys.argv[1],\
+              \ int(sys.argv[2]))) as peerd:\n        peerd.request(\"GET\", \"/readyz\")\n        if peerd.getresponse().status\
+              \ == http.client.OK:\n            break\n    time.sleep(0.1)\n"
+            - 0.0.0.0
+            - '5004'
+          failureThreshold: 3
+          periodSeconds: 1
+          timeoutSeconds: 100
         volumeMounts:
         - mountPath: /run/peerd/tls
           name: tls
@@ -275,7 +275,9 @@ spec:
           readOnly: true
         - mountPath: /etc/containerd
           name: containerd-config
-          readOnly: false
+          readOnly: true
+        - mountPath: /etc/containerd/certs.d
+          name: usual-mirror-files
         - mountPath: /etc/docker/certs.d
           name: later-mirror-files-0
           readOnly: false
@@ -287,6 +289,10 @@ spec:
       hostNetwork: true
       initContainers:
       - command:
+        - sh
+        - -c
+        - peerd hosts install & "$@" && wait
+        - sh
         - peerd
         - certs
         - issue
@@ -306,14 +312,26 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.hostIP
+        - name: PEERD_CONTAINERD_CONFIG
+          value: /etc/containerd/config.toml
+        - name: PEERD_CONTAINERD_SOCKET
+          value: /run/containerd/containerd.sock
+        - name: PEERD_HOSTS
+          value: https://mcr.microsoft.com https://ghcr.io https://docker.io https://registry.k8s.io https://quay.io https://gcr.io
+            https://public.ecr.aws
+        - name: PEERD_HTTP_ADDR
+          value: 127.0.0.1:30000
+        - name: PEERD_REGISTRY
+          value: selftest.test=http://127.0.0.1:5007
         image: peerd:local
         imagePullPolicy: IfNotPresent
-        name: certificate
+        name: prepare
         resources:
           limits:
             memory: 1Gi
           requests:
             cpu: 100m
+            ephemeral-storage: 128Mi
             memory: 256Mi
         securityContext:
           allowPrivilegeEscalation: false
@@ -331,8 +349,19 @@ spec:
           readOnly: true
         - mountPath: /run/peerd/tls
           name: tls
+        - mountPath: /run/containerd
+          mountPropagation: HostToContainer
+          name: containerd-run
+          readOnly: true
+        - mountPath: /etc/containerd
+          name: containerd-config
+          readOnly: false
+        - mountPath: /etc/docker/certs.d
+          name: later-mirror-files-0
+          readOnly: false
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-node-critical
       serviceAccountName: peerd
       terminationGracePeriodSeconds: 60
       tolerations:
@@ -372,13 +401,17 @@ spec:
           type: DirectoryOrCreate
         name: later-mirror-files-0
       - hostPath:
+          path: /etc/containerd/certs.d
+          type: DirectoryOrCreate
+        name: usual-mirror-files
+      - hostPath:
           path: /var/lib/containerd/io.containerd.content.v1.content
           type: DirectoryOrCreate
         name: containerd-content
   updateStrategy:
     rollingUpdate:
-      maxSurge: 10%
-      maxUnavailable: 0
+      maxSurge: 0
+      maxUnavailable: 10%
     type: RollingUpdate
 ---
 apiVersion: apps/v1
@@ -458,6 +491,7 @@ spec:
           readOnly: false
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 0
       tolerations:
       - operator: Exists
@@ -530,6 +564,7 @@ spec:
       enableServiceLinks: false
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-node-critical
       restartPolicy: Never
       securityContext:
         runAsGroup: 65532
@@ -609,6 +644,7 @@ spec:
       enableServiceLinks: false
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-node-critical
       restartPolicy: Never
       securityContext:
         runAsGroup: 65532
@@ -645,6 +681,28 @@ metadata:
     helm.sh/chart: peerd-0.1.0
     pod-security.kubernetes.io/enforce: privileged
   name: peerd-ns
+---
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  labels:
+    app: peerd
+    app.kubernetes.io/instance: peerd
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: peerd
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: peerd-0.1.0
+  name: peerd-priority
+  namespace: peerd-ns
+spec:
+  hard:
+    pods: 1G
+  scopeSelector:
+    matchExpressions:
+    - operator: In
+      scopeName: PriorityClass
+      values:
+      - system-node-critical
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -20,6 +20,7 @@ from app.kubernetes.pod import Pod
 from tests.docs.consoles import lines_for
 from tests.helm.chart import ROOT, helm_program, kubectl_program
 from tests.helm.cluster import Cluster, running_cluster
+from tests.helm.values import DEFAULT_HOSTS
 from tests.support.program import installed
 
 LINES = list(dict.fromkeys(line.text for line in lines_for("tests/helm/test_commands.py")))
@@ -97,7 +98,7 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
         "containerd does not run in this test"
     )
     assert "2 members alive" in administrator.run("peerd doctor", code=1)
-    assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com", "registry.k8s.io"}] * 2
+    assert mirrored_registries(cluster) == [DEFAULT_HOSTS] * 2
 
     programs = dict(cluster.programs)
     administrator.run("peerd.hosts")

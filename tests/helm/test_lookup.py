@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tests.helm.api_server import ADMINISTRATOR, ApiServer
-from tests.helm.chart import CHART, Document, environment, helm, only
+from tests.helm.chart import CHART, Document, environment, helm, only, peerd_of, render
 
 
 @pytest.fixture
@@ -35,6 +35,20 @@ def test_existing_secret_is_kept(name: str, api: ApiServer, tmp_path: Path) -> N
     assert only(render_with_server(api, tmp_path), "Secret", name)["data"] != first["data"]
     api.store(first)
     assert only(render_with_server(api, tmp_path), "Secret", name)["data"] == first["data"]
+
+
+@pytest.mark.parametrize(
+    ("running", "previous"),
+    [
+        pytest.param(None, None, id="a new installation"),
+        pytest.param("0.0.0.0:5003", None, id="the same port"),
+        pytest.param("0.0.0.0:7946", "7946", id="another port"),
+    ],
+)
+def test_previous_port_of_serf(running: str | None, previous: str | None, api: ApiServer, tmp_path: Path) -> None:
+    if running:
+        api.store(peerd_of(render({"peerd": {"addresses": {"serf": running}}})))
+    assert environment(render_with_server(api, tmp_path)).get("PEERD_SERF_PREVIOUS_PORT") == previous
 
 
 def test_length_of_serf_key(api: ApiServer, tmp_path: Path) -> None:

@@ -8,7 +8,9 @@ import click
 import pytest
 import yaml
 
+from app import __version__
 from app.cli import main
+from app.kubernetes import overdue
 from tests.helm.api_server import ApiServer, Key
 from tests.helm.chart import (
     CHART,
@@ -20,6 +22,7 @@ from tests.helm.chart import (
     only,
     peerd_of,
     pod_specs,
+    pod_templates,
     render,
     serve_of,
     volumes,
@@ -51,6 +54,7 @@ MIRROR_OPTIONS = {
     "containerd-socket": "PEERD_CONTAINERD_SOCKET",
     "hosts-dir": "PEERD_HOSTS_DIR",
 }
+DIGEST = f"sha256:{'0' * 64}"
 GPU = {"key": "gpu", "value": "yes", "effect": "NoSchedule"}
 
 
@@ -103,10 +107,10 @@ class TestPod:
         if "PEERD_SERF_BIND" in options:
             serf = int(options["PEERD_SERF_BIND"].rpartition(":")[2])
             expected_ports |= {("serf-tcp", "TCP"): serf, ("serf-udp", "UDP"): serf}
-        for kind, path in (("startup", "/healthz"), ("liveness", "/healthz"), ("readiness", "/readyz")):
-            request = container[f"{kind}Probe"]["httpGet"]
-            assert (request["path"], request["port"]) == (path, int(port))
-            assert request.get("host") == (None if host in ("0.0.0.0", "[::]") else host)
+        request = container["livenessProbe"]["httpGet"]
+        assert (request["path"], request["port"]) == ("/healthz", int(port))
+        assert request.get("host") == (None if host in ("0.0.0.0", "[::]") else host)
+        assert container["startupProbe"]["exec"]["command"][-2:] == [host.strip("[]"), port]
         (service,) = (one for one in documents if one["kind"] == "Service")
         assert service["spec"]["clusterIP"] == "None"
         assert service["spec"]["publishNotReadyAddresses"] is True
@@ -114,26 +118,19 @@ class TestPod:
         assert found == expected_ports
 
     @WITH_ALL_VALUES
-    def test_first_probe_is_delayed(self, values: str, rendered: Rendered) -> None:
-        """Otherwise the kubelet would report failed probes while peerd starts."""
-        assert serve_of(rendered(values))["startupProbe"]["initialDelaySeconds"] >= 5
-
-    @WITH_ALL_VALUES
     def test_rolling_update_strategy(self, values: str, rendered: Rendered) -> None:
         """Kubernetes accepts either `maxSurge` or `maxUnavailable`. It never schedules two pods with the same host port on one node."""
         documents = rendered(values)
         update = peerd_of(documents)["spec"]["updateStrategy"]["rollingUpdate"]
         takes_over = environment(documents).get("PEERD_TAKE_OVER") == "true"
-        assert takes_over is (values != "without take-over")
+        assert takes_over is (values == "take-over")
         nodes = MATRIX[values].get("peerd", {}).get("maxUnavailable", "10%")
         assert (update["maxSurge"], update["maxUnavailable"]) == ((nodes, 0) if takes_over else (0, nodes))
         assert not any("ports" in one for one in containers(peerd_of(documents)["spec"]["template"]["spec"]))
 
     def test_old_pod_waits_for_slow_start(self, rendered: Rendered) -> None:
         """Until the new process is ready, the old one answers the new pod's probes. With the requested CPU, a start takes 35 seconds."""
-        documents = rendered("defaults")
-        first_probe = serve_of(documents)["startupProbe"]["initialDelaySeconds"]
-        assert first_probe + peerd_of(documents)["spec"]["minReadySeconds"] >= 35
+        assert peerd_of(rendered("take-over"))["spec"]["minReadySeconds"] >= 35
 
     @WITH_ALL_VALUES
     def test_grace_period_exceeds_drain(self, values: str, rendered: Rendered) -> None:
@@ -141,9 +138,20 @@ class TestPod:
         drain = int(environment(documents)["PEERD_DRAIN_TIMEOUT"].removesuffix("s"))
         assert peerd_of(documents)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] >= drain + 15
 
-    def test_default_update_strategy(self, rendered: Rendered) -> None:
-        strategy = peerd_of(rendered("defaults"))["spec"]["updateStrategy"]
-        assert strategy == {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "10%", "maxUnavailable": 0}}
+    def test_defaults_under_disk_pressure_and_on_full_nodes(self, rendered: Rendered) -> None:
+        """The kubelet admits only critical pods under pressure. Such a pod would evict others if it came in addition."""
+        documents = rendered("defaults")
+        assert {pod["priorityClassName"] for _, pod in pod_specs(documents)} == {"system-node-critical"}
+        strategy = peerd_of(documents)["spec"]["updateStrategy"]
+        assert strategy == {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": "10%"}}
+        assert "ephemeral-storage" in serve_of(documents)["resources"]["requests"]
+
+    def test_quota_admits_the_priority_class(self, rendered: Rendered) -> None:
+        quota = only(rendered("defaults"), "ResourceQuota", "peerd-priority")
+        assert quota["metadata"]["namespace"] == "peerd-ns"
+        assert quota["spec"]["scopeSelector"]["matchExpressions"][0]["values"] == ["system-node-critical"]
+        for documents in (rendered("customised pods"), render({"peerd": {"resourceQuota": False}})):
+            assert "ResourceQuota" not in {one["kind"] for one in documents}
 
     @WITH_ALL_VALUES
     def test_security_context(self, values: str, rendered: Rendered) -> None:
@@ -177,7 +185,7 @@ class TestPod:
                     assert {item["key"] for item in config_map.get("items", [])} <= maps[config_map["name"]]
 
     @WITH_ALL_VALUES
-    def test_only_certificate_container_gets_ca_key(self, values: str, rendered: Rendered) -> None:
+    def test_only_init_container_gets_ca_key(self, values: str, rendered: Rendered) -> None:
         documents = rendered(values)
         seen = set()
         for name, pod in pod_specs(documents):
@@ -188,9 +196,7 @@ class TestPod:
                     if secret and (not keys or "tls.key" in keys):
                         seen.add((name, container["name"]))
         has_external_certificates = values == "external certificates"
-        assert seen == (
-            set() if has_external_certificates else {(peerd_of(documents)["metadata"]["name"], "certificate")}
-        )
+        assert seen == (set() if has_external_certificates else {(peerd_of(documents)["metadata"]["name"], "prepare")})
 
     def test_scheduling_and_pull_values(self, rendered: Rendered) -> None:
         documents = rendered("customised pods")
@@ -205,17 +211,27 @@ class TestPod:
         assert serve_of(documents)["resources"]["limits"] == {"memory": "2Gi", "cpu": 2}
         default = peerd_of(rendered("defaults"))["spec"]["template"]["spec"]
         assert default["tolerations"] == [{"operator": "Exists"}]
-        assert "priorityClassName" not in default, "with a priority class, the scheduler would evict other pods"
 
     def test_ports_do_not_conflict_with_common_programs(self, rendered: Rendered) -> None:
         options = environment(rendered("defaults"))
         ports = {int(value.rpartition(":")[2]) for name, value in options.items() if name.endswith(("_ADDR", "_BIND"))}
         assert ports & HOST_PORTS.keys() == set()
 
-    def test_image(self, rendered: Rendered) -> None:
-        documents = rendered("hosts as a string, as in Azure/peerd's README")
-        images = {one["image"] for _, pod in pod_specs(documents) for one in containers(pod)}
-        assert images == {"registry.example/peerd:1.2.3"}
+    @pytest.mark.parametrize(
+        ("given", "image"),
+        [
+            ({"ref": "registry.example/peerd:1.2.3"}, "registry.example/peerd:1.2.3"),
+            ({"repository": "a.example:5000/peerd"}, f"a.example:5000/peerd:{__version__}"),
+            ({"ref": "b.example/old:1", "repository": "a.example/peerd", "tag": 2}, "a.example/peerd:2"),
+            ({"repository": "a.example/peerd", "digest": DIGEST}, f"a.example/peerd@{DIGEST}"),
+            ({"repository": "a.example/peerd", "tag": "2", "digest": DIGEST}, f"a.example/peerd:2@{DIGEST}"),
+            ({"ref": f"a.example:5000/peerd:1@{DIGEST}", "tag": "2"}, "a.example:5000/peerd:2"),
+            ({"ref": "a.example:5000/peerd", "tag": "2"}, "a.example:5000/peerd:2"),
+        ],
+    )
+    def test_image(self, given: dict[str, Any], image: str) -> None:
+        documents = render({"peerd": {"image": given, "startupTaint": {"key": "new"}}})
+        assert {one["image"] for _, pod in pod_specs(documents) for one in containers(pod)} == {image}
 
 
 class TestCommands:
@@ -225,8 +241,9 @@ class TestCommands:
         for _, pod in pod_specs(rendered(values)):
             for container in containers(pod):
                 arguments = [*container["command"], *container.get("args", [])]
-                if arguments[0] != "peerd":
+                if "peerd" not in arguments:
                     continue
+                arguments = arguments[arguments.index("peerd") :]
                 command: click.Command = main
                 context = click.Context(main)
                 while isinstance(command, click.Group):
@@ -247,6 +264,21 @@ class TestNames:
         assert environment(documents)["PEERD_JOIN"] == "mirror-members.mirror-ns.svc:5003"
         assert peerd_of(documents)["spec"]["selector"] == {"matchLabels": {"app": "peerd"}}
         assert not [one for one in documents if one["kind"] == "Namespace"]
+
+    def test_common_labels(self) -> None:
+        values = {**MATRIX["all monitoring objects"]["peerd"], "startupTaint": {"key": "new"}}
+        documents = render({"peerd": {**values, "commonLabels": {"team": "platform"}}})
+        for labelled in (*documents, *(template for _, template in pod_templates(documents))):
+            assert labelled["metadata"]["labels"]["team"] == "platform"
+        assert peerd_of(documents)["spec"]["selector"] == {"matchLabels": {"app": "peerd"}}
+
+    @pytest.mark.parametrize("create", [True, False])
+    def test_service_account(self, create: bool) -> None:
+        documents = render({"peerd": {"serviceAccount": {"name": "mine", "create": create}}})
+        assert peerd_of(documents)["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
+        objects = [one for one in documents if not is_hook(one)]
+        assert {subject["name"] for one in objects for subject in one.get("subjects", [])} == {"mine"}
+        assert [one["metadata"]["name"] for one in objects if one["kind"] == "ServiceAccount"] == ["mine"] * create
 
     def test_namespace(self) -> None:
         made = only(render(), "Namespace", "peerd-ns")
@@ -273,6 +305,7 @@ class TestNames:
             ("create", "", ("events", "default", ""), False),
             ("get", "", ("pods", "default", "other"), False),
             ("list", "", ("nodes", "", ""), False),
+            ("patch", "", ("nodes", "", "node-1"), False),
             ("get", "", ("secrets", "peerd-ns", "peerd-ca"), False),
             ("delete", "apps", ("daemonsets", "peerd-ns", "peerd"), False),
         ],
@@ -285,6 +318,48 @@ class TestNames:
                 api.store(document)
         account = peerd_of(rendered("defaults"))["spec"]["template"]["spec"]["serviceAccountName"]
         assert api.allows(f"system:serviceaccount:peerd-ns:{account}", verb, group, key) is is_allowed
+
+
+class TestStartupTaint:
+    TAINTS = ({"key": "example.com/peerd", "value": "true", "effect": "NoSchedule"},)
+
+    def test_peerd_runs_on_tainted_nodes_and_the_job_elsewhere(self, rendered: Rendered) -> None:
+        pods = dict(pod_specs(rendered("startup taint")))
+        assert can_be_scheduled(pods["peerd"], self.TAINTS)
+        assert can_be_scheduled(pods["peerd-restore"], self.TAINTS)
+        assert not can_be_scheduled(pods["peerd-taint"], self.TAINTS)
+        assert environment(rendered("startup taint"))["PEERD_STARTUP_TAINT"] == "example.com/peerd"
+
+    def test_command_of_job(self, rendered: Rendered) -> None:
+        (container,) = dict(pod_specs(rendered("startup taint")))["peerd-taint"]["containers"]
+        _, _, module, *arguments = container["command"]
+        assert module == overdue.__name__
+        assert overdue.main.make_context(module, arguments).params == {"key": "example.com/peerd", "seconds": 300}
+
+    @pytest.mark.parametrize(
+        ("seconds", "verbs"),
+        [
+            (300, {"peerd": {"get", "patch"}, "peerd-startup-taint": {"get", "list", "patch"}}),
+            (0, {"peerd": {"get", "patch"}, "peerd-startup-taint": set()}),
+        ],
+    )
+    def test_permissions(self, seconds: int, verbs: dict[str, set[str]]) -> None:
+        documents = render({"peerd": {"startupTaint": {"key": "new", "timeoutSeconds": seconds}}})
+        api = ApiServer()
+        for document in documents:
+            if document["kind"].startswith("ClusterRole"):
+                api.store(document)
+        for account, expected in verbs.items():
+            user = f"system:serviceaccount:peerd-ns:{account}"
+            tried = ("get", "list", "patch", "update", "delete")
+            assert {verb for verb in tried if api.allows(user, verb, "", ("nodes", "", "node-1"))} == expected
+        assert ("CronJob" in {one["kind"] for one in documents}) is bool(seconds)
+
+    @pytest.mark.parametrize(("version", "has_policy"), [("1.29.9", False), ("1.30.1-gke.1", True)])
+    def test_policy_where_kubernetes_has_them(self, version: str, has_policy: bool) -> None:
+        """tests/kubernetes/test_taint.py checks what it allows."""
+        documents = render(MATRIX["startup taint"], f"--kube-version={version}")
+        assert ("ValidatingAdmissionPolicyBinding" in {one["kind"] for one in documents}) is has_policy
 
 
 def scrape_address(endpoint: dict[str, Any], address: str) -> str:

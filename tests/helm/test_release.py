@@ -12,6 +12,7 @@ from app.cli import main
 from tests.helm.api_server import ADMINISTRATOR, Key
 from tests.helm.chart import CHART
 from tests.helm.cluster import MISSING_NODE, Cluster, becomes_true, running_cluster
+from tests.helm.values import DEFAULT_HOSTS
 from tests.support.program import installed
 
 NODE_URL = "http://127.0.0.1:30000"
@@ -57,7 +58,7 @@ def check_install(cluster: Cluster) -> None:
     daemon_set = cluster.api.get(("daemonsets", "peerd-ns", "peerd"))
     assert daemon_set is not None
     for name, host in cluster.hosts.items():
-        for probe in ("startup", "liveness", "readiness"):
+        for probe in ("startup", "liveness"):
             assert cluster.probe(name, probe, daemon_set), probe
         assert cluster.ask(name, f"http://{host.address}:5004/readyz")[0] == 200
         status = cluster.ask(name, f"{NODE_URL}/api/v1/status")[1]
@@ -66,7 +67,7 @@ def check_install(cluster: Cluster) -> None:
             f"{name} does not see all members"
         )  # type: ignore[misc]
         files = cluster.mirror_files(name)
-        assert set(files) == {"mcr.microsoft.com", "ghcr.io", "docker.io", "registry.k8s.io"}
+        assert set(files) == DEFAULT_HOSTS
         assert all(NODE_URL in text for text in files.values())
         assert "# my own" in files["ghcr.io"]
     check_doctor(cluster)
@@ -98,8 +99,13 @@ def check_install(cluster: Cluster) -> None:
         "kubectl -n peerd-ns rollout status daemonset/peerd",
         f"{NODE_URL}/blobs",
         "5005 and 5002 (TCP), 5003 (TCP and UDP)",
+        "Mirrored registries: mcr.microsoft.com ghcr.io docker.io",
+        "--set peerd.hosts=_default",
+        "port-forward daemonset/peerd 30000",
+        "helm rollback peerd",
     ):
         assert wanted in notes
+    assert "DISK PRESSURE" not in notes
     named = re.findall(r" -- peerd (\w+)", notes)
     assert set(named) == {"doctor", "selftest"}
     assert all(main.get_command(click.Context(main), name) for name in named)
@@ -128,7 +134,8 @@ def check_upgrade(cluster: Cluster) -> None:
     assert len(secrets_before) == 2
     # With --force, Helm replaces objects instead of patching them.
     given = ("--set", "peerd.logFormat=text", "--set", "peerd.hosts=docker.io")
-    cluster.helm("upgrade", "peerd", CHART, "--force", *given)
+    given += ("--set", "peerd.takeOver=true", "--set", "peerd.priorityClassName=")
+    assert "UNDER DISK PRESSURE" in cluster.helm("upgrade", "peerd", CHART, "--force", *given).stdout
     assert secrets(cluster) == secrets_before
     for name in cluster.hosts:
         assert cluster.programs[name] is not programs[name]

@@ -1,6 +1,7 @@
 """The chart's output for different values: valid objects for Kubernetes, and valid options for peerd."""
 
 import re
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -59,7 +60,8 @@ def test_objects_match_kubernetes_schemas(values: str, rendered: Rendered) -> No
     checked = [one for one in documents if one["kind"] not in CUSTOM_KINDS]
     assert checked
     for document in checked:
-        for version in KUBERNETES:
+        # The chart creates admission policies only where Kubernetes has them.
+        for version in KUBERNETES[1:] if document["kind"].startswith("ValidatingAdmissionPolicy") else KUBERNETES:
             kubernetes_validate.validate(document, version, strict=True)
 
 
@@ -77,7 +79,7 @@ def test_null_removes_default() -> None:
     assert "PEERD_HOSTS" not in environment(documents)
     daemon_set = peerd_of(documents)["spec"]
     pod = daemon_set["template"]["spec"]
-    assert daemon_set["updateStrategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
+    assert daemon_set["updateStrategy"]["rollingUpdate"] == {"maxSurge": 0, "maxUnavailable": 1}
     assert "tolerations" not in pod
     assert (environment(documents)["PEERD_DRAIN_TIMEOUT"], pod["terminationGracePeriodSeconds"]) == ("30s", 60)
 
@@ -163,6 +165,12 @@ def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
     assert settings.share_filter is not None
     assert settings.share_filter.pattern == r"^ghcr\.io/"
     assert (settings.upload_limit, settings.max_uploads, settings.drain_timeout) == (50 * 2**20, 8, 90.0)
+    assert (settings.download_limit, settings.cluster_upstream_limit) == (200 * 2**20, 100 * 2**20)
+    assert str(settings.cache_min_free) == "25%"
+
+
+def test_min_free_can_be_zero() -> None:
+    assert environment(render({"peerd": {"cache": {"minFree": 0}}}))["PEERD_CACHE_MIN_FREE"] == "0"
 
 
 def test_large_numbers(rendered: Rendered, tmp_path: Path) -> None:
@@ -228,7 +236,28 @@ def test_empty_list_of_hosts_restores_mirror_files(rendered: Rendered) -> None:
         values: [one["name"] for one in peerd_of(rendered(values))["spec"]["template"]["spec"]["initContainers"]]
         for values in ("defaults", "no hosts")
     }
-    assert names == {"defaults": ["certificate"], "no hosts": ["certificate", "restore"]}
+    assert names == {"defaults": ["prepare"], "no hosts": ["prepare", "restore"]}
+
+
+@pytest.mark.parametrize(
+    ("values", "failing", "commands", "code"),
+    [
+        ("defaults", "none", {"hosts", "certs"}, 0),
+        ("defaults", "hosts", {"hosts", "certs"}, 0),
+        ("defaults", "certs", {"hosts", "certs"}, 1),
+        ("external certificates", "hosts", {"hosts"}, 0),
+    ],
+)
+def test_only_a_missing_certificate_prevents_the_start(
+    values: str, failing: str, commands: set[str], code: int, rendered: Rendered, tmp_path: Path
+) -> None:
+    (tmp_path / "peerd").write_text(f'#!/bin/sh\necho "$1"\n[ "$1" != {failing} ]\n')
+    (tmp_path / "peerd").chmod(0o755)
+    (prepare,) = peerd_of(rendered(values))["spec"]["template"]["spec"]["initContainers"]
+    run = subprocess.run(
+        prepare["command"], env={"PATH": f"{tmp_path}:/bin"}, capture_output=True, text=True, check=False
+    )
+    assert (set(run.stdout.split()), run.returncode) == (commands, code)
 
 
 def test_length_of_name() -> None:

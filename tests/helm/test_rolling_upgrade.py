@@ -14,15 +14,17 @@ from tests.helm.cluster import Cluster, becomes_true, running_cluster
 from tests.helm.test_release import members
 
 RELEASED = "7d9460c"
+WITH_TAKE_OVER = "08c22b8"
 IMAGE = "peerd:released"
 
 
 @pytest.fixture
-def released(tmp_path: Path) -> Path:
-    """The released source tree, from the history of this clone."""
-    archive = subprocess.run(["git", "-C", ROOT, "archive", RELEASED], check=False, capture_output=True)
+def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
+    """A released source tree, from the history of this clone."""
+    commit = getattr(request, "param", RELEASED)
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], check=False, capture_output=True)
     if archive.returncode != 0:
-        pytest.skip(f"this clone's history does not reach back to {RELEASED}")
+        pytest.skip(f"this clone's history does not reach back to {commit}")
     tree = tmp_path / "released"
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(tree, filter="data")
@@ -48,6 +50,7 @@ def test_rolling_upgrade_keeps_one_cluster(tmp_path: Path, released: Path) -> No
         check_members(cluster)
 
 
+@pytest.mark.parametrize("released", [RELEASED, WITH_TAKE_OVER], indirect=True)
 def test_reused_values_of_released_chart(tmp_path: Path, released: Path) -> None:
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
@@ -57,6 +60,26 @@ def test_reused_values_of_released_chart(tmp_path: Path, released: Path) -> None
     daemon_set = peerd_of([document for document in yaml.safe_load_all(run.stdout) if document])
     secrets = [one["secret"] for one in daemon_set["spec"]["template"]["spec"]["volumes"] if "secret" in one]
     assert {secret["secretName"] for secret in secrets} == {"peerd-ca"}
+
+
+@pytest.mark.parametrize("released", [WITH_TAKE_OVER], indirect=True)
+def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> None:
+    """With `--reuse-values`, values that a release does not have are absent, unless they are set."""
+    chart = tmp_path / "chart"
+    shutil.copytree(CHART, chart)
+    shutil.copy(released / "deploy/helm/values.yaml", chart)
+
+    def documents_of(folder: Path, *arguments: str) -> list[Document]:
+        run = helm("template", "peerd", folder, *arguments)
+        assert run.returncode == 0, run.stderr
+        return [document for document in yaml.safe_load_all(run.stdout) if document]
+
+    before, after = documents_of(released / "deploy/helm"), documents_of(chart)
+    assert environment(after) == environment(before)
+    assert peerd_of(after)["spec"]["updateStrategy"] == peerd_of(before)["spec"]["updateStrategy"]
+    assert sorted(one["kind"] for one in after) == sorted(one["kind"] for one in before)
+    new = documents_of(chart, "--set", "peerd.startupTaint.key=new,peerd.priorityClassName=system-node-critical")
+    assert {"CronJob", "ResourceQuota"} <= {one["kind"] for one in new}
 
 
 def check_members(cluster: Cluster) -> None:

@@ -20,7 +20,8 @@ MATRIX: dict[str, dict[str, Any]] = {
     "external certificates": {
         "peerd": {"tls": {"volume": {"hostPath": {"path": "/etc/peerd/tls", "type": "Directory"}}}}
     },
-    "without take-over": {"peerd": {"takeOver": False}},
+    "take-over": {"peerd": {"takeOver": True}},
+    "startup taint": {"peerd": {"startupTaint": {"key": "example.com/peerd"}, "tolerations": []}},
     "members by DNS": {"peerd": {"membership": "dns"}},
     "a list of members": {"peerd": {"membership": "static", "join": ["10.0.0.7:5002", "10.0.0.8:5002"]}},
     "existing Serf agent": {"peerd": {"serf": {"rpcAddr": "127.0.0.1:7373"}, "join": "10.0.0.7:7946"}},
@@ -69,7 +70,7 @@ MATRIX: dict[str, dict[str, Any]] = {
             "zone": "zone-1",
             "filterFalsePositiveRate": 0.001,
             "addresses": {"hub": "0.0.0.0:5006"},
-            "cache": {"size": "20GiB", "chunkSize": 4194304, "prefetch": False},
+            "cache": {"size": "20GiB", "minFree": "25%", "chunkSize": 4194304, "prefetch": False},
             "upstream": {
                 "registries": {"example.local": "http://10.0.0.7:5000", "other.local:5000": "https://10.0.0.8"},
                 "hubs": {"hf": "https://huggingface.co", "internal": "http://10.0.0.7:8081/hub"},
@@ -81,11 +82,14 @@ MATRIX: dict[str, dict[str, Any]] = {
                 "caConfigMap": "upstream-ca",
                 "tagTTL": "1m",
                 "mirrorTimeout": "2s",
+                "clusterLimit": "100MiB",
                 "airGapped": True,
                 "consent": "upstream",
                 "consentTTL": 90,
             },
             "containerd": {"namespace": "moby", "shareFilter": r"^ghcr\.io/"},
+            "serf": {"previousPort": 7946},
+            "downloads": {"limit": "200MiB/s"},
             "uploads": {"limit": "50MiB", "max": 8},
             "drainSeconds": 90,
         }
@@ -166,6 +170,8 @@ NULL_VALUES: dict[str, Any] = {
     }
 }
 """`null` removes a default."""
+
+DEFAULT_HOSTS = {"docker.io", "gcr.io", "ghcr.io", "mcr.microsoft.com", "public.ecr.aws", "quay.io", "registry.k8s.io"}
 
 EXISTING_SECRETS = {
     "my-ca": ("tls.crt", "tls.key"),

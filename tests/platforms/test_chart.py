@@ -1,5 +1,6 @@
 """The chart's pods on each platform find containerd's configuration, and can write to its folder of mirror files."""
 
+import os
 import subprocess
 from functools import cache, partial
 from pathlib import Path
@@ -10,11 +11,12 @@ from click.testing import CliRunner
 from app.cli import main
 from app.containerd import mirrors
 from tests.containerd.test_hosts_dir import Tree, snapshot
-from tests.helm.chart import Document, containers, environment, only, render, serve_of
+from tests.helm.chart import Document, containers, environment, only, peerd_of, render, serve_of
 from tests.platforms.test_platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import machine
 
 HELM = {
+    "gke": ("--kube-version", "v1.33.4-gke.1"),
     "k3s": ("--kube-version", "v1.33.4+k3s1"),
     "rke2": ("--kube-version", "v1.33.4+rke2r1"),
     "talos": ("--set", "peerd.platform=talos"),
@@ -60,13 +62,22 @@ def test_chart_installs_and_restores_mirrors(platform: Platform, monkeypatch: py
     root = FOLDER / platform.files
     files = {f"/{path.relative_to(root)}": path.read_text() for path in root.rglob("*") if path.is_file()}
     folders = {f"{mount['mountPath']}/.mounted": "" for mount in serve["volumeMounts"]}  # The kubelet creates them.
+    prepare = containers(peerd_of(documents)["spec"]["template"]["spec"])[0]
+    prepare_options = {one["name"]: one["value"] for one in prepare["env"] if "value" in one}
+    mirror_file = Path(platform.mirrors, "docker.io/hosts.toml")
     with machine({**files, **folders}) as node:
         before = node.run(configuration_files)
-        node.run(partial(restrict_writes, serve, platform))
-        node.run(partial(peerd, "hosts", "install", **options))
-        assert "127.0.0.1" in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
+        node.run(partial(restrict_writes, prepare, platform))
+        node.run(partial(peerd, "hosts", "install", **prepare_options))
+        assert "127.0.0.1" in node.run(mirror_file.read_text)
         node.run(partial(peerd, *restore["command"][1:]))
         assert node.run(configuration_files) == before
+    with machine({**files, **folders}) as node:
+        node.run(partial(restrict_writes, serve, platform))
+        node.run(partial(peerd, "hosts", "install", **options))
+        assert "127.0.0.1" in node.run(mirror_file.read_text)
+        folder = Path(options["PEERD_CONTAINERD_CONFIG"]).parent
+        assert node.run(partial(os.access, folder, os.W_OK)) is (platform.files in ("k3s", "rke2"))
 
 
 def test_chart_installs_mirrors_behind_symlink(monkeypatch: pytest.MonkeyPatch) -> None:

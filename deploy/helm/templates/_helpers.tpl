@@ -6,7 +6,32 @@
 {{ .Values.peerd.namespace.k8s | default (printf "%s-ns" (include "peerd.fullname" .)) }}
 {{- end }}
 
+{{- define "peerd.serviceAccount" -}}
+{{ .Values.peerd.serviceAccount.name | default (include "peerd.fullname" .) }}
+{{- end }}
+
+{{/* `image.ref`, unless `repository`, `tag` or `digest` is set. Without `repository`, the other two apply to that of `ref`. */}}
+{{- define "peerd.image" -}}
+{{- $image := .Values.peerd.image -}}
+{{- if or $image.repository $image.tag $image.digest -}}
+{{- $image.repository | default (regexReplaceAll "(:[^:/@]+)?(@.*)?$" $image.ref "") -}}
+{{- with $image.tag | default (ternary .Chart.AppVersion "" (empty $image.digest)) }}:{{ include "peerd.text" . }}{{ end -}}
+{{- with $image.digest }}@{{ . }}{{ end -}}
+{{- else -}}
+{{ $image.ref }}
+{{- end -}}
+{{- end }}
+
+{{/* The key of the startup taint; empty if there is none. */}}
+{{- define "peerd.startupTaint" -}}
+{{ (.Values.peerd.startupTaint | default dict).key | default "" }}
+{{- end }}
+
 {{- define "peerd.labels" -}}
+{{ include "peerd.merged" (dict "chart" (include "peerd.ownLabels" .) "user" .Values.peerd.commonLabels) }}
+{{- end }}
+
+{{- define "peerd.ownLabels" -}}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 app: peerd
 app.kubernetes.io/name: peerd
@@ -94,9 +119,16 @@ Helm deletes what an upgrade leaves out.
 {{- if and (eq .Values.peerd.membership "serf") .Values.peerd.serf.rpcAddr }}{{ .Values.peerd.serf.rpcAuthSecret | default "" }}{{ end -}}
 {{- end }}
 
-{{/* The former port of Serf; empty if it has not changed. Older charts have no such value, and `--reuse-values` keeps theirs. */}}
+{{/* The former port of Serf; empty if it has not changed. With auto, or without the value, it is that of the running DaemonSet. */}}
 {{- define "peerd.serfPreviousPort" -}}
-{{- $previous := ternary .Values.peerd.serf.previousPort 7946 (hasKey .Values.peerd.serf "previousPort") | default "" | include "peerd.text" -}}
+{{- $previous := dig "previousPort" "auto" .Values.peerd.serf | default "" | include "peerd.text" -}}
+{{- if eq $previous "auto" -}}
+{{- $previous = "" -}}
+{{- $running := lookup "apps/v1" "DaemonSet" (include "peerd.namespace" .) (include "peerd.fullname" .) -}}
+{{- range dig "spec" "template" "spec" "containers" list $running -}}
+{{- range .env }}{{ if eq .name "PEERD_SERF_BIND" }}{{ $previous = include "peerd.port" (.value | default "") }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
 {{- if and (eq .Values.peerd.membership "serf") (ne $previous (include "peerd.port" .Values.peerd.addresses.serf)) }}{{ $previous }}{{ end -}}
 {{- end }}
 
@@ -110,7 +142,7 @@ Helm deletes what an upgrade leaves out.
 {{- end }}
 
 {{/*
-The platform of the nodes, as far as it changes containerd's paths. GKE, EKS, AKS and kind have those of containerd's own packages.
+The platform of the nodes, as far as it changes containerd's paths. EKS, AKS and kind have those of containerd's own packages.
 The answer replaces `auto` in the values, so that a large cluster has to list its nodes only once.
 */}}
 {{- define "peerd.platform" -}}
@@ -123,7 +155,9 @@ The answer replaces `auto` in the values, so that a large cluster has to list it
 {{- $platform = "rke2" -}}
 {{- else if contains "+k0s" $version -}}
 {{- $platform = "k0s" -}}
-{{- else if not (or (contains "-gke" $version) (contains "-eks" $version)) -}}
+{{- else if contains "-gke" $version -}}
+{{- $platform = "gke" -}}
+{{- else if not (contains "-eks" $version) -}}
 {{- range (lookup "v1" "Node" "" "").items | default list -}}
 {{- if hasPrefix "Talos" (dig "status" "nodeInfo" "osImage" "" .) }}{{ $platform = "talos" }}{{ end -}}
 {{- end -}}
@@ -168,8 +202,29 @@ The answer replaces `auto` in the values, so that a large cluster has to list it
 {{- end }}
 
 {{/*
+The mirror folder that the serving container writes to, while containerd's configuration is read-only for it. Empty for k3s and RKE2, which may
+replace the folder at their start: a mount of it would then lead to the deleted one.
+*/}}
+{{- define "peerd.ownMirrorFolder" -}}
+{{- $platform := include "peerd.platform" . -}}
+{{- $paths := include "peerd.containerdPaths" . | fromYaml -}}
+{{- if not (has $platform (list "k3s" "rke2")) -}}
+{{- $usual := get (dict "gke" "hosts.d" "k0s" "containerd.d/certs.d") $platform | default "certs.d" -}}
+{{ $paths.hostsDir | default (printf "%s/%s" (dir $paths.config) $usual) | clean }}
+{{- end -}}
+{{- end }}
+
+{{/* The mirror folders in containerd's paths, which have volumes of their own. */}}
+{{- define "peerd.namedMirrorFolders" -}}
+{{- range append (.laterHostsDirs | default list) .hostsDir | compact }}
+- {{ clean . | quote }}
+{{- end }}
+{{- end }}
+
+{{/*
 Mounts and volumes by which peerd finds and writes containerd's mirror files, given containerd's `paths` and whether they are `readOnly`.
 The folder of containerd's configuration usually contains that of the mirror files, which may be a link to a later folder.
+With `ownFolder`, only the mirror folders can be written.
 */}}
 {{- define "peerd.mirrorMounts" -}}
 # The folder instead of the socket, because containerd creates a new socket at each start. Changes of the host's mounts below it apply
@@ -180,7 +235,11 @@ The folder of containerd's configuration usually contains that of the mirror fil
   readOnly: true
 - name: containerd-config
   mountPath: {{ dir .paths.config }}
-  readOnly: {{ .readOnly }}
+  readOnly: {{ or .readOnly (not (empty .ownFolder)) }}
+{{- if and .ownFolder (not (has .ownFolder (include "peerd.namedMirrorFolders" .paths | fromYamlArray))) }}
+- name: usual-mirror-files
+  mountPath: {{ .ownFolder }}
+{{- end }}
 {{- with .paths.hostsDir }}
 - name: mirror-files
   mountPath: {{ . }}
@@ -269,6 +328,7 @@ Empty ones are omitted.
   "PEERD_FILTER_FP_RATE" $p.filterFalsePositiveRate
   "PEERD_CACHE_DIR" "/var/lib/peerd"
   "PEERD_CACHE_SIZE" $p.cache.size
+  "PEERD_CACHE_MIN_FREE" $p.cache.minFree
   "PEERD_CHUNK_SIZE" $p.cache.chunkSize
   "PEERD_PREFETCH" $p.cache.prefetch
   "PEERD_DEFAULT_REGISTRY" $p.upstream.defaultRegistry
@@ -285,6 +345,9 @@ Empty ones are omitted.
   "PEERD_CONTAINERD_CONTENT_DIR" $containerd.contentDir
   "PEERD_HOSTS_DIR" $containerd.hostsDir
   "PEERD_SHARE_FILTER" $p.containerd.shareFilter
+  "PEERD_STARTUP_TAINT" (include "peerd.startupTaint" .)
+  "PEERD_DOWNLOAD_LIMIT" ($p.downloads | default dict).limit
+  "PEERD_CLUSTER_UPSTREAM_LIMIT" $p.upstream.clusterLimit
   "PEERD_UPLOAD_LIMIT" $p.uploads.limit
   "PEERD_MAX_UPLOADS" $p.uploads.max
   "PEERD_TAKE_OVER" (ternary "true" "" ($p.takeOver | default false))
@@ -335,16 +398,6 @@ Empty ones are omitted.
 {{- end }}
 {{- end }}
 
-{{/* A probe at --metrics-addr: at the node's address, or at the one that it is bound to. */}}
-{{- define "peerd.probe" -}}
-httpGet:
-  path: {{ .path }}
-  port: {{ include "peerd.port" .address }}
-  {{- with include "peerd.host" .address }}
-  host: {{ . | quote }}
-  {{- end }}
-{{- end }}
-
 {{/* The fields of every pod that decide where it runs, given `peerd` of the values. */}}
 {{- define "peerd.scheduling" }}
 {{- with .image.pullSecrets }}
@@ -368,6 +421,13 @@ affinity:
 {{- with .priorityClassName }}
 priorityClassName: {{ . | quote }}
 {{- end }}
+{{- end }}
+
+{{/* The same for the pods of DaemonSets, which tolerate the startup taint whatever else they tolerate. */}}
+{{- define "peerd.schedulingOnEachNode" }}
+{{- $tolerations := .Values.peerd.tolerations | default list }}
+{{- with include "peerd.startupTaint" . }}{{ $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}{{ end }}
+{{- include "peerd.scheduling" (merge (dict "tolerations" $tolerations) .Values.peerd) }}
 {{- end }}
 
 {{/*

@@ -2,6 +2,8 @@
 {{- $p := .Values.peerd }}
 {{- $containerd := include "peerd.containerdPaths" . | fromYaml }}
 {{- $writesMirrors := and $p.configureMirrors (include "peerd.words" $p.hosts) }}
+{{- $ownFolder := and $writesMirrors (include "peerd.ownMirrorFolder" .) }}
+{{- $podLabels := include "peerd.merged" (dict "chart" (include "peerd.podLabels" .) "user" $p.commonLabels) }}
 {{- $address := include "peerd.host" $p.addresses.http | default "127.0.0.1" }}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -28,34 +30,42 @@ spec:
       {{- end }}
   # Other nodes must learn what this one has before the next nodes are updated. With takeOver, the old process answers the new pod's probes until the
   # new one has taken over. Kubernetes ends the old one after this time, and a start takes 35 seconds on a node with no more CPU than requested.
-  minReadySeconds: {{ ternary 30 5 ($p.takeOver | default false) }}
+  minReadySeconds: {{ ternary 35 5 ($p.takeOver | default false) }}
   template:
     metadata:
       labels:
-        {{- include "peerd.merged" (dict "chart" (include "peerd.podLabels" .) "user" $p.podLabels) | nindent 8 }}
+        {{- include "peerd.merged" (dict "chart" $podLabels "user" $p.podLabels) | nindent 8 }}
       annotations:
         {{- include "peerd.merged" (dict "chart" (include "peerd.podAnnotations" $p) "user" $p.podAnnotations) | nindent 8 }}
     spec:
       # containerd and overlaybd use peerd on the host's loopback.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      serviceAccountName: {{ include "peerd.fullname" . | quote }}
+      serviceAccountName: {{ include "peerd.serviceAccount" . | quote }}
       # A Service named `peerd` would set PEERD_PORT, which peerd would take for an option.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add (include "peerd.drainSeconds" $p) 30 }}
-      {{- include "peerd.scheduling" $p | trim | nindent 6 }}
+      {{- include "peerd.schedulingOnEachNode" . | trim | nindent 6 }}
       {{- with $p.podSecurityContext }}
       securityContext:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- if or (not $p.tls.volume) (not $writesMirrors) }}
       initContainers:
-        {{- if not $p.tls.volume }}
-        # Only this container sees the CA's key. The one on the network has the node's certificate.
-        - name: certificate
-          image: {{ $p.image.ref | quote }}
+        {{- if or (not $p.tls.volume) $writesMirrors }}
+        # Does what the container on the network must not: it sees the CA's key, and can write next to containerd's configuration, where a link to
+        # the mirror folder may be needed. Both run at once, because each init container delays the start by seconds.
+        - name: prepare
+          image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command:
+            {{- if $writesMirrors }}
+            # peerd also starts without mirror files, and reports the reason.
+            - sh
+            - -c
+            - peerd hosts install & "$@" && wait
+            - sh
+            {{- end }}
+            {{- if not $p.tls.volume }}
             - peerd
             - certs
             - issue
@@ -66,8 +76,17 @@ spec:
             - --ca-key=/run/peerd/authority/tls.key
             - --out=/run/peerd/tls
             - --ca-out=/run/peerd/tls/ca/ca.crt
+            {{- end }}
           env:
             {{- include "peerd.nodeEnv" . | nindent 12 }}
+            {{- if $writesMirrors }}
+            {{- $mirrorOptions := list "PEERD_HOSTS" "PEERD_HOSTS_DIR" "PEERD_CONTAINERD_CONFIG" "PEERD_CONTAINERD_SOCKET" "PEERD_HTTP_ADDR" "PEERD_REGISTRY" }}
+            {{- range concat (include "peerd.options" . | fromYamlArray) ($p.extraEnv | default list) }}
+            {{- if has .name $mirrorOptions }}
+            {{- list . | toYaml | nindent 12 }}
+            {{- end }}
+            {{- end }}
+            {{- end }}
           {{- with $p.resources }}
           resources:
             {{- toYaml . | nindent 12 }}
@@ -75,16 +94,21 @@ spec:
           securityContext:
             {{- toYaml $p.securityContext | nindent 12 }}
           volumeMounts:
+            {{- if not $p.tls.volume }}
             - name: authority
               mountPath: /run/peerd/authority
               readOnly: true
             - name: tls
               mountPath: /run/peerd/tls
+            {{- end }}
+            {{- if $writesMirrors }}
+            {{- include "peerd.mirrorMounts" (dict "paths" $containerd "readOnly" false) | nindent 12 }}
+            {{- end }}
         {{- end }}
         {{- if not $writesMirrors }}
         # Removes mirrors that an earlier release may have written.
         - name: restore
-          image: {{ $p.image.ref | quote }}
+          image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command:
             {{- include "peerd.restoreCommand" $containerd | nindent 12 }}
@@ -97,10 +121,9 @@ spec:
           volumeMounts:
             {{- include "peerd.mirrorMounts" (dict "paths" $containerd "readOnly" false) | nindent 12 }}
         {{- end }}
-      {{- end }}
       containers:
         - name: peerd
-          image: {{ $p.image.ref | quote }}
+          image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command: [peerd]
           args:
@@ -130,22 +153,30 @@ spec:
             {{- with $p.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          # peerd needs 2 to 4 seconds to start; each probe before that would add a warning event to the pod. A large cache takes longer.
+          # The pod is ready as soon as this returns. There is no readiness probe: no Service depends on it, and it would fail, with a
+          # warning event, whenever a pod ends.
           startupProbe:
-            {{- include "peerd.probe" (dict "path" "/healthz" "address" $p.addresses.metrics) | nindent 12 }}
-            initialDelaySeconds: 6
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 150
+            exec:
+              command:
+                - python3
+                - -IS
+                - -c
+                - {{ .Files.Get "files/started.py" | quote }}
+                - {{ regexReplaceAll ":[0-9]+$" $p.addresses.metrics "" | trimAll "[]" | quote }}
+                - {{ include "peerd.port" $p.addresses.metrics | quote }}
+            periodSeconds: 1
+            timeoutSeconds: 100
+            failureThreshold: 3
           livenessProbe:
-            {{- include "peerd.probe" (dict "path" "/healthz" "address" $p.addresses.metrics) | nindent 12 }}
+            httpGet:
+              path: /healthz
+              port: {{ include "peerd.port" $p.addresses.metrics }}
+              {{- with include "peerd.host" $p.addresses.metrics }}
+              host: {{ . | quote }}
+              {{- end }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe:
-            {{- include "peerd.probe" (dict "path" "/readyz" "address" $p.addresses.metrics) | nindent 12 }}
-            periodSeconds: 5
-            timeoutSeconds: 5
           {{- with $p.resources }}
           resources:
             {{- toYaml . | nindent 12 }}
@@ -180,7 +211,7 @@ spec:
               mountPath: /var/lib/peerd
             - name: tmp
               mountPath: /tmp
-            {{- include "peerd.mirrorMounts" (dict "paths" $containerd "readOnly" (not $p.configureMirrors)) | nindent 12 }}
+            {{- include "peerd.mirrorMounts" (dict "paths" $containerd "readOnly" (not $writesMirrors) "ownFolder" $ownFolder) | nindent 12 }}
             {{- with $containerd.contentDir }}
             - name: containerd-content
               mountPath: {{ . }}
@@ -248,6 +279,12 @@ spec:
         - name: tmp
           emptyDir: {}
         {{- include "peerd.mirrorVolumes" $containerd | trim | nindent 8 }}
+        {{- if and $ownFolder (not (has $ownFolder (include "peerd.namedMirrorFolders" $containerd | fromYamlArray))) }}
+        - name: usual-mirror-files
+          hostPath:
+            path: {{ $ownFolder }}
+            type: DirectoryOrCreate
+        {{- end }}
         {{- with $containerd.contentDir }}
         - name: containerd-content
           hostPath:

@@ -1,7 +1,8 @@
+{{- if dig "create" true .Values.peerd.serviceAccount }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "peerd.fullname" . | quote }}
+  name: {{ include "peerd.serviceAccount" . | quote }}
   namespace: {{ include "peerd.namespace" . | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
@@ -9,6 +10,7 @@ metadata:
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
+{{- end }}
 ---
 # To report events on its own pod, and to read that pod's uid.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -39,10 +41,10 @@ roleRef:
   name: {{ include "peerd.fullname" . | quote }}
 subjects:
   - kind: ServiceAccount
-    name: {{ include "peerd.fullname" . | quote }}
+    name: {{ include "peerd.serviceAccount" . | quote }}
     namespace: {{ include "peerd.namespace" . | quote }}
 ---
-# To read the zone of its node.
+# To read the zone and the taints of its node.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -66,5 +68,5 @@ roleRef:
   name: {{ include "peerd.fullname" . }}-nodes
 subjects:
   - kind: ServiceAccount
-    name: {{ include "peerd.fullname" . | quote }}
+    name: {{ include "peerd.serviceAccount" . | quote }}
     namespace: {{ include "peerd.namespace" . | quote }}

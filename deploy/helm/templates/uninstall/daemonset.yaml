@@ -18,16 +18,16 @@ spec:
   template:
     metadata:
       labels:
-        app: peerd-restore
+        {{- include "peerd.merged" (dict "chart" "app: peerd-restore" "user" $p.commonLabels) | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 0
-      {{- include "peerd.scheduling" $p | trim | nindent 6 }}
+      {{- include "peerd.schedulingOnEachNode" . | trim | nindent 6 }}
       # A pod is ready when these have succeeded.
       initContainers:
         - name: restore
-          image: {{ $p.image.ref | quote }}
+          image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command:
             {{- include "peerd.restoreCommand" $containerd | nindent 12 }}
@@ -37,7 +37,7 @@ spec:
             {{- include "peerd.mirrorMounts" (dict "paths" $containerd "readOnly" false) | nindent 12 }}
         {{- if $deleteCache }}
         - name: delete-cache
-          image: {{ $p.image.ref | quote }}
+          image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command: [find, /var/lib/peerd, -mindepth, "1", -delete]
           securityContext:
@@ -48,7 +48,7 @@ spec:
         {{- end }}
       containers:
         - name: done
-          image: {{ $p.image.ref | quote }}
+          image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command: [sleep, infinity]
           securityContext:

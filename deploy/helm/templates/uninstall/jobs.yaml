@@ -28,7 +28,7 @@ spec:
   template:
     metadata:
       labels:
-        app: peerd-uninstall
+        {{- include "peerd.merged" (dict "chart" "app: peerd-uninstall" "user" $p.commonLabels) | nindent 8 }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ $name | quote }}
@@ -42,7 +42,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: {{ .step | quote }}
-          image: {{ $p.image.ref | quote }}
+          image: {{ include "peerd.image" .root | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command:
             - python3

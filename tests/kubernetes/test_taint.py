@@ -1,0 +1,125 @@
+"""The startup taint: when it is removed, by which requests, and what else the chart's accounts may do to Nodes."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+
+import pytest
+
+from app.kubernetes import api as api_module
+from app.kubernetes.api import ApiServer
+from app.kubernetes.lifecycle import Facts
+from app.kubernetes.overdue import release
+from app.kubernetes.pod import Pod
+from app.kubernetes.taint import MIRROR_SECONDS, PEERS_SECONDS, is_due
+from tests.helm.chart import render
+from tests.helm.cluster import becomes_true
+from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
+from tests.kubernetes.kube_apiserver import KubeApiserver
+
+Server = FakeApiServer | KubeApiserver
+KEY = "example.com/peerd"
+
+
+def api_of(server: Server, folder: Path) -> ApiServer:
+    account = server.account(folder / "account")
+    return ApiServer(account.environ, Pod("peerd", NAMESPACE, None, "own"), account=account.folder)
+
+
+def add_node(server: Server, name: str, *taints: str) -> None:
+    server.add_node(name, {"pool": "a"})
+    server.set_taints(name, *taints)
+
+
+@pytest.mark.parametrize(
+    ("alive", "exchanged", "fault", "seconds"),
+    [
+        pytest.param("ab", "ab", None, 0, id="knows what all others have"),
+        pytest.param("ab", "a", None, PEERS_SECONDS, id="one node has not answered"),
+        pytest.param("", "", None, PEERS_SECONDS, id="alone"),
+        pytest.param("ab", "ab", "config_path is not set", MIRROR_SECONDS, id="containerd does not ask"),
+    ],
+)
+def test_time_until_removal(alive: str, exchanged: str, fault: str | None, seconds: float) -> None:
+    facts = Facts(frozenset(alive), frozenset(exchanged), 0, fault)
+    assert next(waited for waited in range(300) if is_due(facts, serving_seconds=waited)) == seconds
+
+
+def test_only_the_named_taint_is_removed(server: Server, tmp_path: Path) -> None:
+    add_node(server, "new", "gpu", KEY, f"{KEY}-other")
+    api = api_of(server, tmp_path)
+    assert [api.remove_taint("new", KEY), api.remove_taint("new", KEY)] == [True, False]
+    assert server.taints("new") == ["gpu", f"{KEY}-other"]
+
+
+def test_taint_that_is_added_meanwhile_stays(
+    fake_server: FakeApiServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_node(fake_server, "new", KEY)
+    answer = fake_server.answer
+
+    def change_first(method: str, *request: Any) -> tuple[int, dict[str, Any]]:
+        if method == "PATCH":
+            fake_server.set_taints("new", KEY, "gpu")
+        return answer(method, *request)
+
+    monkeypatch.setattr(fake_server, "answer", change_first)
+    with pytest.raises(LookupError, match="409"):
+        api_of(fake_server, tmp_path).remove_taint("new", KEY)
+    assert fake_server.taints("new") == [KEY, "gpu"]
+
+
+def test_overdue_nodes_are_released(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(api_module, "NODES_PER_PAGE", 2)
+    names = [f"stuck-{number}" for number in range(5)]
+    for name in names:
+        add_node(server, name, KEY, "gpu")
+    api, now = api_of(server, tmp_path), datetime.now(UTC)
+    assert release(api, KEY, joined_before=now - timedelta(minutes=5))
+    assert [server.taints(name) for name in names] == [[KEY, "gpu"]] * 5
+    assert release(api, KEY, joined_before=now + timedelta(minutes=5))
+    assert [server.taints(name) for name in names] == [["gpu"]] * 5
+
+
+def test_refused_release_is_a_failure(fake_server: FakeApiServer, tmp_path: Path) -> None:
+    add_node(fake_server, "stuck", KEY)
+    fake_server.faults.forbidden = {("patch", "nodes")}
+    assert not release(api_of(fake_server, tmp_path), KEY, joined_before=datetime.max.replace(tzinfo=UTC))
+
+
+def test_policy_allows_only_the_removal(kube_apiserver: KubeApiserver) -> None:
+    for document in render({"peerd": {"startupTaint": {"key": KEY}}}, "--kube-version=1.30.0"):
+        if document["kind"].startswith(("ClusterRole", "ValidatingAdmissionPolicy")):
+            kube_apiserver.create(document)
+    for name in ("own", "other"):
+        add_node(kube_apiserver, name, KEY, "gpu")
+
+    def may(account: str, node: str, patch: dict[str, Any]) -> bool:
+        user = {
+            "Impersonate-User": f"system:serviceaccount:{NAMESPACE}:{account}",
+            "Impersonate-Extra-authentication.kubernetes.io%2Fnode-name": "own",
+        }
+        try:
+            kube_apiserver.patch_node(f"{node}?dryRun=All", patch, user)
+        except HTTPError as refusal:
+            refusal.close()
+            return False
+        return True
+
+    gpu = {"key": "gpu", "effect": "NoSchedule"}
+    removal = {"spec": {"taints": [gpu]}}
+    assert becomes_true(lambda: may("peerd", "own", removal) and not may("peerd", "other", removal))
+    assert may("peerd-startup-taint", "other", removal)
+    for account in ("peerd", "peerd-startup-taint"):
+        for patch in (
+            {"spec": {"taints": []}},
+            {"spec": {"taints": [gpu, {"key": "more", "effect": "NoExecute"}]}},
+            {"spec": {"taints": [gpu], "unschedulable": True}},
+            {**removal, "metadata": {"labels": {"pool": "b"}}},
+            {**removal, "metadata": {"labels": None}},
+            {**removal, "metadata": {"annotations": {"a": "b"}}},
+        ):
+            assert not may(account, "own", patch), patch
+    kube_apiserver.set_taints("own", KEY)
+    assert may("peerd", "own", {"spec": {"taints": []}}), "the last taint"
