@@ -9,8 +9,7 @@ import pytest
 import yaml
 
 from app import __version__
-from app.cli import main
-from app.kubernetes import overdue
+from app.cli import main, overdue
 from tests.helm.api_server import ApiServer, Key
 from tests.helm.chart import (
     CHART,

@@ -7,10 +7,10 @@ from urllib.error import HTTPError
 
 import pytest
 
+from app.cli.overdue import release
 from app.kubernetes import api as api_module
 from app.kubernetes.api import ApiServer
 from app.kubernetes.lifecycle import Facts
-from app.kubernetes.overdue import release
 from app.kubernetes.pod import Pod
 from app.kubernetes.taint import MIRROR_SECONDS, PEERS_SECONDS, is_due
 from tests.helm.chart import render

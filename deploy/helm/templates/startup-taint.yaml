@@ -135,7 +135,7 @@ spec:
             - name: overdue
               image: {{ include "peerd.image" $ | quote }}
               imagePullPolicy: {{ $p.image.pullPolicy }}
-              command: [python3, -m, app.kubernetes.overdue, {{ $key | quote }}, {{ $seconds | quote }}]
+              command: [python3, -m, app.cli.overdue, {{ $key | quote }}, {{ $seconds | quote }}]
               resources:
                 requests:
                   cpu: 50m

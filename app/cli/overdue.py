@@ -1,6 +1,6 @@
 """Removes the startup taint from nodes on which peerd did not start. The chart's CronJob runs it on another node.
 
-python3 -m app.kubernetes.overdue KEY SECONDS
+python3 -m app.cli.overdue KEY SECONDS
 """
 
 import os
