@@ -1,4 +1,4 @@
-"""A new peerd process takes over while clients read: overlaybd, which fails after four attempts, and a slow client of the old process."""
+"""A new peerd process takes over while clients read: overlaybd, which stalls after four attempts, and a slow client of the old process."""
 
 import json
 import os

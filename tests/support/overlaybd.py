@@ -1,4 +1,7 @@
-"""Reads files like overlaybd: first one byte, to get the size from Content-Range, and then ranges, with up to four attempts within milliseconds."""
+"""Reads files like overlaybd: first one byte, to get the size from Content-Range, and then ranges, with up to four attempts within milliseconds.
+
+After these, overlaybd itself retries with growing pauses, while the container stalls.
+"""
 
 import time
 
@@ -9,7 +12,7 @@ PAUSE_SECONDS = 0.001
 
 
 class ReadFailed(Exception):
-    """All attempts failed. A container would get an I/O error."""
+    """All attempts failed. A container would stall."""
 
 
 class RemoteFile:
