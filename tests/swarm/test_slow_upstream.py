@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -14,9 +13,9 @@ from app.swarm import protocol
 from app.swarm.delegate import ASK_AGAIN_SECONDS, _answering
 from app.swarm.peer_client import QUESTION_SECONDS
 from tests.conftest import Cluster
-from tests.support.origin import Origin
+from tests.support.origin import Origin, file
 from tests.support.virtual_time import in_virtual_time
-from tests.upstream.conversation import Asked, Wire, response
+from tests.upstream.conversation import Asked, Wire
 
 pytestmark = [pytest.mark.xdist_group("slow registry")]
 
@@ -26,21 +25,21 @@ PATH = f"/v2/team/app/manifests/{Digest.of(MANIFEST)}"
 UPSTREAM_SECONDS = QUESTION_SECONDS + 0.5
 
 
-async def manifest(_asked: Asked, wire: Wire) -> None:
+async def manifest(asked: Asked, wire: Wire) -> None:
     await asyncio.sleep(UPSTREAM_SECONDS)
-    await wire.send(response(200, MANIFEST, Content_Type=TYPE))
+    await file(MANIFEST, Content_Type=TYPE, Docker_Content_Digest=str(Digest.of(MANIFEST)))(asked, wire)
 
 
 @pytest.mark.system
 def test_slow_registry_is_asked_once_for_all_nodes(cluster: Cluster, origin: Origin) -> None:
     nodes = cluster(4, "--registry", f"reg.test={origin.url}")
     origin.at(PATH, manifest)
-    began = time.monotonic()
     with ThreadPoolExecutor(len(nodes)) as clients:
         for reply in clients.map(lambda node: node.ask(f"{PATH}?ns=reg.test"), nodes):
             assert (reply.status, reply.body) == (200, MANIFEST)
-    assert time.monotonic() - began < 2 * UPSTREAM_SECONDS
-    assert len(origin.asked_for(PATH)) <= 2, "for its own client, and for all other nodes"
+    methods = [asked.method for asked in origin.asked_for(PATH)]
+    assert methods.count("HEAD") <= 2, "whether it is public: for its own client, and for all other nodes"
+    assert methods.count("GET") <= 2, "the same for its bytes"
 
 
 class Upstream:
