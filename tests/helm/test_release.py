@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 
 import click
@@ -59,7 +60,7 @@ def check_install(cluster: Cluster) -> None:
     assert daemon_set is not None
     for name, host in cluster.hosts.items():
         for probe in ("startup", "liveness"):
-            assert cluster.probe(name, probe, daemon_set), probe
+            assert becomes_true(partial(cluster.probe, name, probe, daemon_set)), probe
         assert cluster.ask(name, f"http://{host.address}:5004/readyz")[0] == 200
         status = cluster.ask(name, f"{NODE_URL}/api/v1/status")[1]
         assert (status["node"]["name"], status["node"]["membership"]) == (name, "serf")

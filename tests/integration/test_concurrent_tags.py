@@ -21,6 +21,9 @@ NODES = 5
 ASKED_MAX = 2
 """The tag's home asks upstream once for its own client, and once for all other nodes."""
 
+AS_CONTAINERD = {"Cache-Control": "max-stale=0"}
+"""For other clients, each node that has waited for a second also probes the registry, to find out whether it is down."""
+
 TYPE = "application/vnd.oci.image.manifest.v1+json"
 MANIFEST = json.dumps({"schemaVersion": 2, "mediaType": TYPE, "layers": []}).encode()
 DIGEST = str(Digest.of(MANIFEST, "sha256"))
@@ -46,7 +49,7 @@ def asked_for(tag: str, nodes: Sequence[Node], origin: Origin) -> int:
     path = f"/v2/{REPOSITORY}/manifests/{tag}"
     origin.at(path, manifest)
     with ThreadPoolExecutor(len(nodes)) as clients:
-        for reply in clients.map(lambda node: node.ask(f"{path}?ns={REGISTRY}"), nodes):
+        for reply in clients.map(lambda node: node.ask(f"{path}?ns={REGISTRY}", headers=AS_CONTAINERD), nodes):
             assert (reply.status, reply.body) == (200, MANIFEST)
     return len(origin.asked_for(path))
 
