@@ -172,7 +172,7 @@ def test_pull_from_peer_with_each_configuration(
     assert installed.exit_code == 0, installed.output
 
     from_registry, from_peers = fleet.registry.sent(image), uploaded_bytes(fleet)
-    containerd_log, node_log = len(containerd.log()), len(machine.node.program.log.read_text())
+    containerd_log = len(containerd.log())
     assert pull_image(containerd.socket, name, USER, PASSWORD) == str(image.config)
     assert machine.has(image)
     assert fleet.registry.sent(image) == from_registry
@@ -181,7 +181,7 @@ def test_pull_from_peer_with_each_configuration(
     # The configuration is effective, and peerd interprets it like containerd.
     log_line = "using client.Pull()" if configuration.is_local else "using transfer service"
     assert log_line in containerd.log()[containerd_log:]
-    requests = machine.node.program.log.read_text()[node_log:]
+    requests = "\n".join(line for line in containerd.log()[containerd_log:].splitlines() if 'msg="do request"' in line)
     assert all((requests.count(f"/blobs/{layer}") > 1) == configuration.is_parallel for layer in image.layers)
     config = read_config(containerd.config, containerd.programs.release)
     assert config.is_joined == (len(config.config_path) > 1 and not configuration.is_local)
