@@ -141,8 +141,13 @@ class Fill:
         known = self.entry.checksum(self.index) if self.entry.verified else None
         return [known] if known else []
 
+    @property
+    def missing_bytes(self) -> int:
+        """0 also for a chunk that is not done, if its source failed after the last byte."""
+        return self.span.stop - self.position
+
     def remaining(self) -> ByteRange:
-        """The range that is still missing."""
+        """The range of the `missing_bytes`, of which there must be some."""
         return ByteRange(self.position, self.span.stop)
 
     def complete(self, sink: "FillSink") -> bytes:
@@ -153,10 +158,8 @@ class Fill:
             SourceLied: the checksum is wrong, or an untrusted source named none. Bytes that were not released are
                 discarded.
         """
-        if self.position != self.span.stop:
-            raise SourceUnavailable(
-                f"ended {self.span.stop - self.position} bytes before the end of chunk {self.index}"
-            )
+        if self.missing_bytes:
+            raise SourceUnavailable(f"ended {self.missing_bytes} bytes before the end of chunk {self.index}")
         checksum = self._hash.digest()
         # The whole may have been verified since the sink was created.
         expected = [*sink.expected, *self._proved()]

@@ -279,7 +279,7 @@ class Flights:
         """Wait until the rest of a chunk may be requested. Returns a run that has taken it over meanwhile (`_claim`)."""
         self._queued[fill] = None
         try:
-            await limit.hold(len(fill.remaining()), fill.want)
+            await limit.hold(fill.missing_bytes, fill.want)
             return self._queued[fill]
         finally:
             del self._queued[fill]
@@ -300,7 +300,7 @@ class Flights:
         sink, start, began = fill.sink(offer), fill.position, self._cache.clock()
         try:
             try:
-                if fill.position < fill.span.stop:
+                if fill.missing_bytes:
                     await offer.fetch(fill.remaining(), sink)
                     self._tally.source_answered(offer.kind, sink.received, self._cache.clock() - began)
             finally:

@@ -51,6 +51,16 @@ async def test_concurrent_readers_share_one_fetch_per_chunk(tmp_path: Path) -> N
         await core.assert_nothing_is_left_behind()
 
 
+async def test_chunk_is_cached_if_upstream_fails_after_its_last_byte(tmp_path: Path) -> None:
+    data = DATA[:CHUNK]
+    upstream = FakeSource(data, [Conduct(dies), Conduct(good)])
+    async with heart(tmp_path, [upstream]) as core:
+        content, entry = core.content(data, digest=Digest.of(data))
+        assert await core.read(content, entry) == data
+        assert entry.whole
+        assert len(upstream.fetched) == 1
+
+
 def is_not_ready(conduct, data, span, sink) -> None:
     raise NotNow("another node may have it by now")
 
