@@ -37,7 +37,7 @@ from app.errors import (
 )
 from app.fetching.fill import Fill, FillSink
 from app.fetching.limit import Limit, Limits, no_limits
-from app.fetching.sequential import AHEAD_CHUNKS, SequentialRun
+from app.fetching.sequential import AHEAD_CHUNKS, Stream
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +94,7 @@ class Flights:
         limits: Limits | None = None,
     ) -> None:
         self._limits = limits or no_limits(tasks)
-        self._queued: dict[Fill, SequentialRun | None] = {}
+        self._queued: dict[Fill, Stream | None] = {}
         self._cache = cache
         self._asker = asker
         self._tasks = tasks
@@ -103,7 +103,7 @@ class Flights:
         self._fills: dict[tuple[Entry, int], Fill] = {}
         self._pending: dict[Entry, int] = {}
         self._aside: OrderedDict[tuple[Entry, int], Fill] = OrderedDict()
-        self._runs: dict[Entry, list[SequentialRun]] = {}
+        self._streams: dict[Entry, list[Stream]] = {}
         self._suspects: dict[ContentKey, float] = {}
         self._on_committed = on_committed
         self._on_changed = on_changed
@@ -199,8 +199,8 @@ class Flights:
         """A number that grows whenever anything of this entry is received, or waits for a limit."""
         fills = (fill for (of, _), fill in self._fills.items() if of is entry)
         under_way = sum(fill.position - fill.span.start + fill.want.ticks for fill in fills)
-        runs = sum(run.urgency.ticks for run in self._runs.get(entry, ()))
-        return entry.held_bytes + entry.dropped_bytes + under_way + runs
+        streams = sum(stream.urgency.ticks for stream in self._streams.get(entry, ()))
+        return entry.held_bytes + entry.dropped_bytes + under_way + streams
 
     def progress(self, entry: Entry) -> int:
         """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.
@@ -232,20 +232,20 @@ class Flights:
             if not (suspect and offer.kind is SourceKind.PEER):
                 yield offer
 
-    async def _drive(self, content: Content, fill: Fill, run: SequentialRun | None = None) -> None:
-        """Try one offer after another until the chunk is complete. With a `run`, wait for that first."""
+    async def _drive(self, content: Content, fill: Fill, stream: Stream | None = None) -> None:
+        """Try one offer after another until the chunk is complete. With a `stream`, wait for that first."""
         problems: list[PeerdError] = []
         try:
-            run = run or await self._wait_for_download(content, fill)
-            if run is not None:
+            stream = stream or await self._wait_for_download(content, fill)
+            if stream is not None:
                 try:
-                    await run.reach(fill)
+                    await stream.reach(fill)
                 except PeerdError as error:
                     problems.append(without_frames(error))
                 else:
                     return
             # A client that is sending the first bytes of the chunk does not wait now, but needs the rest, unless it has left.
-            is_needed = run is None or fill.waiting or (fill.want.awaited and fill.entry.readers)
+            is_needed = stream is None or fill.waiting or (fill.want.awaited and fill.entry.readers)
             for offer in self._offers(content, fill) if is_needed else ():
                 try:
                     await self._attempt(offer, content, fill)
@@ -266,7 +266,7 @@ class Flights:
             self._limits.release(fill.want)
             self._ended(fill)
 
-    async def _wait_for_download(self, content: Content, fill: Fill) -> SequentialRun | None:
+    async def _wait_for_download(self, content: Content, fill: Fill) -> Stream | None:
         """`_wait_for` the download limit, unless the chunk is on this node. Its best source may change meanwhile."""
         if self._limits.download.rate is None:
             return None
@@ -275,8 +275,8 @@ class Flights:
             return None
         return await self._wait_for(self._limits.download, fill)
 
-    async def _wait_for(self, limit: Limit, fill: Fill) -> SequentialRun | None:
-        """Wait until the rest of a chunk may be requested. Returns a run that has taken it over meanwhile (`_claim`)."""
+    async def _wait_for(self, limit: Limit, fill: Fill) -> Stream | None:
+        """Wait until the rest of a chunk may be requested. Returns a stream that has taken it over meanwhile (`_claim`)."""
         self._queued[fill] = None
         try:
             await limit.hold(fill.missing_bytes, fill.want)
@@ -294,8 +294,8 @@ class Flights:
     async def _attempt(self, offer: Offer, content: Content, fill: Fill) -> None:
         """Fetch the missing bytes of a chunk from one offer, and cache the chunk."""
         is_upstream = offer.kind is SourceKind.UPSTREAM
-        if is_upstream and (run := await self._wait_for(self._limits.upstream, fill)) is not None:
-            await run.reach(fill)
+        if is_upstream and (stream := await self._wait_for(self._limits.upstream, fill)) is not None:
+            await stream.reach(fill)
             return
         sink, start, began = fill.sink(offer), fill.position, self._cache.clock()
         try:
@@ -311,8 +311,8 @@ class Flights:
             self._land(content, fill, sink)
         except RangesUnsupported:
             sink.close()
-            self._limits.release(fill.want)  # The run waits for the limits itself.
-            await self._run(offer, content, fill).reach(fill)
+            self._limits.release(fill.want)  # The stream waits for the limits itself.
+            await self._stream(offer, content, fill).reach(fill)
         except SourceLied as error:
             log.warning("%s: chunk %d of %s: %s", offer.name, fill.index, content.key, error)
             raise
@@ -355,59 +355,59 @@ class Flights:
         if fill is not None and self.aside(fill.entry, fill.index) is fill:  # It may have been fetched again since.
             del self._aside[fill.entry, fill.index]
 
-    # Sequential runs, for sources that cannot send ranges
+    # Streams, for sources that cannot send ranges
 
-    def _run(self, offer: Offer, content: Content, fill: Fill) -> SequentialRun:
-        """A run through this source that has not passed the chunk yet; starts one if needed."""
+    def _stream(self, offer: Offer, content: Content, fill: Fill) -> Stream:
+        """A stream from this source that has not passed the chunk yet; starts one if needed."""
         entry = fill.entry
-        runs = self._runs.setdefault(entry, [])
-        for run in runs:
-            if run.source == offer.name and run.want(fill.index):
-                return run
-        for run in runs:
-            if run.idle:
-                run.stop()
-        run = SequentialRun(
+        streams = self._streams.setdefault(entry, [])
+        for stream in streams:
+            if stream.source == offer.name and stream.want(fill.index):
+                return stream
+        for stream in streams:
+            if stream.idle:
+                stream.stop()
+        stream = Stream(
             entry,
             offer,
             limits=self._limits,
             ahead=self._cache.chunks_ahead(AHEAD_CHUNKS),
-            claim=lambda run, index: self._claim(content, run, index),
-            land=lambda fill, sink: self._land_from_run(content, fill, sink),
+            claim=lambda stream, index: self._claim(content, stream, index),
+            land=lambda fill, sink: self._land_from_stream(content, fill, sink),
             received=lambda kind, start, count: self._came_in(content, kind, start, count),
         )
-        run.want(fill.index)
-        runs.append(run)
-        self._tasks.create_task(self._drive_run(run), name=f"run {content.key}")
-        return run
+        stream.want(fill.index)
+        streams.append(stream)
+        self._tasks.create_task(self._drive_stream(stream), name=f"stream {content.key}")
+        return stream
 
-    async def _drive_run(self, run: SequentialRun) -> None:
+    async def _drive_stream(self, stream: Stream) -> None:
         try:
-            await run.drive()
+            await stream.drive()
         finally:
-            runs = self._runs[run.entry]
-            runs.remove(run)
-            if not runs:
-                del self._runs[run.entry]
+            streams = self._streams[stream.entry]
+            streams.remove(stream)
+            if not streams:
+                del self._streams[stream.entry]
 
-    def _claim(self, content: Content, run: SequentialRun, index: int) -> Fill | None:
-        """The fill for the next chunk of a run, or None if the chunk is cached or another source is fetching it."""
-        entry = run.entry
+    def _claim(self, content: Content, stream: Stream, index: int) -> Fill | None:
+        """The fill for the next chunk of a stream, or None if the chunk is cached or another source is fetching it."""
+        entry = stream.entry
         if entry.has(index):
             return None
         fill = self._fills.get((entry, index))
         if fill is None:
             fill = self._begin(content, entry, index, Want(awaited=False))
-            self._tasks.create_task(self._drive(content, fill, run), name=f"pass {content.key} {index}")
+            self._tasks.create_task(self._drive(content, fill, stream), name=f"pass {content.key} {index}")
             return fill
-        # If the run skipped a chunk that waits for a limit, another run would have to start from the beginning.
+        # If the stream skipped a chunk that waits for a limit, another stream would have to start from the beginning.
         if fill in self._queued and self._queued[fill] is None:
-            self._queued[fill] = run
+            self._queued[fill] = stream
             self._limits.release(fill.want)
             return fill
-        return fill if run.awaits(fill) else None
+        return fill if stream.awaits(fill) else None
 
-    def _land_from_run(self, content: Content, fill: Fill, sink: FillSink) -> None:
+    def _land_from_stream(self, content: Content, fill: Fill, sink: FillSink) -> None:
         try:
             self._land(content, fill, sink)
         finally:

@@ -1,10 +1,10 @@
-"""One run through a file whose source can only send it from the beginning.
+"""A stream: one response with a whole file, from a source that can only send it from the beginning.
 
 An upstream that ignores `Range` would send the whole file again for each chunk. So one request fills all chunks, and
-clients wait until it reaches theirs. The run stays within a limited distance ahead of the furthest reader, so that a
+clients wait until it reaches theirs. The stream stays within a limited distance ahead of the furthest reader, so that a
 file larger than the cache does not evict chunks that are still to be read. It ends a while after the last client has left.
 
-The run does not write to the cache itself. It takes over the fill of each chunk, or skips the chunk if another source
+The stream does not write to the cache itself. It takes over the fill of each chunk, or skips the chunk if another source
 is filling it.
 """
 
@@ -28,20 +28,20 @@ log = logging.getLogger(__name__)
 Arguments = TypeVarTuple("Arguments")
 
 AHEAD_CHUNKS = 32
-"""How far the run may be ahead of the furthest chunk that a client waits for."""
+"""How far the stream may be ahead of the furthest chunk that a client waits for."""
 
 PATIENCE_SECONDS = 15.0
-"""How long the run waits for a client to need more, before it closes its connection. It waits longer for clients that still read the file,
-because another run would receive all of it again from the beginning."""
+"""How long the stream waits for a client to need more, before it closes its connection. It waits longer for clients that still read the file,
+because another stream would receive all of it again from the beginning."""
 
 LOOP_SECONDS = 15.0
-"""If the event loop does not respond within this time, the run ends: the loop may have ended too."""
+"""If the event loop does not respond within this time, the stream ends: the loop may have ended too."""
 
 
-class SequentialRun:
+class Stream:
     """Fills an entry from its first chunk on. It is a `Sink`, and one thread writes to it.
 
-    `claim` returns the fill of a chunk to the run, or None to skip the chunk. `land` caches a completed chunk; it
+    `claim` returns the fill of a chunk to the stream, or None to skip the chunk. `land` caches a completed chunk; it
     raises SourceLied if the chunk is wrong. `received` is called with the source, position and number of received
     bytes. All three are called on the event loop. The bytes are received within `limits`.
     """
@@ -53,7 +53,7 @@ class SequentialRun:
         *,
         limits: Limits,
         ahead: int = AHEAD_CHUNKS,
-        claim: Callable[["SequentialRun", int], Fill | None],
+        claim: Callable[["Stream", int], Fill | None],
         land: Callable[[Fill, FillSink], None],
         received: Callable[[SourceKind, int, int], None],
     ) -> None:
@@ -79,13 +79,13 @@ class SequentialRun:
 
     def __repr__(self) -> str:
         state = "ended" if self.ended else "idle" if self.idle else "running"
-        return f"<SequentialRun {self.entry.meta.key} before chunk {self.next_chunk} {state}>"
+        return f"<Stream {self.entry.meta.key} before chunk {self.next_chunk} {state}>"
 
     # On the event loop
 
     @property
     def idle(self) -> bool:
-        """Whether the run waits because no client needs more.
+        """Whether the stream waits because no client needs more.
 
         False as soon as one does, even if the thread has not resumed yet.
         """
@@ -93,7 +93,7 @@ class SequentialRun:
         return before is not None and before >= self._wanted + self._ahead
 
     def want(self, index: int) -> bool:
-        """A client needs chunk `index`. Returns whether the run will still reach it."""
+        """A client needs chunk `index`. Returns whether the stream will still reach it."""
         with self._more_wanted:
             if self.ended or index < self.next_chunk:
                 return False
@@ -104,7 +104,7 @@ class SequentialRun:
     async def reach(self, fill: Fill) -> None:
         """Wait until the chunk of `fill` is complete.
 
-        Raises PeerdError if the run ends or passes the chunk without filling it.
+        Raises PeerdError if the stream ends or passes the chunk without filling it.
         """
         self._awaited.add(fill)
         try:
@@ -112,17 +112,17 @@ class SequentialRun:
                 if self.error is not None:
                     raise anew(self.error)
                 if self.ended or (fill.index < self.next_chunk and not self._is_current(fill)):
-                    raise SourceUnavailable(f"the run through {self.entry.meta.key} did not fill chunk {fill.index}")
+                    raise SourceUnavailable(f"the stream of {self.entry.meta.key} did not fill chunk {fill.index}")
                 await asyncio.shield(self._changed)
         finally:
             self._awaited.discard(fill)
 
     def awaits(self, fill: Fill) -> bool:
-        """Whether the fetch of this chunk waits for the run."""
+        """Whether the fetch of this chunk waits for the stream."""
         return fill in self._awaited
 
     def stop(self) -> None:
-        """End the run."""
+        """End the stream."""
         with self._more_wanted:
             self.ended = True
             self._more_wanted.notify()
@@ -136,7 +136,7 @@ class SequentialRun:
         except Abandoned:
             self.error = SourceUnavailable("no client needed more")
         except BaseException:
-            self.error = Unobtainable("the run was aborted")
+            self.error = Unobtainable("the stream was aborted")
             raise
         finally:
             self.stop()
@@ -172,7 +172,7 @@ class SequentialRun:
     # Called by the thread of the offer
 
     def expect_checksum(self, checksum: bytes) -> None:
-        """Ignored: a checksum is for one chunk, and the run covers many."""
+        """Ignored: a checksum is for one chunk, and the stream covers many."""
 
     def write(self, data: bytes | memoryview) -> None:
         """Take the next bytes, which may span several chunks."""

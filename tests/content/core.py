@@ -119,7 +119,7 @@ class Heart:
         await self.settled()
         assert len(self.flights) == 0
         assert not self.flights._pending
-        assert not self.flights._runs
+        assert not self.flights._streams
         for entry in self.cache:
             assert entry.readers == 0
             assert not entry._pins, entry
