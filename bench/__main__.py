@@ -29,11 +29,12 @@ PAGE = HERE.parent / "docs" / "benchmarks.md"
 LINES = {
     "memory": "peak memory of a node while it serves a large file",
     "dataplane": "throughput with hot and cold caches, compared with nginx and Go's net/http",
+    "topspeed": "one cold node that reads a large blob from a peer and from upstream",
     "consent": "cost of a remembered permission to read a private blob, compared with no check",
     "gossip": "index and replication, simulated with 1,000 and 3,000 members",
     "node": "memory and idle CPU time of a node in a cluster of 3,000",
     "swarm": "simulated flash crowds of 100 to 3,000 nodes",
-    "containerd": "a warm pull through peerd, compared with one from the registry",
+    "containerd": "a rolling update through peerd, compared with pulls from the registry",
     "overlaybd": "a scan and random reads through /blobs, compared with nginx",
     "models": "eight real nodes that load a model of 1 GiB at the same moment",
     "flashcrowd": "eight real nodes that pull the same image at the same time",
@@ -54,7 +55,7 @@ SECONDS_MAX = 3600
 OF_A_WHOLE = {
     "gossip": ("--up-to", "1000", "--without", "busy"),
     "swarm": ("--up-to", "1000"),
-    "containerd": ("--size", "512"),
+    "containerd": ("--link", "1000"),
     "models": ("--size", "256"),
 }
 """Options that shorten the longest benchmarks when all are run."""

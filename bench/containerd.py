@@ -1,12 +1,12 @@
-"""Compares a warm pull of a 1 GiB image through peerd, with the image on one peer, with a pull from the registry.
+"""Compares a rolling update through peerd with pulls from the registry: nodes pull and unpack the same image, one after another.
 
-Uses real containerd, docker-registry and nodes, each in a separate network namespace, with mutual TLS between peers. Both kinds of
-pulls use links of the same speed, alternately. Each image is unpacked, and removed before the next pull. The column `registry/peerd`
-shows how many times faster the pull through peerd is.
-`python -m bench.containerd --link 1000 --rounds 3`; exits with 1 if the ratio of the first link misses its goal.
+Uses real containerd, docker-registry and nodes, each in a separate network namespace, with mutual TLS between peers. The first node gets
+the image from the registry, and the others from peers. Each round has an update without a mirror and one through peerd, over the same links.
+`python -m bench.containerd --link 1000 --rounds 3`; exits with 1 if a node on the first link misses its goal.
 """
 
 import argparse
+import os
 import statistics
 import sys
 import tempfile
@@ -17,56 +17,71 @@ from tests.containerd.oci import OciImage, image_of, random_layer
 
 LAYERS = 8
 MIB = 1 << 20
-RATIO_MIN = 0.9
-"""Minimum speed relative to the registry: on a link that is slower than the machine, a peer is as fast as the registry."""
+COPIES_MAX = 1.05
+MULTIPLE_MAX = 1.1
+"""How many times as long as without a mirror a node may take, on a link that is slower than the machine."""
 
 
 def main() -> int:
     """Measure and print the table; returns 1 if the goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
-        "--link", type=int, action="append", help="upload limit of each host in Mbit/s; 0 means no limit"
+        "--link", type=int, action="append", help="link speed of each host in Mbit/s, in both directions; 0 is no limit"
     )
-    parser.add_argument("--rounds", type=int, default=3, help="pulls per kind and link; the result is the median")
-    parser.add_argument("--size", type=int, default=1024, help="image size in MiB")
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=3, help="updates per kind and link; the result is the median")
+    parser.add_argument("--size", type=int, default=512, help="image size in MiB")
     arguments = parser.parse_args()
-    links = arguments.link or [1000, 0]
     size = arguments.size * MIB // LAYERS
     image = image_of([random_layer(f"bench/{number}", size) for number in range(LAYERS)], label="bench")
     print(
-        f"pull and unpack an image of {arguments.size} MiB in {LAYERS} layers; median of {arguments.rounds} and all values, in seconds"
+        f"an image of {arguments.size} MiB in {LAYERS} layers; median of {arguments.rounds} and all values, in seconds"
     )
-    print(f"{'link':>14}  {'from the registry':>22}  {'through peerd':>22}  registry/peerd")
-    with tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder, running_fleet(Path(folder), 2) as fleet:
-        name = fleet.registry.publish(image, "bench/app")
-        fleet.machines[0].pull(name)
-        fleet.wait_until_told()
-        ratios = [compare(fleet, image, name, link, arguments.rounds) for link in links]
-    return 0 if ratios[0] >= RATIO_MIN else 1
+    print(f"{'link':>14}  node  {'from the registry':>22}  {'through peerd':>22}  peerd/registry")
+    multiples = []
+    for link in arguments.link or [1000, 0]:
+        with (
+            tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder,
+            running_fleet(Path(folder), arguments.nodes) as fleet,
+        ):
+            multiples.append(compare(fleet, image, link, arguments.rounds))
+    met = multiples[0] <= MULTIPLE_MAX
+    print(f"each node on the first link: goal at most {MULTIPLE_MAX}: {'met' if met else 'MISSED'}")
+    return 0 if met else 1
 
 
-def compare(fleet: Fleet, image: OciImage, name: str, link_mbit_per_s: int, rounds: int) -> float:
-    """Measure one link and print its line."""
-    peer, puller = fleet.machines
-    for host in (peer.host, fleet.registry.host):
-        if link_mbit_per_s:
-            host.limit(link_mbit_per_s)
-        else:
-            host.unlimit()
+def compare(fleet: Fleet, image: OciImage, link_mbit_per_s: int, rounds: int) -> float:
+    """Measure one link and print a line for each node; returns the largest ratio."""
+    name = fleet.registry.publish(image, "bench/app")
+    if link_mbit_per_s:
+        for host in (fleet.registry.host, *(machine.host for machine in fleet.machines)):
+            host.limit(link_mbit_per_s, both_ways=True)
     direct, through = [], []
     for _ in range(rounds):
-        direct.append(puller.pull(name, mirrored=False))
-        puller.forget()
-        sent, uploaded = fleet.registry.sent(image), peer.node.metric("peerd_uploaded_bytes_total")
-        through.append(puller.pull(name))
-        layers = sum(len(image.blobs[layer]) for layer in image.layers)
-        if fleet.registry.sent(image) != sent or peer.node.metric("peerd_uploaded_bytes_total") - uploaded < layers:
-            raise SystemExit("some of the image did not come from the peer")
-        puller.forget()
-    ratio = statistics.median(direct) / statistics.median(through)
+        direct.append(update(fleet, name, mirrored=False))
+        sent = fleet.registry.sent(image)
+        through.append(update(fleet, name, mirrored=True))
+        if fleet.registry.sent(image) - sent > sum(map(len, image.blobs.values())) * COPIES_MAX:
+            raise SystemExit("some of the image did not come from a peer")
     link = f"{link_mbit_per_s} Mbit/s" if link_mbit_per_s else "no limit"
-    print(f"{link:>14}  {formatted(direct):>22}  {formatted(through):>22}  {ratio:.2f}", flush=True)
-    return ratio
+    multiples = []
+    for node in range(len(fleet.machines)):
+        without, with_peerd = [one[node] for one in direct], [one[node] for one in through]
+        multiples.append(statistics.median(with_peerd) / statistics.median(without))
+        times = f"{formatted(without):>22}  {formatted(with_peerd):>22}"
+        print(f"{link:>14}  {node + 1:4}  {times}  {multiples[-1]:.2f}", flush=True)
+    return max(multiples)
+
+
+def update(fleet: Fleet, name: str, *, mirrored: bool) -> list[float]:
+    """Pull an image on one machine after another, and remove it from all; returns the seconds of each pull."""
+    seconds = []
+    for machine in fleet.machines:
+        os.sync()  # No pull includes the write-back of an earlier one.
+        seconds.append(machine.pull(name, mirrored=mirrored))
+        fleet.wait_until_told()
+    fleet.forget()
+    return seconds
 
 
 def formatted(seconds: list[float]) -> str:

@@ -98,6 +98,12 @@ def cpu_seconds(*pids: int) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
+def written_bytes(pid: int) -> int:
+    """Return the bytes that a process has written to files, except those that it deleted before they reached the disk."""
+    counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(counters["write_bytes"]) - int(counters["cancelled_write_bytes"])
+
+
 def peak_mib(pid: int) -> float:
     """Return the peak resident memory."""
     return _status_kib(pid, "VmHWM") / 1024

@@ -50,10 +50,10 @@ def running_hosted_nodes(
 
 def _started(folder: Path, name: str, host: Host, options: Sequence[str], program: Path | None) -> HostedNode:
     command = host.command(
+        *("env", "PEERD_CACHE_MIN_FREE=0"),  # Not an option, which older versions would refuse.
         # The console script of this interpreter's environment, independent of PATH.
         str(program or Path(sys.executable).with_name("peerd")),
         "serve",
-        *("--cache-min-free", "0"),
         *("--node-name", name),
         *("--advertise-host", host.address),
         *("--cache-dir", str(folder / name)),

@@ -1,0 +1,198 @@
+"""Measures the top speed of one cold node: a client reads one blob through it, over links without a limit.
+
+    python -m bench.topspeed [peer upstream distant] [--size 1024] [--rounds 3] [--against FILE]
+
+peer      from a node that has the blob, over mutual TLS
+upstream  from nginx with TLS
+distant   the same with a round trip of 50 ms
+
+Each measurement has new nodes, each in a separate network namespace. A line shows the medians of the rounds. The sender is the peer or
+nginx, and `requests` counts its responses with bytes of the blob. `disk` is what the receiver wrote to files and did not delete before the
+kernel's write-back, per byte pulled. `--against` measures another version of peerd in turn with this one. Exits with 1 if the receiver's
+peak memory exceeds its goal.
+"""
+
+import argparse
+import hashlib
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.client import Load, load
+from bench.dataplane import MIB, iter_once, make_file, prepare_memory
+from bench.long_link import long_link
+from bench.servers import cpu_seconds, peak_mib, running_nginx, written_bytes
+from tests.containerd.fleet import REGISTRY_NAME, HostedNode, certificates
+from tests.containerd.network import Host, network
+from tests.support.hosted import running_hosted_nodes
+from tests.support.nodes import wait_until_agreed
+
+CASES = {
+    "peer": "from a peer over mutual TLS",
+    "upstream": "from upstream over TLS",
+    "distant": "from upstream over TLS, round trip 50 ms",
+}
+ROUND_TRIP_SECONDS = 0.05
+MEMORY_MIB_MAX = 130
+UPSTREAM_PORT = 8443
+SETTLE_SECONDS = 1.0
+"""Work that a node does after the client's last byte counts too."""
+
+SERVER = """
+server {{
+    listen {port} ssl; ssl_certificate {certs}/upstream.crt; ssl_certificate_key {certs}/upstream.key;
+    ssl_protocols TLSv1.3; access_log {log} combined;
+}}
+"""
+
+
+class Result(NamedTuple):
+    """One line of the table. CPU times are in seconds per GiB, and `disk` in bytes per byte."""
+
+    mib_per_second: float
+    receiver_cpu: float
+    sender_cpu: float
+    both_cpu: float
+    peak_mib: float
+    requests: float
+    disk: float
+
+
+COLUMNS = ("MiB/s", "receiver s/GiB", "sender s/GiB", "both s/GiB", "peak MiB", "requests", "disk")
+DECIMALS = (0, 2, 2, 2, 0, 0, 2)
+
+
+@dataclass(frozen=True)
+class World:
+    """The hosts, and upstream's folder with a blob of `size` bytes at the request path `path`."""
+
+    receiver: Host
+    peer: Host
+    upstream: Host
+    folder: Path
+    path: str
+    size: int
+
+    @property
+    def log(self) -> Path:
+        """The access log of upstream."""
+        return self.folder / "access.log"
+
+    def upstream_requests(self) -> int:
+        """Return how often upstream has sent bytes of the blob."""
+        return self.log.read_text().count(f'"GET {self.path}')
+
+    def pull(self, node: HostedNode) -> Load:
+        """Read the blob through a node."""
+        requests = iter_once([(f"{self.path}?ns={REGISTRY_NAME}", {})])
+        return node.machine.inside(lambda: load(node.http_port, requests, connections=1))
+
+
+def main() -> int:
+    """Measure and print; returns 1 if the goal is missed."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="cases to run (default: all)")
+    parser.add_argument("--size", type=int, default=1024, help="size of the blob in MiB")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    arguments = parser.parse_args()
+    programs = {"peerd": None} | ({"other version": arguments.against} if arguments.against else {})
+    print(f"one blob of {arguments.size} MiB; medians of {arguments.rounds}, CPU time in s/GiB")
+    print(f"  {'':14}{''.join(f'{column:>{_width(column)}}' for column in COLUMNS)}")
+    peak = 0.0
+    with new_world(arguments.size * MIB) as world:
+        for case in arguments.cases or CASES:
+            results: dict[str, list[Result]] = {name: [] for name in programs}
+            for _ in range(arguments.rounds):
+                for name, program in programs.items():
+                    results[name].append(measure(world, case, program))
+            report(CASES[case], results)
+            peak = max(peak, median_of(results["peerd"]).peak_mib)
+    print(f"peak memory: goal at most {MEMORY_MIB_MAX} MiB: {'met' if peak <= MEMORY_MIB_MAX else 'MISSED'}")
+    return 0 if peak <= MEMORY_MIB_MAX else 1
+
+
+@contextmanager
+def new_world(size: int) -> Iterator[World]:
+    """Create the network and a blob of random bytes for this block."""
+    with tempfile.TemporaryDirectory(prefix="peerd-bench-") as name, network() as net:
+        files = Path(name, "files")
+        blob = files / "v2" / "bench" / "blobs" / "new"
+        make_file(blob, size)
+        with blob.open("rb") as file:
+            blob = blob.rename(blob.with_name(f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"))
+        yield World(net.host(1), net.host(2), net.host(100), Path(name), f"/{blob.relative_to(files)}", size)
+
+
+def measure(world: World, case: str, program: Path | None) -> Result:
+    """Start upstream and new nodes, and measure one pull."""
+    with tempfile.TemporaryDirectory(prefix="peerd-bench-") as name, ExitStack() as stack:
+        upstream, certs = world.upstream, Path(name, "upstream")
+        if case == "distant":
+            upstream = stack.enter_context(long_link(world.receiver, upstream, ROUND_TRIP_SECONDS))
+        certificates(certs, {"upstream": upstream})
+        server = SERVER.format(port=UPSTREAM_PORT, certs=certs, log=world.log)
+        nginx = upstream.inside(lambda: stack.enter_context(running_nginx(world.folder, UPSTREAM_PORT, server)))
+        hosts = {"receiver": world.receiver} | ({"peer": world.peer} if case == "peer" else {})
+        options = ["--registry", f"{REGISTRY_NAME}=https://{upstream.address}:{UPSTREAM_PORT}"]
+        options += ["--upstream-ca", str(certs / "ca.crt"), "--cache-size", f"{2 * world.size // MIB + 1024}MiB"]
+        nodes = stack.enter_context(running_hosted_nodes(Path(name), hosts, *options, program=program))
+        receiver, peer = nodes["receiver"], nodes.get("peer")
+        if peer:
+            world.pull(peer)
+            wait_until_agreed([receiver, peer])
+        prepare_memory(world.folder)
+
+        pid, sender = receiver.program.pid, peer.program.pid if peer else nginx.pid
+
+        def counters() -> tuple[float, ...]:
+            return cpu_seconds(pid), cpu_seconds(sender), world.upstream_requests(), written_bytes(pid)
+
+        before = counters()
+        pulled = world.pull(receiver)
+        time.sleep(SETTLE_SECONDS)
+        receiver_cpu, sender_cpu, requests, written = (new - old for new, old in zip(counters(), before, strict=True))
+        if peer:
+            if receiver.metric("peerd_received_bytes_total", source="peer") < world.size:
+                raise SystemExit("some of the blob did not come from the peer")
+            requests = receiver.metric("peerd_peer_response_speed_mib_per_second_count")
+        cpu = [seconds / world.size * (1 << 30) for seconds in (receiver_cpu, sender_cpu)]
+        return Result(
+            pulled.gib_per_second * 1024, cpu[0], cpu[1], sum(cpu), peak_mib(pid), requests, written / world.size
+        )
+
+
+def median_of(rounds: Sequence[Result]) -> Result:
+    """Return the median of each column."""
+    return Result(*map(statistics.median, zip(*rounds, strict=True)))
+
+
+def report(title: str, results: dict[str, list[Result]]) -> None:
+    """Print the medians and all speeds of each version, and the ratios of the first version to the second."""
+    print(f"{title}:")
+    for name, rounds in results.items():
+        speeds = " ".join(f"{one.mib_per_second:.0f}" for one in rounds)
+        print(f"{_line(name, median_of(rounds), DECIMALS)}  ({speeds} MiB/s)", flush=True)
+    ours, *others = map(median_of, results.values())
+    for other in others:
+        ratios = [one / its if its else float("nan") for one, its in zip(ours, other, strict=True)]
+        print(_line("peerd/it", ratios, [2] * len(ratios)), flush=True)
+
+
+def _line(name: str, values: Sequence[float], decimals: Sequence[int]) -> str:
+    cells = zip(values, COLUMNS, decimals, strict=True)
+    return f"  {name:14}" + "".join(f"{value:{_width(column)}.{places}f}" for value, column, places in cells)
+
+
+def _width(column: str) -> int:
+    return len(column) + 2
+
+
+if __name__ == "__main__":
+    sys.exit(main())
