@@ -43,6 +43,7 @@ check: lint  ## Run lint and the unit tests, which need no root, no network and 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests
 	scripts/test_requirements.sh
 	scripts/go_programs.sh containerd crane oras
+	scripts/conda_programs.sh ollama
 	$(MAKE) lint check-generated
 	$(PYTEST) $(TESTS)
 

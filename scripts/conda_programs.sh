@@ -1,0 +1,43 @@
+#!/bin/sh
+# conda_programs.sh ollama …: installs programs for the tests from conda-forge, and prints their folders. They are installed once and
+# cached. If that is impossible, the script prints the reason and no folder, and still succeeds.
+set -eu
+
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/peerd-tests
+
+# NAME=VERSION=BUILD. The builds for GPUs have gigabytes.
+package() {
+    case $1 in
+        ollama) echo "ollama=0.24.0=cpu*" ;;
+        *)
+            echo "$0: unknown program $1" >&2
+            return 1
+            ;;
+    esac
+}
+
+install() {
+    command -v micromamba >/dev/null || {
+        echo "micromamba is not installed" >&2
+        return 1
+    }
+    mkdir -p "$cache" || return 1
+    # Other test processes wait here. An environment cannot be renamed, so a file marks it as complete.
+    exec 9>"$1.lock"
+    flock 9
+    [ ! -f "$1/.complete" ] || return 0
+    echo "Installing $2 into $1" >&2
+    rm -rf "$1"
+    timeout 600 micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "$2" >&2 || return 1
+    touch "$1/.complete"
+}
+
+for name in "$@"; do
+    wanted=$(package "$name")
+    folder=$cache/$name-$(echo "$wanted" | cut -d = -f 2)
+    if [ -f "$folder/.complete" ] || install "$folder" "$wanted"; then
+        echo "$folder/bin"
+    else
+        echo "Tests that need $name are skipped" >&2
+    fi
+done
