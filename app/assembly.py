@@ -28,6 +28,7 @@ from app.fetching.paced import PacedUpstream
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
+from app.fetching.runs import InRuns
 from app.hub.hub import Hub, open_hubs
 from app.observability.copies import NAMES, Copies
 from app.observability.metrics import Metrics
@@ -274,7 +275,7 @@ def _core(
     keeper: Keeper = schedule
     peers = _peers(gossip, client, threads, metrics, download) if gossip else None
     catalogues: list[Catalogue] = [store] if peers is None else [store, peers]
-    asker: Asker = InOrder([shared, upstream])
+    asker: Asker = InOrder([shared, InRuns(upstream)])
     delegate: NameDelegate | Nobody = Nobody()
     leases, announce, witnesses = Leases(), None, None
     if peers is not None:

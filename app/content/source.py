@@ -5,6 +5,7 @@ offer uses network or disk: it writes the bytes of a range to a sink, in order. 
 an offer fails, it continues with the next one at the same byte.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -83,6 +84,35 @@ class Sink(Protocol):
         """Set the checksum (`hashing`, 32 bytes) of the whole chunk that contains the range; call it before `write`."""
 
 
+class RunSink(ABC):
+    """A sink for a chunk that can also take the chunks after it, as one *run* (`app.fetching.runs`).
+
+    An offer that wants to send them calls `extend` on the event loop, just before its request. It may end at any chunk
+    after the first, and sets a checksum for each chunk that it sends, in order.
+    """
+
+    @abstractmethod
+    def extend(self) -> range:
+        """Add the following chunks that are needed and not being fetched, and return their numbers."""
+
+    @abstractmethod
+    def shorten(self, added: int) -> None:
+        """Keep only this many of the added chunks."""
+
+    @property
+    @abstractmethod
+    def span(self) -> ByteRange:
+        """The bytes that were missing at the start, to the end of the last chunk."""
+
+    @abstractmethod
+    def write(self, data: bytes | memoryview) -> None:
+        """See `Sink`."""
+
+    @abstractmethod
+    def expect_checksum(self, checksum: bytes) -> None:
+        """See `Sink`."""
+
+
 class Abandoned(Exception):
     """The bytes are not needed any more."""
 
@@ -153,12 +183,14 @@ class Want:
             received.
         asked_for: whether another node has asked for the chunk, and relies on this fetch.
         ticks: grows while the fetch waits for a limit, which counts as progress.
+        until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
     """
 
     awaited: bool
     elsewhere: int = 0
     asked_for: bool = False
     ticks: int = 0
+    until: int = 0
 
     @property
     def is_urgent(self) -> bool:

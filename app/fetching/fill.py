@@ -188,6 +188,8 @@ class Fill:
         Frees the disk space that was reserved for it, because the cache does not count it, unless another fetch has
         cached the chunk meanwhile.
         """
+        if self.done:  # Its run has failed at a later chunk.
+            return
         self.error = error
         if self._has_reserved and not self.entry.has(self.index):
             # A thread may still be writing (`sequential`), and its bytes must not be erased. If the disk fails here,
@@ -290,13 +292,7 @@ class FillSink:
         self._fill = fill
         self._clock = clock
         self._shown = clock()
-        self._start = fill.position
         self._closed = False
-
-    @property
-    def received(self) -> int:
-        """Number of bytes received from this offer."""
-        return self._fill.position - self._start
 
     def expect_checksum(self, checksum: bytes) -> None:
         """Set the expected checksum of the whole chunk."""

@@ -10,6 +10,7 @@ cluster's limit before each request to upstream, and keeps its lease, because no
 
 import asyncio
 import logging
+import time
 import weakref
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -35,6 +36,7 @@ from app.errors import (
     anew,
     without_frames,
 )
+from app.fetching import runs
 from app.fetching.fill import Fill, FillSink
 from app.fetching.limit import Limit, Limits, no_limits
 from app.fetching.sequential import AHEAD_CHUNKS, Stream
@@ -101,9 +103,11 @@ class Flights:
         self._tally = tally
         self._from_upstream = from_upstream
         self._fills: dict[tuple[Entry, int], Fill] = {}
+        self._drives: dict[Fill, asyncio.Task[None]] = {}
         self._pending: dict[Entry, int] = {}
         self._aside: OrderedDict[tuple[Entry, int], Fill] = OrderedDict()
         self._streams: dict[Entry, list[Stream]] = {}
+        self._run_lengths: weakref.WeakKeyDictionary[Entry, int] = weakref.WeakKeyDictionary()
         self._suspects: dict[ContentKey, float] = {}
         self._on_committed = on_committed
         self._on_changed = on_changed
@@ -111,10 +115,10 @@ class Flights:
     def __len__(self) -> int:
         return len(self._fills)
 
-    def join(self, content: Content, entry: Entry, index: int, *, awaited: bool = True) -> Fill:
+    def join(self, content: Content, entry: Entry, index: int, *, awaited: bool = True, until: int = 0) -> Fill:
         """The fetch of chunk `index`, started if there is none.
 
-        It becomes more urgent if `awaited`: a client waits for it.
+        It becomes more urgent if `awaited`: a client waits for it. See `Want` for `until`.
         """
         known = self._fills.get((entry, index))
         if known is not None:
@@ -122,9 +126,22 @@ class Flights:
             return known
         if (aside := self.aside(entry, index)) is not None:
             return aside
-        fill = self._begin(content, entry, index, Want(awaited))
-        self._tasks.create_task(self._drive(content, fill), name=f"fetch {content.key} {index}")
+        fill = self._begin(content, entry, index, Want(awaited, until=until))
+        self._drives[fill] = self._tasks.create_task(self._drive(content, fill), name=f"fetch {content.key} {index}")
         return fill
+
+    async def run_ended(self, fill: Fill) -> None:
+        """Wait for the end of a fetch, and of the run that it leads."""
+        if (drive := self._drives.get(fill)) is not None:
+            await asyncio.wait([drive])
+        await fill.ended()
+
+    def run_length(self, entry: Entry) -> int:
+        """How many chunks the next request for this entry may have.
+
+        0 if the last source allowed no run at all, which usually means that other nodes fetch the blob too.
+        """
+        return self._run_lengths.get(entry, 0)
 
     def aside(self, entry: Entry, index: int) -> Fill | None:
         """A recently received chunk that the disk refused, if there is one."""
@@ -221,9 +238,7 @@ class Flights:
         return self._suspects.get(key, self._cache.clock()) > self._cache.clock()
 
     def _offers(self, content: Content, fill: Fill) -> Iterator[Offer]:
-        # Nothing would verify chunks from peers if containerd deleted its blob before the checksums were known.
-        is_lost = fill.entry.verified and fill.entry.checksum(fill.index) is None
-        suspect = is_lost or self.is_suspect(content.key)
+        suspect = _is_lost(fill.entry, fill.index) or self.is_suspect(content.key)
         attempts = 0
         for offer in self._asker.offers(content, fill.index, fill.want):
             attempts += offer.kind is SourceKind.UPSTREAM
@@ -254,7 +269,7 @@ class Flights:
                     problems.append(without_frames(error))
                     if isinstance(error, ContentChanged | NotNow):
                         break
-                else:
+                if fill.done:
                     return
             fill.fail(await self._told(problems, content, fill.index))
         except NotNow as error:
@@ -263,6 +278,7 @@ class Flights:
             fill.fail(Unobtainable(f"the fetch of chunk {fill.index} of {content.key} was aborted"))
             raise
         finally:
+            self._drives.pop(fill, None)
             self._limits.release(fill.want)
             self._ended(fill)
 
@@ -292,32 +308,77 @@ class Flights:
         return error
 
     async def _attempt(self, offer: Offer, content: Content, fill: Fill) -> None:
-        """Fetch the missing bytes of a chunk from one offer, and cache the chunk."""
+        """Fetch the missing bytes of a chunk from one offer, with the next chunks if it sends a run, and cache them."""
         is_upstream = offer.kind is SourceKind.UPSTREAM
         if is_upstream and (stream := await self._wait_for(self._limits.upstream, fill)) is not None:
             await stream.reach(fill)
             return
-        sink, start, began = fill.sink(offer), fill.position, self._cache.clock()
         try:
-            try:
-                if fill.missing_bytes:
-                    await offer.fetch(fill.remaining(), sink)
-                    self._tally.source_answered(offer.kind, sink.received, self._cache.clock() - began)
-            finally:
-                self._came_in(content, offer.kind, start, sink.received)
-                if is_upstream:  # `Peers` charges what other nodes send, because only it sees hedged requests.
-                    self._limits.charge_upstream(sink.received)
-                    self._limits.upstream.release(fill.want)
-            self._land(content, fill, sink)
+            if fill.missing_bytes:
+                await self._fetch_run(offer, content, fill)
+            if not fill.done:
+                self._land(content, fill, fill.sink(offer))
         except RangesUnsupported:
-            sink.close()
             self._limits.release(fill.want)  # The stream waits for the limits itself.
             await self._stream(offer, content, fill).reach(fill)
         except SourceLied as error:
-            log.warning("%s: chunk %d of %s: %s", offer.name, fill.index, content.key, error)
+            log.warning("%s: %s: %s", offer.name, content.key, error)
             raise
+
+    async def _fetch_run(self, offer: Offer, content: Content, first: Fill) -> None:
+        start, began = first.position, self._cache.clock()
+        run = runs.Run(
+            first,
+            offer,
+            claim=lambda: self._claim_run(content, first),
+            land=lambda fill, sink: self._land(content, fill, sink),
+            give_back=self._give_back,
+        )
+        try:
+            await offer.fetch(first.remaining(), run)
+            self._tally.source_answered(offer.kind, run.received, self._cache.clock() - began)
         finally:
-            sink.close()
+            run.stop()
+            self._came_in(content, offer.kind, start, run.received)
+            if run.is_corrupt:
+                self._tally.was_corrupt(offer.kind)
+            if offer.kind is SourceKind.UPSTREAM:  # `Peers` charges what nodes send: only it sees hedged requests.
+                self._limits.charge_upstream(run.received)
+                self._limits.upstream.release(first.want)
+            self._size_next_run(first, run)
+            run.settle()
+
+    def _claim_run(self, content: Content, first: Fill) -> list[Fill]:
+        """Begin the fills of the chunks that may follow `first` in one request."""
+        entry = first.entry
+        stop = min(first.want.until, first.index + self.run_length(entry), entry.meta.chunks)
+        added: list[Fill] = []
+        for index in range(first.index + 1, stop):
+            is_known = entry.has(index) or (entry, index) in self._fills or (entry, index) in self._aside
+            if is_known or index in entry.begun or _is_lost(entry, index):
+                break
+            added.append(self._begin(content, entry, index, Want(awaited=False)))
+        return added
+
+    def _give_back(self, fill: Fill) -> None:
+        """End a fill that its run did not complete. Whoever needs the chunk fetches it again."""
+        fill.fail(NotNow(f"the run ended before chunk {fill.index}"))
+        self._ended(fill)
+
+    def _size_next_run(self, first: Fill, run: runs.Run) -> None:
+        entry = first.entry
+        if run.extended_at is None and not run.completed:
+            return  # Such as a home that granted a lease.
+        # If the disk refuses chunks, those of a run would displace each other in memory before they are read.
+        if run.extended_at is None or not run.completed or not first.kept:
+            self._run_lengths.pop(entry, None)
+            return
+        chunk_size = entry.meta.chunk_size
+        self._run_lengths[entry] = min(
+            runs.next_length(run.completed, time.monotonic() - run.extended_at),
+            max(1, int(min(runs.BYTES_MAX, chunk_size + self._limits.overdraft()) // chunk_size)),
+            max(1, self._cache.chunks_ahead(runs.AT_ONCE * runs.CHUNKS_MAX) // runs.AT_ONCE),
+        )
 
     def _came_in(self, content: Content, kind: SourceKind, start: int, count: int) -> None:
         """Count the bytes that one source sent, from `start` on."""
@@ -412,6 +473,11 @@ class Flights:
             self._land(content, fill, sink)
         finally:
             sink.close()
+
+
+def _is_lost(entry: Entry, index: int) -> bool:
+    """Whether nothing would verify this chunk from a peer: containerd deleted its blob before the checksums were known."""
+    return entry.verified and entry.checksum(index) is None
 
 
 def _most_telling(problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:

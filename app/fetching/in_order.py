@@ -21,7 +21,12 @@ class InOrder:
 
     def choose(self, content: Content, wanted: int, first: int) -> int:  # noqa: ARG002
         """The next chunk that the client will read; if there is none, the first one."""
-        ahead = wanted >> first
-        if ahead:
-            return first + (ahead & -ahead).bit_length() - 1
-        return (wanted & -wanted).bit_length() - 1
+        return next_in_order(wanted, first)
+
+
+def next_in_order(wanted: int, first: int) -> int:
+    """The lowest set bit of `wanted` from bit `first` on; if there is none, the lowest of all."""
+    ahead = wanted >> first
+    if ahead:
+        return first + (ahead & -ahead).bit_length() - 1
+    return (wanted & -wanted).bit_length() - 1

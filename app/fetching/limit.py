@@ -6,6 +6,7 @@ then *releases* its hold: a refused request costs nothing, and a repeated one co
 """
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -21,6 +22,9 @@ BATCH_SECONDS = 0.05
 """Time for several fetches is booked together up to this length, because a booking may take a round trip."""
 
 BOOKING_SECONDS_MAX = 10.0
+
+OVERDRAFT_SECONDS = 0.02
+"""A run holds only the bytes of its first chunk, and later fetches wait for those of the others. These may take this time."""
 
 CREDIT_SECONDS = 1.0
 """How long bytes that were booked but not needed are kept for the next fetch."""
@@ -156,6 +160,13 @@ class Limits:
 
     download: Limit
     upstream: Limit
+
+    def overdraft(self) -> float:
+        """How many bytes a run may receive in addition to those that it holds."""
+        return (
+            min(math.inf if one.rate is None else one.rate for one in (self.download, self.upstream))
+            * OVERDRAFT_SECONDS
+        )
 
     def charge_upstream(self, count: int) -> None:
         """`count` bytes were received from upstream."""

@@ -4,18 +4,25 @@ Each file is prefetched only once at a time, and all files share a limit of a fe
 file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues for a
 while after the last reader has left. It stops when the file is complete, when the cache has no room for it, when a
 chunk cannot be obtained, or when nobody has read the file for a while.
+
+If a client reads the whole file and no other node fetches it, it is fetched in runs, in the client's order. Otherwise
+the `Asker` chooses single chunks: nodes need different ones to exchange, and a client that reads here and there must
+not wait for the end of a run.
 """
 
 import asyncio
 import logging
 import weakref
+from dataclasses import dataclass
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.source import Asker, Content
 from app.errors import NotNow
+from app.fetching.fill import Fill
 from app.fetching.flights import Flights, Unwatched
+from app.fetching.in_order import next_in_order
 from app.fetching.slots import Slots
 
 log = logging.getLogger(__name__)
@@ -45,6 +52,21 @@ def busy_seconds(put_back: int) -> float:
     return min(BUSY_SECONDS * (1 << min(put_back, 10)), BUSY_SECONDS_MAX)
 
 
+@dataclass(slots=True)
+class _Plan:
+    """The prefetching of one file.
+
+    Attributes:
+        first: the chunk at which the latest read began.
+        whole: whether a client has asked for all the rest.
+        in_runs: a bit set of the chunks that runs in flight are meant to have. A run takes them only when it has a source.
+    """
+
+    first: int
+    whole: bool
+    in_runs: int = 0
+
+
 class Prefetcher:
     """Runs a limited number of fetches in the background."""
 
@@ -56,7 +78,7 @@ class Prefetcher:
         self._enabled = enabled
         self._slots = Slots(CHUNKS_AT_ONCE)
         self._begun = 0
-        self._under_way: dict[Entry, int] = {}
+        self._under_way: dict[Entry, _Plan] = {}
         self._stopped_at: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
 
     def read(self, content: Content, entry: Entry, first: int, *, whole: bool) -> bool:
@@ -64,8 +86,8 @@ class Prefetcher:
 
         Returns whether the entry is being prefetched.
         """
-        if entry in self._under_way:
-            self._under_way[entry] = first
+        if (plan := self._under_way.get(entry)) is not None:
+            plan.first, plan.whole = first, plan.whole or whole
             return True
         if not (self._enabled or whole) or not self._fits(entry) or entry.whole or entry.folder is None:
             return False
@@ -74,7 +96,7 @@ class Prefetcher:
         stopped_at = self._stopped_at.get(entry)
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
             return False
-        self._under_way[entry] = first
+        self._under_way[entry] = _Plan(first, whole)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -98,18 +120,29 @@ class Prefetcher:
                 if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.
                     self._stopped_at[entry] = self._cache.clock()
                     return
-                index = self._asker.choose(content, wanted, self._under_way[entry])
-                fill = self._flights.join(content, entry, index, awaited=False)
-                await fill.ended()
+                fill = await self._fetch_next(content, entry, wanted)
             if isinstance(fill.error, NotNow) and not isinstance(fill.error, Unwatched):
                 await asyncio.sleep(busy_seconds(put_back))
                 put_back += 1
                 continue
             put_back = 0
             if fill.error is not None or not fill.kept:
-                log.info("stopped prefetching %s at chunk %d: %s", content.key, index, fill.error or "not cached")
+                log.info("stopped prefetching %s at chunk %d: %s", content.key, fill.index, fill.error or "not cached")
                 self._stopped_at[entry] = self._cache.clock()
                 return
+
+    async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
+        plan, length = self._under_way[entry], self._flights.run_length(entry)
+        if plan.whole and length:
+            index = next_in_order(wanted & ~plan.in_runs or wanted, plan.first)
+        else:
+            index, length = self._asker.choose(content, wanted, plan.first), 1
+        fill = self._flights.join(content, entry, index, awaited=False, until=index + length)
+        run = ((1 << length) - 1) << index & ~plan.in_runs
+        plan.in_runs |= run
+        await self._flights.run_ended(fill)
+        plan.in_runs &= ~run
+        return fill
 
     def _fits(self, entry: Entry) -> bool:
         return entry.meta.size <= self._cache.limit * QUOTA_SHARE_MAX

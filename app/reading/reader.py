@@ -26,7 +26,7 @@ from app.fetching.replaced import Replaced
 log = logging.getLogger(__name__)
 
 AHEAD_CHUNKS = 4
-"""How many chunks are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
+"""How many chunks or runs are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
 
 RUN_CHUNKS = 64
 """How many chunks one slice has at most. A slow client keeps all of them from being evicted."""
@@ -78,7 +78,7 @@ class Reading:
                 if entry.disagreements != disagreements:
                     raise DigestMismatch(f"a chunk of {content.key} changed while a client was reading")
                 held_back = None
-            self._look_ahead(index, min(index + ahead, stop_chunk))
+            self._look_ahead(index, ahead, stop_chunk)
             if await reader.cache.check(entry, index):
                 # At least the chunk that was just checked, even if its check expires before `run` looks at it.
                 run_stop = max(index + 1, reader.run(entry, index, stop_chunk if held_back is None else held_back))
@@ -122,10 +122,14 @@ class Reading:
             return None
         return entry.meta.chunks - 1
 
-    def _look_ahead(self, index: int, stop_chunk: int) -> None:
-        for ahead in range(index, stop_chunk):
-            if not self.entry.has(ahead):
-                self._reader.flights.join(self.content, self.entry, ahead)
+    def _look_ahead(self, index: int, requests: int, stop_chunk: int) -> None:
+        """Fetch chunk `index`, and the first chunks of the next runs, with at most this many requests."""
+        flights = self._reader.flights
+        length = flights.run_length(self.entry) or 1
+        start = index - index % length
+        for first in (index, *range(start + length, min(start + requests * length, stop_chunk), length)):
+            if not self.entry.has(first):
+                flights.join(self.content, self.entry, first, until=stop_chunk)
 
 
 class Reader:

@@ -4,12 +4,16 @@ Only complete chunks can be passed on, so a few fast uploads spread data faster 
 with the names of nodes that recently received the same chunk.
 """
 
+import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 
 SENDING_AT_ONCE = 8
 """Number of concurrent uploads, or half of `--max-uploads` if that is more. With fewer, the link idles if receivers are slow; with more,
 each chunk is complete later, and is passed on later."""
+
+CROWDED_SECONDS = 1.0
+"""For this time after it has declined a request, a node sends single chunks: a run would keep a place from others."""
 
 ALTERNATES_MAX = 4
 RECEIVERS_KEPT_MAX = 8
@@ -38,6 +42,7 @@ class Admission:
         self._clock = clock
         self._allowance = rate_max or 0.0
         self._allowance_at = clock()
+        self._declined_at = -math.inf
         self._sending: Counter[tuple[str, int]] = Counter()
         self._receivers: OrderedDict[tuple[str, int], tuple[str, ...]] = OrderedDict()
 
@@ -45,13 +50,17 @@ class Admission:
         """Return whether a chunk of `size` bytes may be uploaded now or queued; if so, it counts until `ended` is called."""
         key = content, chunk
         is_first = key not in self._receivers and not self._sending[key]
-        if self.under_way >= min(self._uploads_max, self.places + (self.places // 2 if is_first else 0)):
-            return False
-        if not self._allows(size):
+        is_full = self.under_way >= min(self._uploads_max, self.places + (self.places // 2 if is_first else 0))
+        if is_full or not self._allows(size):
+            self._declined_at = self._clock()
             return False
         self.under_way += 1
         self._sending[key] += 1
         return True
+
+    def admit_more(self, size: int) -> bool:
+        """Return whether an admitted upload may have a further chunk of `size` bytes."""
+        return self._clock() - self._declined_at >= CROWDED_SECONDS and self._allows(size)
 
     def ended(self, content: str, chunk: int) -> None:
         """The upload has ended, successfully or not."""

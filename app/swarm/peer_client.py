@@ -132,27 +132,34 @@ class PeerClient:
         sink: ChunkSink,
         lease_without: frozenset[str] | None = None,
     ) -> NodeStatus:
-        """Write `span`, all or the last part of `chunk`, to `sink`. With `lease_without`, ask the node as the chunk's home.
+        """Write `span` to `sink`. With `lease_without`, ask the node as the chunk's home.
 
-        The whole chunk is requested even if its beginning is already here, because its checksum covers the whole chunk.
+        `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its checksum covers the
+        whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
 
         Returns what the node reported about itself. Raises Declined, SourceError, and the exceptions of the sink.
         """
         headers = {"Range": f"bytes={chunk.start}-{chunk.stop - 1}"}
+        if span.stop > chunk.stop:
+            headers[protocol.RUN_HEADER] = str(span.stop)
         path, body = protocol.content_path(key), None
         if lease_without is not None:
             path = protocol.lease_path(key)
             body = json.dumps({"without": sorted(lease_without)}).encode()
         with self._answer(member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
-            if response.status != 206 or sent is None or sent.span != chunk:
+            run = sent.span if response.status == 206 and sent is not None else None
+            if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
                 raise SourceLied(f"sent status {response.status} and {sent or 'no valid range'} for {headers['Range']}")
-            checksum = protocol.parse_checksum(response.headers.get(protocol.CHECKSUM_HEADER))
-            if checksum is None:
+            sizes = [min(len(chunk), run.stop - start) for start in range(run.start, run.stop, len(chunk))]
+            checksums = protocol.parse_checksums(response.headers.get(protocol.CHECKSUM_HEADER))
+            if len(checksums) != len(sizes):
                 raise SourceLied("sent no checksum for the chunk")
-            sink.expect_checksum(checksum)
+            for checksum in checksums:
+                sink.expect_checksum(checksum)
             sink.pending = response.pending_bytes
-            _receive(response, len(chunk), span.start - chunk.start, sink)
+            for place, size in enumerate(sizes):
+                _receive(response, size, 0 if place else span.start - chunk.start, sink)
             return _status_in(response)
 
     @contextmanager
@@ -198,7 +205,7 @@ class PeerClient:
 
 
 def _receive(response: Response, size: int, skip: int, sink: ChunkSink) -> None:
-    """Write a body of `size` bytes to the sink, without its first `skip` bytes. Raises SourceUnavailable if it ends early."""
+    """Write the next `size` bytes of a body to the sink, without the first `skip` bytes. Raises SourceUnavailable if it ends early."""
     position = 0
 
     def write(piece: memoryview) -> None:
@@ -220,13 +227,9 @@ def _status_in(response: Response) -> NodeStatus:
     except ValueError:
         chunks = None
     uploads, received = (
-        _count(response.headers.get(name)) for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER)
+        protocol.parse_count(response.headers.get(name)) for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER)
     )
     return NodeStatus(chunks, uploads, received or 0)
-
-
-def _count(header: str | None) -> int | None:
-    return int(header) if header is not None and header.isdecimal() and len(header) < 20 else None
 
 
 def _document(response: Response, path: str, size_max: int = protocol.DOCUMENT_SIZE_MAX) -> bytes:

@@ -5,6 +5,7 @@ of names are handled in `order_routes` and `delegate`.
 """
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
@@ -25,6 +26,7 @@ from app.content.json_text import parsed
 from app.content.key import ContentKey, common_name
 from app.content.names import Name, Resolution
 from app.content.source import SourceKind
+from app.fetching import runs
 from app.fetching.flights import Flights
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
@@ -38,7 +40,10 @@ from app.swarm.leases import Granted, HeldBy, Leases
 log = logging.getLogger(__name__)
 
 _CONTENTS = "/contents/"
-_NODE = protocol.NODE_HEADER.lower().encode()
+_HEADERS = (b"range", protocol.NODE_HEADER.lower().encode(), protocol.RUN_HEADER.lower().encode())
+
+RUN_CHECK_SECONDS = 0.05
+"""A run ends before the chunk that was not hashed within this time, so that the response does not begin late."""
 
 TAKE_SECONDS, TAKE_BYTES = 10.0, 1 << 20
 """A node that does not receive this many bytes within this time is disconnected: it may be gone, and others wait for its place.
@@ -110,11 +115,12 @@ class PeerListener:
             await self._routes(scope, receive, send)
             return
         asked = dict(reversed(scope["headers"]))  # The first header with a name counts, as everywhere.
-        span, asker = (asked.get(name, b"").decode("latin-1") for name in (b"range", _NODE))
+        span, asker, run = (asked.get(name, b"").decode("latin-1") for name in _HEADERS)
+        until = protocol.parse_count(run) or 0
         if what:
-            answer = await self._lease(key, span, asker, Request(scope, receive).stream())
+            answer = await self._lease(key, span, asker, until, Request(scope, receive).stream())
         else:
-            answer = await self._get_chunk(key, span, asker)
+            answer = await self._get_chunk(key, span, asker, until)
         await answer(scope, receive, send)
 
     def _entry(self, key: str) -> Entry | None:
@@ -141,7 +147,7 @@ class PeerListener:
             known = self._store.remembered(name)
         return Response(status_code=404) if known is None else Response(known.to_json(), media_type="application/json")
 
-    async def _get_chunk(self, key: str, range_: str, asker: str) -> "Response | _ChunkAnswer":
+    async def _get_chunk(self, key: str, range_: str, asker: str, until: int) -> "Response | _ChunkAnswer":
         span = _one_range(range_)
         if span is None:
             return Response(status_code=416)
@@ -155,7 +161,7 @@ class PeerListener:
             return Response(status_code=416)
         if not _has(entry, span) and self._is_fetching(entry, span):
             return self._decline(202, entry, span.start)
-        return await self._answer(asker, entry, span)
+        return await self._answer(asker, entry, span, until)
 
     async def _entry_with(self, key: str, span: ByteRange) -> Entry | None:
         """Return the cached entry, or containerd's blob if the entry lacks `span`. Raises TimeoutError while that blob is being hashed."""
@@ -166,7 +172,9 @@ class PeerListener:
             await self._store.vouched(key)
         return await self._store.lend(key, span) or entry
 
-    async def _lease(self, key: str, range_: str, asker: str, body: AsyncIterator[bytes]) -> "Response | _ChunkAnswer":
+    async def _lease(
+        self, key: str, range_: str, asker: str, until: int, body: AsyncIterator[bytes]
+    ) -> "Response | _ChunkAnswer":
         """Handle a request to this node as the chunk's home: send the chunk, grant a lease, or name the lease holder."""
         span = _one_range(range_)
         try:
@@ -183,7 +191,7 @@ class PeerListener:
             return self._decline(503, None, span.start, hashed=key)
         if entry is not None and span.stop <= entry.meta.size:
             if _has(entry, span):
-                return await self._answer(asker, entry, span)
+                return await self._answer(asker, entry, span, until)
             if self._is_fetching(entry, span):
                 return self._decline(202, entry, span.start)
         match self._leases.ask(
@@ -201,18 +209,22 @@ class PeerListener:
     def _is_fetching(self, entry: Entry, span: ByteRange) -> bool:
         return any(self._flights.promise(entry, index) for index in span.chunks(entry.meta.chunk_size))
 
-    async def _answer(self, asker: str, entry: Entry, span: ByteRange) -> "Response | _ChunkAnswer":
-        """Send a chunk that should be here. It is protected from eviction from now until it has been sent (`send`)."""
-        chunks, answer = span.chunks(entry.meta.chunk_size), None
-        entry.pin(chunks.start, chunks.stop)
+    async def _answer(self, asker: str, entry: Entry, span: ByteRange, until: int) -> "Response | _ChunkAnswer":
+        """Send a chunk that should be here, and those after it that end at `until` or before.
+
+        They are protected from eviction from now until they have been sent (`send`).
+        """
+        pinned, answer = _run_in(entry, span, until), None
+        entry.pin(pinned.start, pinned.stop)
         try:
-            answer = await self._promise(asker, entry, span, chunks)
+            answer = await self._promise(asker, entry, span, pinned)
         finally:
             if not isinstance(answer, _ChunkAnswer):
-                entry.unpin(chunks.start, chunks.stop)
+                entry.unpin(pinned.start, pinned.stop)
         return answer
 
-    async def _promise(self, asker: str, entry: Entry, span: ByteRange, chunks: range) -> "Response | _ChunkAnswer":
+    async def _promise(self, asker: str, entry: Entry, span: ByteRange, pinned: range) -> "Response | _ChunkAnswer":
+        chunks = span.chunks(entry.meta.chunk_size)
         name = common_name(entry.meta.key.text)
         try:
             async with asyncio.timeout(COMING_SECONDS):
@@ -227,26 +239,40 @@ class PeerListener:
         if not self._admission.admit(name, chunks.start, len(span)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         try:
-            part = Slice(entry.file(), span.start, len(span), SourceKind.CACHE)
-            checksum = entry.checksum(chunks.start)
+            file, checksum = entry.file(), entry.checksum(chunks.start)
             if span != entry.span(chunks.start):  # The other node uses another chunk size.
-                checksum = await self._threads.disk(hash_of, part.file.fileno(), span)
+                checksum = await self._threads.disk(hash_of, file.fileno(), span)
             if checksum is None:
                 raise FileNotFoundError(f"chunk {chunks.start} of {entry.meta.key} was evicted")
+            checksums = [checksum, *await self._admit_more(entry, range(chunks.stop, pinned.stop))]
         except OSError as error:
             log.warning("%s", error)
             self._admission.ended(name, chunks.start)
             return self._decline(404, entry, span.start)
+        if len(checksums) > 1:
+            span = ByteRange(span.start, entry.span(chunks.start + len(checksums) - 1).stop)
         headers = {
             "Content-Type": "application/octet-stream",
             "Content-Length": str(len(span)),
             "Content-Range": str(ContentRange(span, entry.meta.size)),
-            protocol.CHECKSUM_HEADER: checksum.hex(),
+            protocol.CHECKSUM_HEADER: ",".join(checksum.hex() for checksum in checksums),
             protocol.CHUNKS_HEADER: write_bits(entry.bits, entry.meta.chunks, chunks.start),
             protocol.UPLOADS_HEADER: str(self._admission.under_way),
         }
         lines = [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
-        return _ChunkAnswer(self, entry, chunks, part, lines, asker)
+        return _ChunkAnswer(self, entry, pinned, Slice(file, span.start, len(span), SourceKind.CACHE), lines, asker)
+
+    async def _admit_more(self, entry: Entry, chunks: range) -> list[bytes]:
+        """Return the checksums of as many further chunks of a run as are correct and may be sent now."""
+        checksums: list[bytes] = []
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RUN_CHECK_SECONDS):
+                for index in chunks:
+                    checksum = entry.checksum(index) if await self._cache.check(entry, index) else None
+                    if checksum is None or not self._admission.admit_more(len(entry.span(index))):
+                        break
+                    checksums.append(checksum)
+        return checksums
 
     def _decline(
         self, status: int, entry: Entry | None, start: int, alternates: Sequence[str] = (), *, hashed: str = ""
@@ -284,7 +310,8 @@ class PeerListener:
         finally:
             entry.unpin(chunks.start, chunks.stop)
             self._admission.ended(name, chunks.start)
-        self._admission.uploaded(name, chunks.start, answer.asker)
+        for index in ByteRange(part.offset, part.offset + part.count).chunks(entry.meta.chunk_size):
+            self._admission.uploaded(name, index, answer.asker)
         self._metrics.uploaded.inc(part.count)
         if self._zone_of(answer.asker) != self._zone:
             self._metrics.cross_zone_bytes.labels("sent").inc(part.count)
@@ -292,7 +319,7 @@ class PeerListener:
 
 @dataclass(frozen=True, slots=True)
 class _ChunkAnswer:
-    """A response with a chunk, as an ASGI application."""
+    """A response with a chunk or a run, as an ASGI application. `chunks` are pinned."""
 
     listener: PeerListener
     entry: Entry
@@ -307,6 +334,18 @@ class _ChunkAnswer:
 
 def _has(entry: Entry, span: ByteRange) -> bool:
     return all(map(entry.has, span.chunks(entry.meta.chunk_size)))
+
+
+def _run_in(entry: Entry, span: ByteRange, until: int) -> range:
+    """Return the chunks of `span` and, if that is exactly one, the cached ones after it that end at `until` or before."""
+    chunks = span.chunks(entry.meta.chunk_size)
+    if span != entry.span(chunks.start):
+        return chunks
+    until, stop = min(until, span.start + runs.BYTES_MAX), chunks.stop
+    stop_max = min(entry.meta.chunks, chunks.start + runs.CHUNKS_MAX)
+    while stop < stop_max and entry.has(stop) and entry.span(stop).stop <= until:
+        stop += 1
+    return range(chunks.start, stop)
 
 
 def _one_range(header: str) -> ByteRange | None:

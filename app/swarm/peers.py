@@ -16,14 +16,14 @@ from app.cache import advertised
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
-from app.content.source import Sink, SourceKind, Stat
+from app.content.source import RunSink, Sink, SourceKind, Stat
 from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.asking import Answer
 from app.swarm.knowledge import Knowledge
 from app.swarm.peer_client import Declined, NodeStatus, PeerClient
-from app.swarm.race import ChunkRequest, Lane, Race
+from app.swarm.race import BufferSink, ChunkRequest, Lane, Race
 from app.swarm.ranking import Conduct
 from peerd_gossip import Member, MemberState, key_hash
 
@@ -105,8 +105,18 @@ class Peers:
                 if member.zone != self.gossip.me.zone:
                     self._metrics.cross_zone_bytes.labels("received").inc(lane.received)
         if request.lease_without is None:  # The duration of a home's response may include the time of other nodes.
-            self.conduct.sent(member, len(request.chunk), time.perf_counter() - lane.began)
+            self.conduct.sent(member, lane.received, time.perf_counter() - lane.began)
         self._learn(request, status)
+
+    async def has_granted(self, request: ChunkRequest) -> bool:
+        """Ask a home for a lease; returns whether no other node has one for the chunk, in any zone."""
+        try:
+            await self.ask(request, request.chunk, Lane(BufferSink()))
+        except Declined as declined:
+            return declined.answer is Answer.LEASE and not declined.alternates
+        except SourceError as error:
+            log.debug("%s: %s", request.member.name, error)
+        return False
 
     def _learn(self, request: ChunkRequest, status: NodeStatus) -> None:
         if status.chunks is not None:
@@ -240,18 +250,18 @@ class Peers:
 class PeerOffer:
     """A node that may have the chunk, or the chunk's home, which may grant a lease.
 
-    `another` returns a node that can be asked in addition. After a failed `fetch`, `answer`, `alternates` and `received` contain the node's
-    answer; `arrived` is set once it has sent everything.
+    `another` returns a node that can be asked in addition. `allows_run`: whether the following chunks may be requested too. After a
+    failed `fetch`, `answer`, `alternates` and `received` contain the node's answer.
     """
 
     peers: Peers
     request: ChunkRequest
     another: Callable[[], ChunkRequest | None]
     delay: float = 0.0
+    allows_run: bool = False
     answer: Answer = Answer.FAILED
     alternates: Sequence[str] = field(default=())
     received: int = 0
-    arrived: bool = False
 
     @property
     def kind(self) -> SourceKind:
@@ -272,9 +282,11 @@ class PeerOffer:
         """See `Offer.fetch`."""
         if self.delay:
             await asyncio.sleep(self.delay)
+        if self.allows_run and isinstance(sink, RunSink):
+            sink.extend()
+            span = sink.span
         try:
             await Race(self.peers, self.request, self.another, span, sink).run()
         except Declined as declined:
             self.answer, self.alternates, self.received = declined.answer, declined.alternates, declined.status.received
             raise
-        self.arrived = True

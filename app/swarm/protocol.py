@@ -13,8 +13,9 @@
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
     GET  /load                   JSON: cache size and traffic, for the status page
 
-The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in `X-MS-Peerd-Checksum`. Other
-responses:
+The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in `X-MS-Peerd-Checksum`. If the
+request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks up to there; the header then lists the checksums of
+all, separated by commas. Older nodes ignore `X-MS-Peerd-Run`. Other responses:
 
     404   the node does not have the chunk
     503   it has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that recently received it. `X-MS-Peerd-Received` is the number
@@ -54,6 +55,7 @@ ALTERNATES_HEADER = "X-MS-Peerd-Alternates"
 UPLOADS_HEADER = "X-MS-Peerd-Uploads"
 RECEIVED_HEADER = "X-MS-Peerd-Received"
 CHECKSUM_HEADER = "X-MS-Peerd-Checksum"
+RUN_HEADER = "X-MS-Peerd-Run"
 
 CHUNK_SIZE_MAX = 64 << 20
 """Maximum size of a requested range in bytes."""
@@ -112,13 +114,18 @@ def progress_path(identity: str) -> str:
     return f"{PULL_PATH}/{identity}"
 
 
-def parse_checksum(header: str | None) -> bytes | None:
-    """Decode the checksum in `CHECKSUM_HEADER`; returns None if it is invalid."""
+def parse_checksums(header: str | None) -> list[bytes]:
+    """Decode the checksums in `CHECKSUM_HEADER`; returns none if any is invalid."""
     try:
-        checksum = bytes.fromhex(header or "")
+        checksums = [bytes.fromhex(text) for text in (header or "").split(",")]
     except ValueError:
-        return None
-    return checksum if len(checksum) == CHECKSUM_SIZE else None
+        return []
+    return checksums if all(len(checksum) == CHECKSUM_SIZE for checksum in checksums) else []
+
+
+def parse_count(header: str | None) -> int | None:
+    """Decode a header with a number; returns None if it is missing or invalid."""
+    return int(header) if header is not None and header.isdecimal() and len(header) < 20 else None
 
 
 def write_stat(size: int, media_type: str | None) -> str:

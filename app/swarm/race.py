@@ -3,6 +3,8 @@
 The first node's bytes go directly to the sink. Those of the second node are kept in memory until they are complete and verified; then the
 rest of the chunk is taken from them, from the byte that the first node has reached, and the first request is aborted. If the first node
 finishes earlier, the second request is aborted. Upstream is never asked in addition to a node. `hedging` decides whether a node is slow.
+
+Only the first request may be for a run. If the second one wins, the run ends, and its missing chunks are requested anew.
 """
 
 import asyncio
@@ -41,6 +43,7 @@ class Lane:
 
     Attributes:
         received: number of bytes that the thread has read.
+        checksum: of the first chunk.
         pending: returns the number of bytes that have arrived since. The thread is only woken for many bytes at a time.
     """
 
@@ -63,7 +66,7 @@ class Lane:
         with self._lock:
             if self._closed:
                 raise Abandoned
-            self.checksum = checksum
+            self.checksum = self.checksum or checksum
             self._sink.expect_checksum(checksum)
 
     def count_received(self, count: int) -> None:
@@ -134,6 +137,7 @@ class _Runner:
 
     request: ChunkRequest
     lane: Lane
+    size: int
     buffer: BufferSink | None = None
     watch: Watch | None = None
     task: "asyncio.Task[SourceError | None] | None" = None
@@ -144,14 +148,14 @@ class _Runner:
         if not self.lane.began:
             return Verdict.GOING
         if self.watch is None:
-            self.watch = Watch(len(self.request.chunk), usual, self.lane.began, self.request.answer_seconds)
+            self.watch = Watch(self.size, usual, self.lane.began, self.request.answer_seconds)
         received = None if self.lane.checksum is None else self.lane.received + self.lane.pending()
         return self.watch.look(received, now)
 
 
 @dataclass(slots=True)
 class Race:
-    """See the module. `span` is the part of the chunk to write to `sink`: all or the last part of it.
+    """See the module. `span` is what to write to `sink`: all or the last part of the chunk, and the rest of a run.
 
     `another` returns the same request to another node that has the chunk, or None.
     """
@@ -168,12 +172,14 @@ class Race:
     _next_look: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
-        """Return when `span` is in the sink. Raises the error of the first request if the second did not succeed either."""
+        """Return when at least the chunk is in the sink. Raises the error of the first request if the second did not succeed either."""
         winner = None
         async with asyncio.TaskGroup() as tasks:
             try:
-                first = self._start(tasks, _Runner(self.request, Lane(self.sink)))
-                usual = self.peers.usual_seconds(len(first.request.chunk))
+                first = self._start(
+                    tasks, _Runner(self.request, Lane(self.sink), self.span.stop - self.request.chunk.start)
+                )
+                usual = self.peers.usual_seconds(first.size)
                 self._schedule_check(tasks, first, first_look_seconds(usual))
                 while self._runners and winner is None:
                     await self._one_ended.wait()
@@ -187,7 +193,11 @@ class Race:
         if winner is None:
             raise anew(self._problem or SourceUnavailable("no node responded"))
         if winner is not first:
-            await asyncio.to_thread(self._take_over, first, winner)
+            try:
+                await asyncio.to_thread(self._take_over, first, winner)
+            except SourceLied:  # The second node's bytes were verified.
+                self.peers.sent_false_data(first.request)
+                raise
 
     def _start(self, tasks: asyncio.TaskGroup, runner: _Runner) -> _Runner:
         runner.task = tasks.create_task(self._ask(runner), name=f"ask {runner.request.member.name}")
@@ -213,7 +223,7 @@ class Race:
                 self._hedges += 1
                 self.peers.hedged()
                 buffer = BufferSink()
-                self._start(tasks, _Runner(request, Lane(buffer), buffer))
+                self._start(tasks, _Runner(request, Lane(buffer), len(request.chunk), buffer))
 
     async def _ask(self, runner: _Runner) -> SourceError | None:
         """Run a request; returns its error, if any."""
@@ -248,7 +258,7 @@ class Race:
             if runner.task is None or runner.task.done():
                 continue
             request = runner.request
-            match runner.look(self.peers.usual_seconds(len(request.chunk))):
+            match runner.look(self.peers.usual_seconds(runner.size)):
                 case Verdict.STALLED:
                     self.peers.stalled(request)
                     self._abort(runner)

@@ -3,19 +3,21 @@
 This module passes gossip's data to the decision code (`asking`, `home`, `knowledge`, `ranking`) and converts its decisions to offers.
 """
 
+import asyncio
+import contextlib
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from app.cache import advertised
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.key import ContentKey, common_name
-from app.content.source import Content, Offer, Sink, Source, Want, WrappedOffer
+from app.content.source import Content, Offer, RunSink, Sink, Source, Want, WrappedOffer
 from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm.asking import Ask, Postpone, Question, Role
-from app.swarm.home import Roster, chunk_hash, roster_of
+from app.swarm.home import Roster, chunk_hash, homes, roster_of
 from app.swarm.leases import Leases
 from app.swarm.peers import PeerOffer, Peers
 from app.swarm.race import ChunkRequest
@@ -24,6 +26,9 @@ from peerd_gossip import MemberState, key_hash
 
 ROSTER_SECONDS = 0.5
 """Maximum age of the member list from which homes are computed."""
+
+LEASES_SECONDS = 0.1
+"""A run from upstream has only the chunks whose homes grant their leases within this time."""
 
 RETRY_SECONDS = (0.1, 0.5, 1.0)
 """If upstream fails, other nodes are asked again in this many rounds, with this pause in seconds before each request."""
@@ -83,31 +88,54 @@ class Swarm:
                 question.failed(step.member)
                 continue
             yield offer
-            if offer.arrived:  # All bytes arrived, but the caller asks for another offer: the chunk was wrong.
-                self._peers.sent_false_data(offer.request)
             want.elsewhere = max(want.elsewhere, offer.received)
             question.answered(step.member, offer.answer, offer.alternates, offer.received)
-        yield from self._upstream_offers(content, chunk, want)
+        yield from self._upstream_offers(content, chunk, want, view)
         yield from self._ask_again(content, chunk, view)
 
-    def _upstream_offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:
+    def _upstream_offers(self, content: Content, chunk: int, want: Want, view: "_ClusterView") -> Iterator[Offer]:
         """Yield upstream's offers, each of which waits for its turn; none if the upstream location is unknown."""
         if content.location is None:
             return
         host = content.location.host
         self._turns = {name: turns for name, turns in self._turns.items() if name == host or not turns.is_idle}
         turns = self._turns.setdefault(host, Turns())
-        name, every = common_name(content.key.text), (1 << chunk_count(content.size, self._chunk_size)) - 1
         roster = self.roster()
         for offer in self._upstream.offers(content, chunk):
             yield _InTurn(
                 offer,
                 turns,
                 want,
-                lambda: self._peers.knowledge.fetching(name, every),
+                view.others_fetching,
                 lambda: self._nodes_joined_since(roster),
+                lambda chunks: self._lease(content, chunks, view),
                 self._chunk_size,
             )
+
+    async def _lease(self, content: Content, chunks: range, view: "_ClusterView") -> int:
+        """Get the leases for the further chunks of a run, up to the first that is refused. Returns their number.
+
+        Without them, a node that starts a moment later would get these leases, and fetch the same chunks from upstream.
+        """
+        granted = 0
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LEASES_SECONDS):
+                while granted < len(chunks) and await self._has_lease(content, chunks[granted], view):
+                    granted += 1
+        return granted
+
+    async def _has_lease(self, content: Content, chunk: int, view: "_ClusterView") -> bool:
+        name, start = common_name(content.key.text), chunk * self._chunk_size
+        roster, failing = self.roster(), view.failing()
+        for home in homes(roster, chunk_hash(name, chunk), without=failing):
+            if home.name == roster.me.name:
+                is_granted = view.lease_holder(chunk) is None
+            else:  # For one byte, because a home that has the chunk sends it instead of a lease.
+                request = ChunkRequest(home, content.key, name, ByteRange(start, start + 1), failing)
+                is_granted = await self._peers.has_granted(request)
+            if not is_granted:
+                return False
+        return True
 
     def _nodes_joined_since(self, before: Roster) -> bool:
         roster = self.roster()
@@ -122,10 +150,7 @@ class Swarm:
                 request = self._request(content, chunk, name, view)
                 if request is None:
                     continue
-                offer = PeerOffer(self._peers, request, lambda: None, delay)
-                yield offer
-                if offer.arrived:
-                    self._peers.sent_false_data(offer.request)
+                yield PeerOffer(self._peers, request, lambda: None, delay)
 
     def _offer(self, content: Content, step: Ask, view: "_ClusterView", question: Question) -> PeerOffer | None:
         without = question.without() if step.role is Role.HOME else None
@@ -135,7 +160,10 @@ class Swarm:
             member = question.hedge()
             return None if member is None else self._request(content, question.chunk, member, view)
 
-        return None if request is None else PeerOffer(self._peers, request, another, step.delay)
+        if request is None:
+            return None
+        has_chunk = self._peers.knowledge.has(request.content, step.member, question.chunk)
+        return PeerOffer(self._peers, request, another, step.delay, bool(has_chunk) and not view.others_fetching())
 
     def _request(
         self, content: Content, chunk: int, name: str, view: "_ClusterView", without: frozenset[str] | None = None
@@ -188,13 +216,15 @@ class Swarm:
 class _InTurn(WrappedOffer):
     """An offer of upstream that waits for its turn. See `Offer`, and `Turns.turn` for `others`.
 
-    `nodes_joined` returns whether nodes have joined since the decision to ask upstream; they may have the chunk.
+    `nodes_joined` returns whether nodes have joined since the decision to ask upstream; they may have the chunk. `lease` returns
+    how many of some chunks this node may fetch too.
     """
 
     turns: Turns
     want: Want
     others: Callable[[], int]
     nodes_joined: Callable[[], bool]
+    lease: Callable[[range], Awaitable[int]]
     chunk_size: int
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
@@ -205,6 +235,9 @@ class _InTurn(WrappedOffer):
         async with self.turns.turn(self.want, self.others):
             if not self.want.awaited and self.nodes_joined():
                 raise NotNow("nodes joined while this request waited for upstream; asking them first")
+            if isinstance(sink, RunSink) and not self.others():
+                sink.shorten(await self.lease(sink.extend()))
+                span = sink.span
             await self.offer.fetch(span, sink)
 
 
@@ -243,6 +276,11 @@ class _ClusterView:
         found = [member for name in members if (member := gossip.member(name)) is not None]
         order = self._peers.conduct.order(found, self._name, zone=gossip.me.zone, across=across)
         return [member.name for member in order]
+
+    def others_fetching(self) -> int:
+        """Return how many other nodes are known to be fetching the blob."""
+        every = (1 << chunk_count(self._content.size, self._chunk_size)) - 1
+        return self._peers.knowledge.fetching(self._name, every)
 
     def key_of(self, member: str) -> ContentKey:
         """Return the key under which a node has the blob."""

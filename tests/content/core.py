@@ -120,6 +120,7 @@ class Heart:
         assert len(self.flights) == 0
         assert not self.flights._pending
         assert not self.flights._streams
+        assert not self.flights._drives
         for entry in self.cache:
             assert entry.readers == 0
             assert not entry._pins, entry

@@ -58,9 +58,9 @@ def unavailable(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> N
     raise UpstreamUnavailable("503", retry_after_seconds=1.0)
 
 
-def _chunk(data: bytes, span: ByteRange) -> bytes:
-    start = span.start // CHUNK * CHUNK
-    return data[start : start + CHUNK]
+def _expect_checksums(data: bytes, span: ByteRange, sink: Sink) -> None:
+    for index in span.chunks(CHUNK):
+        sink.expect_checksum(checksum_of(data[index * CHUNK : (index + 1) * CHUNK]))
 
 
 def _spoilt(data: bytes) -> bytes:
@@ -69,18 +69,18 @@ def _spoilt(data: bytes) -> bytes:
 
 def honest(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends the checksum first, then correct bytes."""
-    sink.expect_checksum(checksum_of(_chunk(data, span)))
+    _expect_checksums(data, span, sink)
     good(conduct, data, span, sink)
 
 
 def honest_and_dies(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
-    sink.expect_checksum(checksum_of(_chunk(data, span)))
+    _expect_checksums(data, span, sink)
     dies(conduct, data, span, sink)
 
 
 def rotten(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends the correct checksum, and wrong bytes after the first `right` ones."""
-    sink.expect_checksum(checksum_of(_chunk(data, span)))
+    _expect_checksums(data, span, sink)
     count = min(conduct.right, len(span) - 1)
     if count:
         good(conduct, data, ByteRange(span.start, span.start + count), sink)
@@ -94,10 +94,7 @@ def says_no_checksum(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink)
 
 def consistent_liar(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends wrong bytes with their checksum: only the digest of the whole blob reveals it."""
-    lie = _spoilt(_chunk(data, span))
-    sink.expect_checksum(checksum_of(lie))
-    start = span.start % CHUNK
-    sink.write(lie[start : start + len(span)])
+    honest(conduct, _spoilt(data), span, sink)
 
 
 UPSTREAM_FAULTS = (

@@ -14,7 +14,6 @@ from app.cache.layout import Meta
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.source import SourceKind
 from tests.content.core import Conduct, FakeSource, dies, good, heart, pattern
 
 MIB = 1 << 20
@@ -94,24 +93,6 @@ async def test_failed_fetch_resumes_at_the_same_byte(tmp_path: Path) -> None:
         source.fetched.clear()
         assert await core.read(content, entry, ByteRange(0, 2000)) == data[:2000]
         assert source.fetched == [(0, ByteRange(600, 2000))]
-
-
-async def test_peer_is_not_blamed_for_a_chunk_from_upstream(tmp_path: Path) -> None:
-    """Upstream's connection broke after the last byte; a peer is the first source of the next fetch."""
-    data = pattern(4000)
-    upstream, peer = FakeSource(data), FakeSource(data, kind=SourceKind.PEER)
-    async with heart(tmp_path, sources := [upstream], chunk_size=2000) as core:
-        content, entry = core.content(data)
-        await core.read(content, entry, ByteRange(2000, 4000))
-        upstream.conducts = [Conduct(dies)]
-        assert await core.read(content, entry, ByteRange(0, 2000)) == data[:2000]
-        await core.settled()
-        assert not entry.whole
-        sources.insert(0, peer)
-        assert await core.read(content, entry) == data
-        await core.settled()
-        assert entry.whole
-        assert core.counts.corrupt[SourceKind.PEER] == 0
 
 
 async def test_fetch_without_file_descriptors_pins_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

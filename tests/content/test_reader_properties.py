@@ -17,9 +17,10 @@ from hypothesis import strategies as st
 
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.source import Content, Offer, SourceKind, Want
+from app.content.source import Content, Offer, Source, SourceKind, Want
 from app.errors import ContentChanged, NotNow, PeerdError
 from app.fetching.in_order import InOrder
+from app.fetching.runs import InRuns
 from tests.content.core import (
     CHUNK,
     Conduct,
@@ -34,7 +35,7 @@ from tests.content.core import (
 )
 from tests.content.faults import PEER_FAULTS, UPSTREAM_FAULTS, changed, consistent_liar
 
-SIZE_MAX = 12 * CHUNK
+SIZE_MAX = 40 * CHUNK
 EXAMPLES = int(os.environ.get("PEERD_READER_EXAMPLES") or 50)
 
 
@@ -99,7 +100,7 @@ def conducts(faults: tuple[object, ...]) -> st.SearchStrategy[list[Conduct]]:
 class Busy(InOrder):
     """Sources that refuse half of the requests for chunks that no client waits for."""
 
-    def __init__(self, sources: list[FakeSource], rng: random.Random) -> None:
+    def __init__(self, sources: list[Source], rng: random.Random) -> None:
         super().__init__(sources)
         self._rng = rng
 
@@ -144,7 +145,7 @@ async def run_client(core: Heart, content: Content, entry, client: Client, data:
 
 @given(
     size=st.integers(1, SIZE_MAX),
-    quota=st.sampled_from((2, 5, 100)),
+    quota=st.sampled_from((2, 5, 100, 1000)),
     peers=conducts(PEER_FAULTS),
     upstreams=conducts(UPSTREAM_FAULTS),
     good_index=st.none() | st.integers(0, 3),
@@ -152,11 +153,12 @@ async def run_client(core: Heart, content: Content, entry, client: Client, data:
     readers=st.lists(clients, min_size=1, max_size=6),
     digest=st.booleans(),
     prefetch=st.booleans(),
+    in_runs=st.booleans(),
     seed=st.integers(0, 1000),
 )
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
 def test_clients_get_correct_bytes_or_an_aborted_response(
-    executor, size, quota, peers, upstreams, good_index, last_resort, readers, digest, prefetch, seed
+    executor, size, quota, peers, upstreams, good_index, last_resort, readers, digest, prefetch, in_runs, seed
 ) -> None:
     data = pattern(size, seed)
     if good_index is not None:
@@ -168,7 +170,7 @@ def test_clients_get_correct_bytes_or_an_aborted_response(
     expected_digest = Digest.of(data) if digest else None
 
     async def scenario(root: Path) -> list[str]:
-        asker = Busy(sources, random.Random(seed))
+        asker = Busy([InRuns(source) if in_runs else source for source in sources], random.Random(seed))
         async with heart(root, asker, quota=quota * CHUNK, prefetch=prefetch) as core:
             content, entry = core.content(data, digest=expected_digest)
             outcomes = await asyncio.gather(*(run_client(core, content, entry, client, data) for client in readers))
@@ -186,7 +188,7 @@ def test_clients_get_correct_bytes_or_an_aborted_response(
 
 @given(
     size=st.integers(1, SIZE_MAX),
-    quota=st.sampled_from((2, 5, 100)),
+    quota=st.sampled_from((2, 5, 1000)),
     liars=st.lists(st.sampled_from([Conduct(consistent_liar), *map(Conduct, PEER_FAULTS)]), min_size=1, max_size=3),
     upstreams=conducts(UPSTREAM_FAULTS),
     readers=st.lists(clients, min_size=1, max_size=4),
@@ -212,7 +214,7 @@ def test_blob_with_a_wrong_digest_is_never_sent_completely(
             await read(reading, client.wanted(size), slowly=client.slowly)
 
     async def scenario(root: Path) -> None:
-        async with heart(root, [peers, upstream], quota=quota * CHUNK) as core:
+        async with heart(root, [InRuns(peers), InRuns(upstream)], quota=quota * CHUNK) as core:
             content, entry = core.content(data, digest=Digest.of(data))
             others = (ignoring_outcome(core, content, entry, client) for client in readers)
             first, second, *_ = await asyncio.gather(whole(core, content, entry), whole(core, content, entry), *others)

@@ -20,7 +20,7 @@ from app.swarm.leases import Leases
 from app.swarm.peer_client import PeerClient
 from app.swarm.peers import Peers
 from app.swarm.ranking import Conduct
-from app.swarm.swarm import Swarm
+from app.swarm.swarm import Swarm, _ClusterView
 from app.swarm.window import AT_ONCE_FIRST
 from peerd_gossip import Member, MemberState
 from tests.swarm.members import Clock, members
@@ -118,8 +118,8 @@ async def test_nodes_that_join_while_a_chunk_waits_for_upstream_are_asked_first(
 async def test_a_chunk_is_fetched_from_upstream_if_nodes_have_only_left(setup: SwarmSetup) -> None:
     setup.gossip.others = setup.nodes[1:]
     setup.swarm.roster()
-    offers = setup.swarm._upstream_offers(CONTENT, 0, Want(awaited=False))
-    offer = next(offers)
+    view = _ClusterView(setup.swarm, setup.swarm._peers, CONTENT, CHUNK_SIZE)
+    offer = next(setup.swarm._upstream_offers(CONTENT, 0, Want(awaited=False), view))
     setup.gossip.others = setup.nodes[2:]
     setup.upstream.sends.set()
     await fetch(offer)

@@ -14,7 +14,7 @@ from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
 from app.swarm import protocol
-from app.swarm.admission import SENDING_AT_ONCE, Admission
+from app.swarm.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
 from app.swarm.leases import Leases
 from app.swarm.peer_listener import PeerListener
 from tests.content.core import Clock, FakeSource, Heart, heart, pattern
@@ -23,12 +23,17 @@ CHUNK = 4096
 """One disk block, the smallest unit that eviction can free."""
 
 
-def listener_of(it: Heart) -> PeerListener:
+@pytest.fixture(autouse=True)
+def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.swarm.peer_listener.RUN_CHECK_SECONDS", 20.0)
+
+
+def listener_of(it: Heart, admission: Admission | None = None) -> PeerListener:
     return PeerListener(
         it.cache,
         it.flights,
         Resolver(NameTable(it.cache.layout), [], ttl_seconds=60.0),
-        admission=Admission(uploads_max=16, rate_max=None, clock=time.monotonic),
+        admission=admission or Admission(uploads_max=16, rate_max=None, clock=time.monotonic),
         leases=Leases(),
         threads=it.threads,
         metrics=Metrics("node-0"),
@@ -40,14 +45,17 @@ def listener_of(it: Heart) -> PeerListener:
 class Asker:
     """A node that requests several chunks in one request, and reads the response once `may_take` is set."""
 
-    def __init__(self, listener: PeerListener, key: ContentKey, first: int, stop: int) -> None:
+    def __init__(self, listener: PeerListener, key: ContentKey, first: int, stop: int, until: str = "") -> None:
         self.may_take = asyncio.Event()
         self._listener = listener
         self._scope = {
             "type": "http",
             "method": "GET",
             "path": f"/contents/{key}",
-            "headers": [(b"range", f"bytes={first * CHUNK}-{stop * CHUNK - 1}".encode())],
+            "headers": [
+                (b"range", f"bytes={first * CHUNK}-{stop * CHUNK - 1}".encode()),
+                (b"x-ms-peerd-run", until.encode()),
+            ],
         }
         self._headers: dict[bytes, bytes] = {}
         self.got = bytearray()
@@ -63,9 +71,71 @@ class Asker:
             self.got += os.pread(message["file"], message["count"], message["offset"])
 
     @property
-    def announced_checksum(self) -> bytes:
-        """The announced checksum of the response."""
-        return bytes.fromhex(self._headers[protocol.CHECKSUM_HEADER.encode()].decode())
+    def announced_checksums(self) -> list[bytes]:
+        return protocol.parse_checksums(self._headers[protocol.CHECKSUM_HEADER.encode()].decode())
+
+
+async def run_from(listener: PeerListener, key: ContentKey, data: bytes, first: int, until: str) -> int:
+    """Request a run, check its bytes and checksums, and return its number of chunks."""
+    asker = Asker(listener, key, first, first + 1, until)
+    asker.may_take.set()
+    await asker.ask()
+    assert asker.got == data[first * CHUNK :][: len(asker.got)]
+    chunks = [asker.got[start : start + CHUNK] for start in range(0, len(asker.got), CHUNK)]
+    assert asker.announced_checksums == list(map(checksum_of, chunks))
+    return len(chunks)
+
+
+@pytest.mark.parametrize(
+    ("first", "until", "expected"),
+    [
+        pytest.param(0, "", 1, id="an older node asks"),
+        pytest.param(0, "many", 1, id="invalid"),
+        pytest.param(0, str(3 * CHUNK), 3, id="as requested"),
+        pytest.param(0, str(3 * CHUNK - 1), 2, id="only whole chunks"),
+        pytest.param(0, str(1 << 60), 16, id="the longest run"),
+        pytest.param(17, str(1 << 60), 3, id="up to a missing chunk"),
+        pytest.param(21, str(1 << 60), 2, id="up to a corrupt chunk"),
+        pytest.param(24, str(1 << 60), 3, id="up to the end"),
+    ],
+)
+async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected: int) -> None:
+    data, clock = pattern(26 * CHUNK + 5), Clock()
+    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
+        content, entry = it.content(data)
+        await it.read(content, entry)
+        await it.settled()
+        it.cache._drop(entry, range(20, 21))
+        (file := entry.file()).write(b"rot", 23 * CHUNK)
+        entry.distrust(23, 24)
+        assert await run_from(listener_of(it), content.key, data, first, until) == expected
+        del file
+        await it.assert_nothing_is_left_behind()
+
+
+async def test_node_that_has_declined_a_request_sends_single_chunks_for_a_while(tmp_path: Path) -> None:
+    data, clock = pattern(4 * CHUNK), Clock()
+    admission = Admission(uploads_max=1, rate_max=None, clock=clock)
+    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
+        content, entry = it.content(data)
+        await it.read(content, entry)
+        await it.settled()
+        assert [admission.admit("other", 0, CHUNK) for _ in range(2)] == [True, False]
+        admission.ended("other", 0)
+        listener = listener_of(it, admission)
+        assert await run_from(listener, content.key, data, 0, str(len(data))) == 1
+        clock.now += CROWDED_SECONDS
+        assert await run_from(listener, content.key, data, 0, str(len(data))) == 4
+
+
+async def test_run_stays_within_the_upload_limit(tmp_path: Path) -> None:
+    data = pattern(10 * CHUNK)
+    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
+        content, entry = it.content(data)
+        await it.read(content, entry)
+        await it.settled()
+        listener = listener_of(it, Admission(uploads_max=16, rate_max=3 * CHUNK, clock=Clock()))
+        assert await run_from(listener, content.key, data, 0, str(len(data))) == 3
 
 
 async def test_chunks_of_waiting_requests_are_not_evicted(tmp_path: Path) -> None:
@@ -102,7 +172,7 @@ async def test_chunks_are_not_evicted_while_the_next_one_of_a_request_is_checked
         it.cache.make_room(2 * CHUNK)
         await asking
         assert asker.got == data
-        assert asker.announced_checksum == checksum_of(data)
+        assert asker.announced_checksums == [checksum_of(data)]
         await it.assert_nothing_is_left_behind()
 
 

@@ -1,0 +1,143 @@
+"""Runs: one request fetches several chunks, and each of them is checked and cached on its own."""
+
+import asyncio
+import threading
+from pathlib import Path
+
+import pytest
+
+from app.concurrency.tasks import Tasks
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.source import Sink, SourceKind
+from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
+from app.fetching.runs import CHUNKS_MAX, RUN_SECONDS, InRuns, next_length
+from tests.content.core import CHUNK, Conduct, FakeSource, Heart, good, heart, pattern
+from tests.content.faults import honest, honest_and_dies, rotten, short
+
+DATA = pattern(200 * CHUNK + 100)
+
+
+@pytest.fixture(autouse=True)
+def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every run arrives in time, however busy the machine is."""
+    monkeypatch.setattr("app.fetching.runs.RUN_SECONDS", 1e6)
+
+
+def lengths(source: FakeSource) -> list[int]:
+    return [len(span.chunks(CHUNK)) for _, span in source.fetched]
+
+
+@pytest.mark.parametrize(
+    ("chunks", "seconds", "expected"),
+    [(1, 0.0, 4), (4, 0.01, 16), (16, 0.01, 16), (16, 2 * RUN_SECONDS, 8), (1, RUN_SECONDS / 1.9, 1), (16, 60.0, 1)],
+)
+def test_runs_grow_gradually_and_take_a_limited_time(
+    monkeypatch: pytest.MonkeyPatch, chunks: int, seconds: float, expected: int
+) -> None:
+    monkeypatch.undo()
+    assert next_length(chunks, seconds) == expected
+
+
+@pytest.mark.parametrize("quota", [4 * len(DATA), 3 * len(DATA) // 2], ids=["prefetched", "too large to prefetch"])
+async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path, quota: int) -> None:
+    upstream = FakeSource(DATA)
+    async with heart(tmp_path, [InRuns(upstream)], quota=quota) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        assert await core.read(content, entry) == DATA
+        await core.assert_nothing_is_left_behind()
+        assert entry.verified
+    assert core.counts.received[SourceKind.UPSTREAM] == len(DATA)
+    assert len(upstream.fetched) < 201 / 3
+    assert max(lengths(upstream)) <= CHUNKS_MAX
+
+
+async def test_run_ends_with_the_range_of_the_client(tmp_path: Path) -> None:
+    async with heart(tmp_path, [InRuns(FakeSource(DATA))]) as core:
+        content, entry = core.content(DATA)
+        await core.read(content, entry, ByteRange(10 * CHUNK, 60 * CHUNK - 1))
+        await core.settled()
+        assert entry.bits == (1 << 60) - (1 << 10)
+
+
+async def test_prefetching_for_scattered_reads_keeps_single_chunks(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with heart(tmp_path, [InRuns(upstream)], prefetch=True) as core:
+        content, entry = core.content(DATA)
+        await core.read(content, entry, ByteRange(5, 10))
+        await core.settled()
+        assert entry.whole
+    assert set(lengths(upstream)) == {1}
+
+
+async def test_runs_in_flight_fit_into_a_small_cache(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with heart(tmp_path, [InRuns(upstream)], quota=64 * CHUNK) as core:
+        assert await core.read(*core.content(DATA)) == DATA
+    assert max(lengths(upstream)) == 2
+
+
+async def test_run_overdraws_a_limit_only_briefly(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with Tasks() as tasks:
+        rate = int(2.5 * CHUNK / OVERDRAFT_SECONDS)
+        limits = Limits(Limit(rate, OwnSchedule(), tasks), Limit(None, OwnSchedule(), tasks))
+        async with heart(tmp_path, [InRuns(upstream)], limits=limits) as core:
+            await core.read(*core.content(DATA), ByteRange(0, 40 * CHUNK))
+    assert max(lengths(upstream)) == 3
+
+
+async def after_two_runs(core: Heart):
+    """Return content whose next run has the full length, from chunk 5 on."""
+    content, entry = core.content(DATA)
+    for index in (0, 1):
+        await core.flights.run_ended(core.flights.join(content, entry, index, until=5))
+    assert core.flights.run_length(entry) == CHUNKS_MAX
+    return content, entry
+
+
+async def test_chunks_can_be_read_before_their_run_ends(tmp_path: Path) -> None:
+    may_end = threading.Event()
+
+    def pauses(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+        honest(conduct, data, ByteRange(span.start, span.start + 2 * CHUNK), sink)
+        may_end.wait(20)
+
+    peer = FakeSource(DATA, [Conduct(honest)], kind=SourceKind.PEER)
+    async with heart(tmp_path, [InRuns(peer)]) as core:
+        content, entry = await after_two_runs(core)
+        peer.conducts = [Conduct(pauses)]
+        core.flights.join(content, entry, 5, until=100)
+        await asyncio.sleep(0)
+        assert await core.read(content, entry, ByteRange(5 * CHUNK, 7 * CHUNK)) == DATA[5 * CHUNK : 7 * CHUNK]
+        assert core.flights.promise(entry, 20)
+        may_end.set()
+        await core.assert_nothing_is_left_behind()
+
+
+@pytest.mark.parametrize("fault", [rotten, honest_and_dies])
+async def test_run_that_fails_keeps_only_its_correct_chunks(tmp_path: Path, fault) -> None:
+    peer = FakeSource(DATA, [Conduct(honest)], kind=SourceKind.PEER)
+    async with heart(tmp_path, [InRuns(peer), FakeSource(DATA)]) as core:
+        content, entry = await after_two_runs(core)
+        peer.conducts = [Conduct(fault, right=3 * CHUNK + 10)]
+        await core.flights.run_ended(core.flights.join(content, entry, 5, until=100))
+        assert entry.bits == (1 << 8) - 1
+        assert core.counts.corrupt[SourceKind.PEER] == (fault is rotten)
+        assert core.counts.received[SourceKind.UPSTREAM] == 0
+        await core.assert_nothing_is_left_behind()
+        assert await core.read(content, entry) == DATA
+
+
+async def test_client_that_waits_for_a_chunk_of_a_short_run_gets_it(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with heart(tmp_path, [InRuns(upstream)]) as core:
+        content, entry = await after_two_runs(core)
+        upstream.conducts, upstream.gate = [Conduct(short, right=CHUNK + 10), Conduct(good)], asyncio.Event()
+        core.flights.join(content, entry, 5, until=100)
+        await asyncio.sleep(0)
+        reading = asyncio.create_task(core.read(content, entry, ByteRange(6 * CHUNK, 10 * CHUNK)))
+        await asyncio.sleep(0)
+        upstream.gate.set()
+        assert await reading == DATA[6 * CHUNK : 10 * CHUNK]
+        await core.assert_nothing_is_left_behind()
