@@ -13,7 +13,7 @@ from app.cache.hashing import checksum_of
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.source import Abandoned
-from app.errors import SourceUnavailable
+from app.errors import SourceLied, SourceUnavailable
 from app.swarm.race import ChunkRequest, Lane, Race
 from tests.swarm.members import member
 
@@ -120,6 +120,34 @@ async def test_the_second_node_continues_at_the_same_byte() -> None:
     assert sink.data == DATA, "half from each node"
     assert set(sink.checksums) == {checksum_of(DATA)}
     assert (cluster.hedges, cluster.lagging, cluster.left) == (1, {"a"}, [])
+
+
+async def test_a_slow_run_ends_once_another_node_has_sent_its_first_chunk() -> None:
+    async def into_the_second_chunk(lane: Lane) -> None:
+        for _ in range(3):
+            lane.expect_checksum(checksum_of(DATA))
+        lane.count_received(len(DATA + FIRST_HALF))
+        lane.write(DATA + FIRST_HALF)
+        await hangs(lane)
+
+    cluster = Cluster({"a": into_the_second_chunk, "b": sends(DATA)})
+    sink = await cluster.race(ByteRange(CHUNK.start, CHUNK.start + 3 * len(CHUNK)))
+    assert sink.data == DATA + FIRST_HALF
+    assert cluster.spans["b"] == CHUNK
+    assert (cluster.lagging, cluster.left) == ({"a"}, [])
+
+
+async def test_the_first_node_is_blamed_if_the_chunk_from_both_is_wrong() -> None:
+    class Checking(Sink):
+        def write(self, data: bytes | memoryview) -> None:
+            super().write(data)
+            if len(self.data) == len(DATA) and checksum_of(self.data) != self.checksums[0]:
+                raise SourceLied("wrong checksum")
+
+    cluster = Cluster({"a": sends(bytes(512), then=hangs), "b": sends(DATA)})
+    with pytest.raises(SourceLied):
+        await cluster.run(CHUNK, Checking())
+    assert cluster.liars == ["a"]
 
 
 async def test_a_request_can_begin_within_a_chunk() -> None:

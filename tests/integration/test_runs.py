@@ -1,0 +1,50 @@
+"""A node that is alone with a file fetches it in runs, and upstream still sends one copy if others join it."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.conftest import Cluster
+from tests.support import made
+from tests.support.blob_store import BlobStore
+from tests.support.nodes import Node, wait_until_agreed
+
+CHUNKS = 160
+SIZE = CHUNKS << 20
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster) -> list[Node]:
+    return cluster(3)
+
+
+def published(blob_store: BlobStore, name: str) -> tuple[str, bytes]:
+    data = made.content(name, SIZE)
+    (blob_store.files / name).write_bytes(data)
+    return f"/blobs/{blob_store.url}/{name}", data
+
+
+def test_requests_to_upstream_and_to_a_peer_have_several_chunks(nodes: list[Node], blob_store: BlobStore) -> None:
+    first, second, _ = nodes
+    target, data = published(blob_store, "alone")
+    assert first.ask(target).body == data
+    assert max(line.count for line in blob_store.log()) > 1 << 20
+    wait_until_agreed(nodes)
+    assert second.ask(target).body == data
+    assert second.metric("peerd_received_bytes_total", source="peer") == SIZE
+    assert second.metric("peerd_peer_response_speed_mib_per_second_count") < CHUNKS
+    assert blob_store.sent_of("/alone") < SIZE + 100
+
+
+def test_nodes_that_join_a_running_download_cause_no_second_copy(nodes: list[Node], blob_store: BlobStore) -> None:
+    first, *others = nodes
+    target, data = published(blob_store, "joined")
+    with ThreadPoolExecutor(len(nodes)) as clients:
+        replies = [clients.submit(first.ask, target)]
+        deadline = time.monotonic() + 60
+        while blob_store.sent_of("/joined") < SIZE // 4 and time.monotonic() < deadline:
+            time.sleep(0.005)
+        replies += [clients.submit(node.ask, target) for node in others]
+        assert all(reply.result().body == data for reply in replies)
+    assert blob_store.sent_of("/joined") < 1.05 * SIZE
