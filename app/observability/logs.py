@@ -70,9 +70,20 @@ def set_up(*, level: str, form: Literal["json", "text"], node: str, version: str
     root = logging.getLogger()
     root.handlers = [handler]
     root.setLevel(level.upper())
-    for noisy in ("httpcore", "urllib3", "asyncio", "hpack"):
+    silence_http_libraries()
+    for noisy in ("asyncio", "hpack"):
         logging.getLogger(noisy).setLevel(max(logging.WARNING, root.level))
     logging.getLogger("grpc._cython.cygrpc").addFilter(_is_relevant)
+
+
+def silence_http_libraries() -> None:
+    """Keep them from logging secrets, whatever the level of the root logger.
+
+    httpcore logs headers at DEBUG, and httpx each request at INFO. urllib3, which the client for Kubernetes uses, logs
+    whole URLs in a WARNING about headers.
+    """
+    for name in ("httpcore", "httpx", "urllib3"):
+        logging.getLogger(name).setLevel(logging.CRITICAL)
 
 
 def _is_relevant(record: logging.LogRecord) -> bool:

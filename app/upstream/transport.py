@@ -9,7 +9,6 @@ from app.upstream.config import UpstreamConfig
 from app.upstream.connections import ByteConnections, IdleConnections
 from app.upstream.control import ControlClient
 from app.upstream.guard import Guard
-from app.upstream.libraries import silence_libraries
 from app.upstream.pinned import Dialler
 from app.upstream.trust import Trust
 
@@ -25,7 +24,6 @@ async def open_clients(
     answer_timeout_seconds: float,
 ) -> AsyncIterator[tuple[ControlClient, ByteConnections]]:
     """Open both clients within this block. The arguments are those of `UpstreamSource.open`."""
-    silence_libraries()
     async with AsyncExitStack() as stack:
         # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the reading.
         tls_files = ThreadPoolExecutor(1, "tls-files")

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from app.errors import UpstreamDown, UpstreamUnavailable
+from app.observability.logs import silence_http_libraries
 from app.upstream import httpx_transport
 from app.upstream.config import UpstreamConfig
 from app.upstream.control import ControlClient
@@ -63,6 +64,7 @@ async def test_target_is_sent_byte_for_byte(client: ControlClient, host: str) ->
 
 @pytest.mark.parametrize("location", ["/elsewhere", "http://[x/", "http://a:b/\xfc"])
 async def test_response_is_not_acted_on(client: ControlClient, location: str, caplog) -> None:
+    silence_http_libraries()
     body = gzip.compress(b"text")
     reply = response(302, body, Location=location, Set_Cookie="session=SECRET", Content_Encoding="gzip")
     async with upstream(always(reply)) as server:
