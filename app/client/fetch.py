@@ -1,17 +1,18 @@
 """Downloads a blob or file through a node into a sink, verifies it, and resumes at the same byte if the response is aborted.
 
-The node itself replaces sources that fail, so only responses that the node had to abort are resumed here. Memory use is one buffer,
-whatever the size of the download.
+The node itself replaces sources that fail, so only responses that the node had to abort are resumed here. Memory use does not
+depend on the size of the download.
 """
 
-import http.client
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
-from app.client.node import Node, NodeRefused, NodeUnreachable
+import httpx
+
+from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
 from app.content.content_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
@@ -29,6 +30,10 @@ CORRELATION_HEADER: Final = "X-MS-Peerd-CorrelationId"
 
 class WriteFailed(PeerdError):
     """The downloaded bytes could not be written."""
+
+
+class _Interrupted(Exception):
+    """The response does not bring the rest of the download."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +54,7 @@ class Fetched:
     item: Item
     size: int
     digest: Digest
-    headers: http.client.HTTPMessage
+    headers: httpx.Headers
 
 
 class Sink(Protocol):
@@ -96,9 +101,9 @@ def fetch(
         before = body.offset
         try:
             body.request_rest()
-        except (OSError, http.client.HTTPException) as error:
+        except (httpx.TransportError, OSError, _Interrupted) as error:
             failure: PeerdError = Unobtainable(
-                f"the download of {item.name} was interrupted after {body.offset} bytes, {_IDLE_ATTEMPTS_MAX} times in a row: {error!r}"
+                f"the download of {item.name} was interrupted after {body.offset} bytes, {_IDLE_ATTEMPTS_MAX} times in a row: {fault_text(error)}"
             )
         except NodeUnreachable as error:
             if body.offset == 0:
@@ -133,25 +138,24 @@ class _Download:
         self._item = item
         self._sink = sink
         self._watcher = watcher
-        self._buffer = memoryview(bytearray(_BUFFER_BYTES))
         self._size = item.size
         self._validator: str | None = None
         self._restarts = 0
         self._hash = self._new_hash()
-        self._headers = http.client.HTTPMessage()
+        self._headers = httpx.Headers()
 
     def request_rest(self) -> None:
-        """Send one request from `offset` to the end. Raises OSError or HTTPException if the response is interrupted."""
+        """Send one request from `offset` to the end. Raises httpx.TransportError, OSError and _Interrupted."""
         correlation_id = uuid.uuid4().hex
         with self._node.request("GET", self._item.target, headers=self._request_headers(correlation_id)) as answer:
             self._check_start(answer)
             self._headers = answer.headers
             self._watcher.began(self._item, correlation_id, self._size, source_of(answer.headers))
-            while count := answer.readinto(self._buffer):
-                self._write(self._buffer[:count])
-                self._watcher.received(self._item, correlation_id, count)
+            for piece in _pieces(answer):
+                self._write(piece)
+                self._watcher.received(self._item, correlation_id, len(piece))
         if self._size is not None and self.offset < self._size:
-            raise http.client.IncompleteRead(b"", self._size - self.offset)
+            raise _Interrupted(f"the response ended {self._size - self.offset} bytes early")
         self._size = self.offset
 
     def verified(self) -> Fetched:
@@ -163,7 +167,7 @@ class _Download:
         return Fetched(self._item, self.offset, digest, self._headers)
 
     def _request_headers(self, correlation_id: str) -> dict[str, str]:
-        headers = {CORRELATION_HEADER: correlation_id, "Accept-Encoding": "identity"}
+        headers = {CORRELATION_HEADER: correlation_id}
         if self._item.accept:
             headers["Accept"] = self._item.accept
         # Without a validator or digest, the rest could belong to another version, so request everything again.
@@ -173,9 +177,9 @@ class _Download:
                 headers["If-Range"] = self._validator
         return headers
 
-    def _check_start(self, answer: http.client.HTTPResponse) -> None:
+    def _check_start(self, answer: httpx.Response) -> None:
         """Check where the response begins. If it is complete instead of partial, the download starts again."""
-        if answer.status == 206:
+        if answer.status_code == 206:
             sent = ContentRange.parse(answer.headers.get("Content-Range"))
             if (
                 sent is None
@@ -183,12 +187,12 @@ class _Download:
                 or sent.span.start != self.offset
                 or (sent.size is not None and self._size not in (None, sent.size))
             ):
-                raise http.client.HTTPException(
+                raise _Interrupted(
                     f"requested bytes from {self.offset}, but received {answer.headers.get('Content-Range')!r}"
                 )
             if self._validator and _validator(answer.headers) not in (None, self._validator):
                 self.restart()
-                raise http.client.HTTPException("the response continues another version")
+                raise _Interrupted("the response continues another version")
             return
         if self.offset:
             self.restart()
@@ -223,13 +227,31 @@ class _Download:
         self.offset += len(data)
 
 
-def _validator(headers: http.client.HTTPMessage) -> str | None:
+def _pieces(answer: httpx.Response) -> Iterator[memoryview]:
+    """The body, in pieces that are valid until the next one. It may end early.
+
+    httpx copies each 64 KiB several times, which would double the CPU time of a pull. So a body of known length is read
+    from the socket, after the first piece, which has all that httpx has read ahead.
+    """
+    pieces = (memoryview(piece) for piece in answer.iter_raw())
+    if "Content-Length" not in answer.headers or "Transfer-Encoding" in answer.headers:
+        yield from pieces
+    elif first := next(pieces, None):
+        yield first
+        connection = answer.extensions["network_stream"].get_extra_info("socket")
+        left, buffer = int(answer.headers["Content-Length"]) - len(first), memoryview(bytearray(_BUFFER_BYTES))
+        while left and (count := connection.recv_into(buffer[:left])):
+            left -= count
+            yield buffer[:count]
+
+
+def _validator(headers: Mapping[str, str]) -> str | None:
     """Return the validator of this version for `If-Range`."""
     etag = headers.get("ETag", "W/")
     return headers.get("Last-Modified") if etag.startswith("W/") else etag
 
 
-def source_of(headers: http.client.HTTPMessage) -> str:
+def source_of(headers: httpx.Headers) -> str:
     """Return the source of the first byte from `Cache-Status` (RFC 9211): `cache`, `containerd`, `peer`, `upstream` or `unknown`."""
     for member in headers.get("Cache-Status", "").split(","):
         cache, *parameters = (part.strip() for part in member.split(";"))

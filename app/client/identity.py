@@ -1,12 +1,13 @@
 """Checks that the server at a node's address is peerd. Other programs use the same ports: registries, macOS' AirPlay, k3s."""
 
-import http.client
 import re
 from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
 
-from app.client.node import Node, NodeUnreachable
+import httpx
+
+from app.client.node import Node, NodeUnreachable, NotHttp, beginning
 from app.content.json_text import parsed
 
 _NODE_HEADER: Final = "X-MS-Peerd-Node"
@@ -39,35 +40,28 @@ def recognise(node: Node) -> None:
         with node.exchange("GET", "/v2/") as answer:
             if _NODE_HEADER not in answer.headers:
                 raise NotPeerd(node, _describe(answer))
-    except NodeUnreachable as error:
-        cause = error.__cause__
-        # If a server closes the connection without a response, the error has both types. It may be a node that is stopping.
-        if isinstance(cause, http.client.HTTPException) and not isinstance(cause, ConnectionError):
-            raise NotPeerd(node, "it does not speak HTTP") from error
-        raise
+    except NotHttp as error:
+        raise NotPeerd(node, "it does not speak HTTP") from error
 
 
-def _describe(answer: http.client.HTTPResponse) -> str:
+def _describe(answer: httpx.Response) -> str:
     """Describe the program that answered `GET /v2/`, for a message."""
-    body = b""
-    with suppress(OSError, http.client.HTTPException):
-        body = answer.read(_BODY_BYTES_MAX).strip()
+    body = beginning(answer, _BODY_BYTES_MAX).strip()
     if _is_registry(answer, body):
         return "it answers like a registry"
     server = answer.headers.get("Server", "")
-    text = (
-        body.partition(b"\n")[0].decode(errors="replace") if answer.headers.get_content_type() == "text/plain" else ""
-    )
-    status = f"it answers {answer.status} {_printable(answer.reason)}".rstrip()
+    is_text = answer.headers.get("Content-Type", "text/plain").lower().startswith("text/plain")
+    text = body.partition(b"\n")[0].decode(errors="replace") if is_text else ""
+    status = f"it answers {answer.status_code} {_printable(answer.reason_phrase)}".rstrip()
     description = ": ".join(part for part in (status, _printable(text)) if part)
     return f"{description} (Server: {_printable(server)})" if server else description
 
 
-def _is_registry(answer: http.client.HTTPResponse, body: bytes) -> bool:
+def _is_registry(answer: httpx.Response, body: bytes) -> bool:
     """Whether this is a registry's response to the version check (distribution-spec, end-1), with or without a login."""
-    if any(name.lower().endswith("distribution-api-version") for name in answer.headers):
+    if any(name.endswith("distribution-api-version") for name in answer.headers):
         return True
-    if answer.status == http.client.OK:
+    if answer.status_code == 200:
         return body in (b"", b"{}")
     with suppress(ValueError):
         document = parsed(body)

@@ -1,19 +1,19 @@
 """HTTP/1.1 requests to a node, and its error responses.
 
-Each request uses a new connection: the node is on this machine, and a broken connection then affects no other request. The standard
-library's client sends the request target unchanged; this matters because a URL after /blobs may have a signature over its exact
-percent-encoding.
+Each request uses a new connection: the node is on this machine, and a broken connection then affects no other request.
+The request target is sent unchanged, because a URL after /blobs may have a signature over its exact percent-encoding.
 """
 
-import http.client
 import json
 import re
-import socket
+import ssl
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 from urllib.parse import quote, urlsplit
+
+import httpx
 
 from app.client.requests import RequestGroup
 from app.content.json_text import parsed
@@ -28,6 +28,10 @@ _UNSENDABLE: Final = re.compile(r"[^\x21-\x7e]+")
 
 class NodeUnreachable(PeerdError):
     """No node answers at this address."""
+
+
+class NotHttp(NodeUnreachable):
+    """The server at this address responds with something other than HTTP."""
 
 
 class NodeRefused(PeerdError):
@@ -64,43 +68,56 @@ class Node:
     @contextmanager
     def request(
         self, method: str, target: str, *, headers: Mapping[str, str] | None = None, body: bytes | None = None
-    ) -> Iterator[http.client.HTTPResponse]:
+    ) -> Iterator[httpx.Response]:
         """Send a request and return the successful response, with its body unread.
 
         Raises:
             NodeRefused: the status is 400 or above.
-            NodeUnreachable, Aborted, OSError, http.client.HTTPException: as `exchange`.
+            NodeUnreachable, Aborted, httpx.TransportError: as `exchange`.
         """
         with self.exchange(method, target, headers=headers, body=body) as answer:
-            if answer.status >= 400:
+            if answer.status_code >= 400:
                 raise _refusal(answer, f"{method} {target.partition('?')[0]}")
             yield answer
 
     @contextmanager
     def exchange(
         self, method: str, target: str, *, headers: Mapping[str, str] | None = None, body: bytes | None = None
-    ) -> Iterator[http.client.HTTPResponse]:
+    ) -> Iterator[httpx.Response]:
         """Send a request and return the response, whatever its status, with its body unread.
 
         Raises:
             NodeUnreachable: nothing listens there, or the server does not respond with HTTP.
             Aborted: the group `requests` was aborted.
-            OSError, http.client.HTTPException: the connection failed while the caller read the body.
+            httpx.TransportError: the connection failed while the caller read the body.
         """
-        connection = self._connection()
-        sent = _UNSENDABLE.sub(lambda match: quote(match[0]), target)
-        try:
-            with self._errors_converted(method):
-                connection.connect()
-                connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            with self.requests.tracking(connection.sock):
-                with self._errors_converted(method):
-                    connection.request(method, sent, body=body, headers={"User-Agent": "peerd-cli", **(headers or {})})
-                    answer = connection.getresponse()
-                with answer:  # The response keeps the socket open even after the connection is closed.
-                    yield answer
-        finally:
-            connection.close()
+        with ExitStack() as stack:
+
+            def trace(event: str, details: Mapping[str, Any]) -> None:
+                if event == "connection.connect_tcp.complete":
+                    # A duplicate, because TLS takes the descriptor away from the original.
+                    connected = stack.enter_context(details["return_value"].get_extra_info("socket").dup())
+                    stack.callback(details["return_value"].close)
+                    stack.enter_context(self.requests.tracking(connected))
+
+            client = stack.enter_context(self._client())
+            sent = _UNSENDABLE.sub(lambda match: quote(match[0]), target)
+            fields = {"User-Agent": "peerd-cli", "Accept-Encoding": "identity", **(headers or {})}
+            try:
+                request = client.build_request(
+                    method,
+                    self.url,  # Without the target, which httpx would normalize.
+                    headers=httpx.Headers(fields, encoding="latin-1"),
+                    content=body,
+                    extensions={"target": sent.encode(), "trace": trace},
+                )
+                answer = stack.enter_context(closing(client.send(request, stream=True)))
+            except (httpx.LocalProtocolError, UnicodeEncodeError):  # They quote it, and it may be a credential.
+                raise BadRequest("a header of the request has an invalid character") from None
+            except httpx.TransportError as error:
+                raise self._unreachable(method, error) from error
+            answer.headers.encoding = "latin-1"
+            yield answer
 
     def get_json(self, target: str) -> bytes:
         """Send a GET request and return the JSON text; raises as `request` does."""
@@ -119,35 +136,52 @@ class Node:
         try:
             with self.request(method, target, headers=headers, body=body) as answer:
                 return answer.read()
-        except (OSError, http.client.HTTPException) as error:
+        except httpx.RequestError as error:
             raise NodeUnreachable(
                 f"{self.url} aborted its response to {method} {target}: {fault_text(error)}"
             ) from error
 
-    def _connection(self) -> http.client.HTTPConnection:
-        parts = urlsplit(self.url)
-        kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
-        return kind(str(parts.hostname), parts.port, timeout=self.silence_seconds)
+    def _client(self) -> httpx.Client:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if urlsplit(self.url).scheme == "https":  # Loading takes longer than most requests.
+            tls.load_default_certs()
+        # Neither a proxy from the environment, nor a login from the URL.
+        return httpx.Client(verify=tls, timeout=self.silence_seconds, trust_env=False, auth=httpx.Auth())
 
-    @contextmanager
-    def _errors_converted(self, method: str) -> Iterator[None]:
-        """Convert connection errors within this block to NodeUnreachable."""
-        try:
-            yield
-        except ConnectionRefusedError as error:
-            raise NodeUnreachable(
+    def _unreachable(self, method: str, error: httpx.TransportError) -> NodeUnreachable:
+        if isinstance(_system_error(error), ConnectionRefusedError):
+            return NodeUnreachable(
                 f"nothing listens at {self.url}: start a node (`peerd serve`), or set another one with --node or PEERD_NODE"
-            ) from error
-        except (OSError, http.client.HTTPException) as error:
-            raise NodeUnreachable(
-                f"{self.url} does not respond to {method}: {fault_text(error)}; "
-                "set --node or PEERD_NODE to http:// and the node's --http-addr"
-            ) from error
+            )
+        # httpx has one error for an invalid response and for none, which may be from a node that is stopping.
+        is_invalid = isinstance(error, httpx.RemoteProtocolError) and "Server disconnected" not in str(error)
+        return (NotHttp if is_invalid else NodeUnreachable)(
+            f"{self.url} does not respond to {method}: {fault_text(error).removesuffix('.')}; "
+            "set --node or PEERD_NODE to http:// and the node's --http-addr"
+        )
 
 
 def fault_text(error: BaseException) -> str:
     """The text of an error for users, e.g. `Connection refused`, without its number."""
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return getattr(_system_error(error), "strerror", None) or str(error) or type(error).__name__
+
+
+def beginning(answer: httpx.Response, size_max: int) -> bytes:
+    """The first `size_max` bytes of the body, or those that arrive before the connection fails."""
+    body = b""
+    with suppress(httpx.TransportError):
+        for piece in answer.iter_raw():
+            body += piece
+            if len(body) >= size_max:
+                break
+    return body[:size_max]
+
+
+def _system_error(error: BaseException | None) -> OSError | None:
+    """The error of the system that httpx has wrapped, if any."""
+    while error is not None and not isinstance(error, OSError):
+        error = error.__context__
+    return error
 
 
 def _is_node_url(url: str) -> bool:
@@ -155,18 +189,19 @@ def _is_node_url(url: str) -> bool:
     try:
         parts = urlsplit(url)
         parts.port  # noqa: B018 - raises ValueError here instead of at the connection if it is not a number
-    except ValueError:
+        httpx.URL(url)
+    except (ValueError, httpx.InvalidURL):
         return False
     return parts.scheme in {"http", "https"} and bool(parts.hostname) and not (parts.path.strip("/") or parts.query)
 
 
-def _refusal(answer: http.client.HTTPResponse, what: str) -> NodeRefused:
+def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
     """Read the reason from an OCI error document (distribution-spec, Error Codes) or a problem document (RFC 9457)."""
     try:
-        document = parsed(answer.read(_ERROR_BYTES_MAX))
-    except (ValueError, OSError, http.client.HTTPException):
+        document = parsed(beginning(answer, _ERROR_BYTES_MAX))
+    except ValueError:
         document = None
-    reason = answer.reason
+    reason = answer.reason_phrase
     if isinstance(document, dict):
         errors = document.get("errors")
         if isinstance(errors, list) and errors and isinstance(errors[0], dict):
@@ -177,8 +212,8 @@ def _refusal(answer: http.client.HTTPResponse, what: str) -> NodeRefused:
             )
     retry_after = answer.headers.get("Retry-After", "")
     return NodeRefused(
-        f"{what} failed with {answer.status}: {reason}",
-        status=answer.status,
+        f"{what} failed with {answer.status_code}: {reason}",
+        status=answer.status_code,
         reason=reason,
         retry_after_seconds=float(retry_after) if retry_after.isdigit() else None,
     )

@@ -166,13 +166,13 @@ def _read_range(node: RunningNode, file: Document, url: str, start: int, stop: i
         data = answer.read()
         sent = ContentRange.parse(answer.headers.get("Content-Range"))
     if (
-        answer.status != 206
+        answer.status_code != 206
         or not (sent and sent.span and sent.size)
         or sent.span.start != start
         or data != file.data[start:stop]
     ):
         raise NodeFailed(
-            f"{node.name} answered a request for {range_} with status {answer.status} and {len(data)} wrong bytes"
+            f"{node.name} answered a request for {range_} with status {answer.status_code} and {len(data)} wrong bytes"
         )
     return sent.size
 

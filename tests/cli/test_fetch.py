@@ -1,6 +1,8 @@
 """Downloads from a node with faulty responses: the data is correct in the end, or the error says why not."""
 
 import hashlib
+import random
+import socket
 
 import pytest
 
@@ -9,7 +11,7 @@ from app.client.node import Node, NodeRefused, NodeUnreachable
 from app.client.sinks import MemorySink
 from app.client.tally import Tally
 from app.content.digest import Digest
-from app.errors import ContentChanged, DigestMismatch, Unobtainable
+from app.errors import BadRequest, ContentChanged, DigestMismatch, Unobtainable
 
 DATA = bytes(range(256)) * 16
 DIGEST = Digest("sha256", hashlib.sha256(DATA).hexdigest())
@@ -303,3 +305,30 @@ def test_target_is_sent_unchanged(target: str, line: str, scripted_node) -> None
 def test_source_is_read_from_cache_status(header: str, source: str, scripted_node) -> None:
     scripted = scripted_node((200, {"Content-Length": str(len(DATA)), "Cache-Status": header}, DATA))
     assert download(scripted.node)[2].by_source() == {source: len(DATA)}
+
+
+@pytest.mark.parametrize("size", [0, 1, 65_000, 65_536, 1 << 20])
+@pytest.mark.parametrize("is_chunked", [False, True], ids=["of a known length", "chunked"])
+def test_body_that_arrives_with_its_head_is_complete(size: int, is_chunked: bool, scripted_node) -> None:
+    data = random.Random(size).randbytes(size)
+    chunks = b"%x\r\n%b\r\n0\r\n\r\n" % (size, data)
+    scripted = scripted_node((200, {"Transfer-Encoding": "chunked"}, chunks) if is_chunked else whole(data))
+    assert download(scripted.node, FILE)[0] == data
+
+
+def test_environment_and_url_add_no_proxy_and_no_login(scripted_node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ALL_PROXY", "http://127.0.0.9:1")
+    monkeypatch.setenv("NO_PROXY", "")
+    scripted = scripted_node(whole())
+    download(Node(scripted.node.url.replace("//", "//me:secret@")))
+    assert "Authorization" not in scripted.requests[0][1]
+
+
+@pytest.mark.parametrize("value", ["Bearer SECRET\nX: y", "Bearer SECRET\u20ac"])
+def test_invalid_header_is_not_quoted(value: str) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        pytest.raises(BadRequest, match=r"^a header of the request has an invalid character$"),
+        Node(f"http://127.0.0.1:{listener.getsockname()[1]}").request("GET", "/", headers={"Authorization": value}),
+    ):
+        pass
