@@ -23,8 +23,8 @@ info:
     Every path that supports `GET` also supports `HEAD`.
 
     **Errors.** Errors under `/v2` are OCI error documents, all others are problem documents (RFC 9457). If a path does not support a
-    method, the response is 405 with `Allow`. The status is never 403, 408 or 429 under `/v2`: a 404 makes the client fall back to the
-    registry, where it can wait or log in.
+    method, the response is 405 with `Allow`. The status is never 403, 408 or 429 for an image: a 404 makes the client fall back to the
+    registry, where it can wait or log in. Lists of referrers and tags fail with 403 or 502, because a 404 would mean that there are none.
 
     **Private images.** If containerd sends no credential and the registry requires one, the response is 401 with the registry's own
     `WWW-Authenticate`. containerd then repeats the request with the pod's credential: a token from the registry's token server, or with
@@ -48,7 +48,7 @@ servers:
     description: this node
 tags:
   - name: mirror
-    description: A read-only registry mirror for container images (OCI distribution-spec 1.1, "Pull").
+    description: A read-only registry mirror for container images (OCI distribution-spec 1.1, "Pull" and "Content Discovery").
   - name: files
     description: Files from any `http` or `https` URL, whole or in ranges.
   - name: hub
@@ -59,68 +59,10 @@ tags:
     description: The live status page.
   - name: docs
     description: This API documentation.
+  - name: unsupported
+    description: Registry operations that the mirror refuses.
 
 paths:
-  /v2/:
-    get:
-      operationId: get_version
-      tags: [mirror]
-      summary: Check API version
-      description: OCI distribution-spec, end-1. Clients send this request first to check that the server supports the protocol.
-      parameters:
-        - $ref: "#/components/parameters/CorrelationId"
-      responses: &version_responses
-        "200":
-          description: The server supports version 2 of the API.
-          headers:
-            Docker-Distribution-Api-Version: { $ref: "#/components/headers/DistributionApiVersion" }
-            X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
-            X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
-    head:
-      operationId: head_version
-      x-handler: get_version
-      tags: [mirror]
-      summary: Check API version, headers only
-      parameters:
-        - $ref: "#/components/parameters/CorrelationId"
-      responses: *version_responses
-
-  /v2:
-    get:
-      operationId: get_version_without_slash
-      x-handler: get_version
-      tags: [mirror]
-      summary: Same as `/v2/`
-      parameters:
-        - $ref: "#/components/parameters/CorrelationId"
-      responses: *version_responses
-    head:
-      operationId: head_version_without_slash
-      x-handler: get_version
-      tags: [mirror]
-      summary: Same as `/v2/`, headers only
-      parameters:
-        - $ref: "#/components/parameters/CorrelationId"
-      responses: *version_responses
-    post: &refused_write
-      operationId: post_version
-      x-handler: refuse_write
-      tags: [mirror]
-      summary: Not supported, because the mirror is read-only
-      parameters:
-        - $ref: "#/components/parameters/CorrelationId"
-      responses:
-        "405": { $ref: "#/components/responses/OciMethodNotAllowed" }
-    put:
-      <<: *refused_write
-      operationId: put_version
-    patch:
-      <<: *refused_write
-      operationId: patch_version
-    delete:
-      <<: *refused_write
-      operationId: delete_version
-
   /v2/{name}/manifests/{reference}:
     get:
       operationId: get_manifest
@@ -239,7 +181,7 @@ paths:
       summary: Get a blob or ranges of it
       description: |
         OCI distribution-spec, end-2. Supports ranges (RFC 9110, section 14). The response to a single satisfiable range is always 206,
-        unless `If-Range` does not match; then it is the whole blob.
+        unless `If-Range` does not match; then it is the whole blob. Responses to Ollama also have the blob's URL at this node as `Location`.
       parameters: &blob_parameters
         - $ref: "#/components/parameters/Name"
         - $ref: "#/components/parameters/Digest"
@@ -311,13 +253,213 @@ paths:
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "500": { $ref: "#/components/responses/OciInternalError" }
 
+  /v2/{name}/referrers/{digest}:
+    get:
+      operationId: list_referrers
+      tags: [mirror]
+      summary: List the signatures and other referrers of a manifest
+      description: |
+        OCI distribution-spec, end-12. The node passes each request to the registry, with its query, and caches nothing. A 404 means that
+        the registry lacks this API; clients then read the tag `sha256-<hex>`. All other failures have another status, also for that tag.
+      parameters: &referrers_parameters
+        - $ref: "#/components/parameters/Name"
+        - $ref: "#/components/parameters/Digest"
+        - name: artifactType
+          in: query
+          description: List only referrers of this type, if the registry supports the filter.
+          x-read-from-request: true
+          schema: { type: string }
+          example: application/vnd.dev.sigstore.bundle.v0.3+json
+        - $ref: "#/components/parameters/Registry"
+        - $ref: "#/components/parameters/OciNamespace"
+        - $ref: "#/components/parameters/Authorization"
+        - $ref: "#/components/parameters/CorrelationId"
+      security: *optional_credential
+      responses:
+        "200":
+          description: The registry's unchanged page.
+          headers: &referrers_headers
+            Docker-Distribution-Api-Version: { $ref: "#/components/headers/DistributionApiVersion" }
+            OCI-Namespace: { $ref: "#/components/headers/OciNamespace" }
+            Link:
+              description: The next page, at this node. The last page has none.
+              schema: { type: string }
+              example: </v2/library/app/referrers/sha256:151d…?last=2&ns=docker.io>; rel="next"
+            X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
+            X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
+            OCI-Filters-Applied:
+              description: The filters that the registry has applied.
+              schema: { type: string }
+              example: artifactType
+          content:
+            application/vnd.oci.image.index.v1+json:
+              schema: { $ref: "#/components/schemas/Manifest" }
+              example:
+                schemaVersion: 2
+                mediaType: application/vnd.oci.image.index.v1+json
+                manifests:
+                  - mediaType: application/vnd.oci.image.manifest.v1+json
+                    artifactType: application/vnd.dev.sigstore.bundle.v0.3+json
+                    digest: sha256:151d6fa038e2310ce61a8d19738061032ef8cb3951f05466a321c0c9fc077ceb
+                    size: 386
+        "400": { $ref: "#/components/responses/OciBadRequest" }
+        "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciListDenied" }
+        "404": { $ref: "#/components/responses/OciListUnknown" }
+        "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciListUnavailable" }
+    head:
+      operationId: head_referrers
+      x-handler: list_referrers
+      tags: [mirror]
+      summary: List referrers, headers only
+      parameters: *referrers_parameters
+      security: *optional_credential
+      responses:
+        "200":
+          description: The registry has the list.
+          headers: *referrers_headers
+        "400": { $ref: "#/components/responses/OciBadRequest" }
+        "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciListDenied" }
+        "404": { $ref: "#/components/responses/OciListUnknown" }
+        "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciListUnavailable" }
+
+  /v2/{name}/tags/list:
+    get:
+      operationId: list_tags
+      tags: [mirror]
+      summary: List the tags of a repository
+      description: |
+        OCI distribution-spec, end-8. The node passes each request to the registry, with its query, and caches nothing. It sends only the
+        client's credential, never its own.
+      parameters: &tags_parameters
+        - $ref: "#/components/parameters/Name"
+        - name: n
+          in: query
+          description: The maximum number of tags on a page.
+          x-read-from-request: true
+          schema: { type: integer, minimum: 0 }
+          example: 2
+        - name: last
+          in: query
+          description: List the tags after this one.
+          x-read-from-request: true
+          schema: { type: string }
+          example: v0
+        - $ref: "#/components/parameters/Registry"
+        - $ref: "#/components/parameters/OciNamespace"
+        - $ref: "#/components/parameters/Authorization"
+        - $ref: "#/components/parameters/CorrelationId"
+      security: *optional_credential
+      responses:
+        "200":
+          description: The registry's unchanged page.
+          headers: &tags_headers
+            Docker-Distribution-Api-Version: { $ref: "#/components/headers/DistributionApiVersion" }
+            OCI-Namespace: { $ref: "#/components/headers/OciNamespace" }
+            Link:
+              description: The next page, at this node. The last page has none.
+              schema: { type: string }
+              example: </v2/library/app/tags/list?n=2&last=v2&ns=docker.io>; rel="next"
+            X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
+            X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/TagList" }
+              example: { name: library/app, tags: [v1, v2] }
+        "400": { $ref: "#/components/responses/OciBadRequest" }
+        "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciListDenied" }
+        "404": { $ref: "#/components/responses/OciListUnknown" }
+        "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciListUnavailable" }
+    head:
+      operationId: head_tags
+      x-handler: list_tags
+      tags: [mirror]
+      summary: List tags, headers only
+      parameters: *tags_parameters
+      security: *optional_credential
+      responses:
+        "200":
+          description: The registry has the list.
+          headers: *tags_headers
+        "400": { $ref: "#/components/responses/OciBadRequest" }
+        "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciListDenied" }
+        "404": { $ref: "#/components/responses/OciListUnknown" }
+        "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciListUnavailable" }
+
+  /v2/:
+    get:
+      operationId: get_version
+      tags: [mirror]
+      summary: Check API version
+      description: OCI distribution-spec, end-1. Clients send this request first to check that the server supports the protocol.
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses: &version_responses
+        "200":
+          description: The server supports version 2 of the API.
+          headers:
+            Docker-Distribution-Api-Version: { $ref: "#/components/headers/DistributionApiVersion" }
+            X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
+            X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
+    head:
+      operationId: head_version
+      x-handler: get_version
+      tags: [mirror]
+      summary: Check API version, headers only
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses: *version_responses
+
+  /v2:
+    get:
+      operationId: get_version_without_slash
+      x-handler: get_version
+      tags: [mirror]
+      summary: Check API version, without the slash
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses: *version_responses
+    head:
+      operationId: head_version_without_slash
+      x-handler: get_version
+      tags: [mirror]
+      summary: Check API version, without the slash, headers only
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses: *version_responses
+    post: &refused_write
+      operationId: post_version
+      x-handler: refuse_write
+      tags: [unsupported]
+      summary: Not supported, because the mirror is read-only
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "405": { $ref: "#/components/responses/OciMethodNotAllowed" }
+    put:
+      <<: *refused_write
+      operationId: put_version
+    patch:
+      <<: *refused_write
+      operationId: patch_version
+    delete:
+      <<: *refused_write
+      operationId: delete_version
+
   /v2/{path}:
     get:
       operationId: get_unknown
       x-handler: refuse_unknown
-      tags: [mirror]
+      tags: [unsupported]
       summary: Unsupported registry endpoints
-      description: For tag lists, catalogues and referrers, a 404 makes clients fall back to the registry.
+      description: For the catalogue and all other paths, a 404 makes clients fall back to the registry.
       parameters: &below_parameters
         - name: path
           in: path
@@ -326,14 +468,14 @@ paths:
           x-takes-slashes: true
           x-read-from-request: true
           schema: { type: string }
-          example: library/app/tags/list
+          example: _catalog
         - $ref: "#/components/parameters/CorrelationId"
       responses:
         "404": { $ref: "#/components/responses/OciUnsupported" }
     head:
       operationId: head_unknown
       x-handler: refuse_unknown
-      tags: [mirror]
+      tags: [unsupported]
       summary: Unsupported registry endpoints
       parameters: *below_parameters
       responses:
@@ -341,7 +483,7 @@ paths:
     post: &refused_write_below
       operationId: post_upload
       x-handler: refuse_write
-      tags: [mirror]
+      tags: [unsupported]
       summary: Not supported, because the mirror is read-only
       parameters: *below_parameters
       responses:
@@ -1153,7 +1295,7 @@ components:
         The repository. Without `ns` and `OCI-Namespace`, the first of several components may be the registry, if it contains a dot or a
         colon or is `localhost`: `quay.io/org/app`. CRI-O and Podman send this to mirrors. They do not allow a colon there, so
         `registry.example_5000/app` means the registry `registry.example:5000`. If `ns` names another registry, the whole name is the
-        repository.
+        repository. For Ollama, which allows no dot there, `hf--org/model` means `hf.co/org/model`.
       x-takes-slashes: true
       schema: { type: string }
       example: library/app
@@ -1181,7 +1323,7 @@ components:
       description: |
         The registry; containerd adds this parameter. If it is missing, the registry is taken from `OCI-Namespace`, then from the first
         component of the path, then from `--default-registry`. If these are missing too, it is `docker.io`, except for CRI-O, Podman, Buildah
-        and skopeo: they get a 404, because they may use one mirror for any registry.
+        and skopeo: they get a 404, because they may use one mirror for any registry. For Ollama it is `registry.ollama.ai`.
       schema: { type: string }
       example: docker.io
     OciNamespace:
@@ -1405,7 +1547,7 @@ components:
               value:
                 errors:
                   - code: NAME_INVALID
-                    message: "'Library/App' is not a repository name; expected lower case, e.g. library/alpine"
+                    message: "'my app' is not a repository name; expected e.g. library/alpine"
                     detail: null
     OciManifestUnknown:
       description: Not available from any node, nor from the registry if this node may use it. The client falls back to the registry.
@@ -1442,6 +1584,39 @@ components:
               - code: UNAUTHORIZED
                 message: "upstream answers 401 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
                 detail: { advice: "send a credential that upstream accepts, or give the node one with --registry-auth" }
+    OciListDenied:
+      description: The registry refuses the list, or this node may not use the registry.
+      headers: *oci_error_headers
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/OciErrors" }
+          example:
+            errors:
+              - code: DENIED
+                message: "upstream answers 403 for https://ghcr.io/v2/org/app/tags/list: it requires another credential"
+                detail: null
+    OciListUnknown:
+      description: The registry has no such list, or this node does not mirror the registry.
+      headers: *oci_error_headers
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/OciErrors" }
+          example:
+            errors:
+              - code: UNSUPPORTED
+                message: "upstream answers 404 for ghcr.io/org/app/tags/list: not found"
+                detail: null
+    OciListUnavailable:
+      description: The list could not be read from the registry.
+      headers: *oci_error_headers
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/OciErrors" }
+          example:
+            errors:
+              - code: UNAVAILABLE
+                message: "upstream answers 503 for ghcr.io/org/app/tags/list"
+                detail: null
     OciUnsupported:
       description: The mirror does not support this endpoint.
       headers: *oci_error_headers
@@ -1451,7 +1626,7 @@ components:
           example:
             errors:
               - code: UNSUPPORTED
-                message: "/v2/library/app/tags/list is not mirrored; this node mirrors only manifests and blobs"
+                message: "/v2/_catalog is not mirrored; this node has only manifests, blobs, referrers and tags"
                 detail: null
     OciMethodNotAllowed:
       description: The mirror is read-only.
@@ -1767,6 +1942,14 @@ components:
         schemaVersion: { type: integer, const: 2 }
         mediaType: { type: string, description: Its media type. }
       additionalProperties: true
+
+    TagList:
+      type: object
+      description: A page of a repository's tags, unchanged.
+      required: [name, tags]
+      properties:
+        name: { type: string, description: The repository as the registry names it. }
+        tags: { type: array, items: { type: string }, description: The tags on this page. }
 
     OciErrors:
       type: object

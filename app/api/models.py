@@ -18,6 +18,14 @@ class Manifest(BaseModel):
     mediaType: Annotated[str | None, Field(description="Its media type.")] = None
 
 
+class TagList(BaseModel):
+    """A page of a repository's tags, unchanged."""
+
+    model_config = ConfigDict(frozen=True)
+    name: Annotated[str, Field(description="The repository as the registry names it.")]
+    tags: Annotated[list[str], Field(description="The tags on this page.")]
+
+
 class OciErrorDetail(BaseModel):
     """Details of an error."""
 

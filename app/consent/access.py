@@ -16,7 +16,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
-from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Location, ManifestInRegistry, Requested
 from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
 from app.content.signatures import canonical_url, is_signed
@@ -32,7 +32,7 @@ from app.errors import (
 )
 from app.reading.library import Found, Library, Readable
 from app.reading.manifests import FoundManifest, Manifests, by_digest
-from app.upstream import normal_registry, normal_repository
+from app.upstream import ListPage, normal_registry, normal_repository
 
 T = TypeVar("T")
 InRegistry = BlobInRegistry | ManifestInRegistry
@@ -62,6 +62,9 @@ class Upstream(Protocol):
 
     async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool) -> ManifestStat:
         """Digest, media type and size of a manifest."""
+
+    async def list_page(self, location: ListInRegistry, *, alone: bool) -> ListPage:
+        """A page of referrers or tags."""
 
     async def node_secret(self, location: InRegistry) -> str | None:
         """Identifies this node's credentials for a location, if it has any."""
@@ -117,6 +120,16 @@ class Access:
         if failure is not None:
             self.gate.served_stale("tag", location, self._library.resolver.age_seconds(resolution), failure)
         return found
+
+    async def list_page(self, location: ListInRegistry) -> ListPage:
+        """A page of referrers or tags. Lists are not cached, so upstream itself decides about each request.
+
+        This node's credentials count for referrers as they do for manifests: without the referrers API, the same list
+        is a manifest. They never count for tags.
+        """
+        self._check_registry(location.registry)
+        alone = location.subject is None or self.gate.mode is Mode.UPSTREAM
+        return await self._upstream.list_page(location, alone=alone)
 
     def reading(self, found: Found, wanted: Sequence[ByteRange]) -> AbstractAsyncContextManager[Readable]:
         """As `Library.reading`."""

@@ -54,6 +54,28 @@ class ManifestInRegistry:
         return f"{self.registry}/{self.repository}{separator}{self.reference}"
 
 
+@dataclass(frozen=True, slots=True)
+class ListInRegistry:
+    """A page of the manifests that refer to `subject`, or without one, of the repository's tags.
+
+    `query` has the filters and the page, as the client wrote them.
+    """
+
+    registry: str
+    repository: str
+    subject: Digest | None
+    query: str = field(default="", repr=False)
+    authorization: str | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def path(self) -> str:
+        """The path below the repository (distribution-spec, "Content Discovery")."""
+        return "tags/list" if self.subject is None else f"referrers/{self.subject}"
+
+    def __str__(self) -> str:
+        return f"{self.registry}/{self.repository}/{self.path}"
+
+
 @dataclass(frozen=True)
 class FileAtUrl:
     """A file at an `http` or `https` URL.

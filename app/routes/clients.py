@@ -43,6 +43,11 @@ def is_containerd(headers: Headers) -> bool:
     return _first(headers, b"user-agent").startswith(_CONTAINERD)
 
 
+def is_ollama(headers: Headers) -> bool:
+    """Whether Ollama sent the request. It does not name itself in requests to the `Location` of a blob."""
+    return _first(headers, b"user-agent").startswith((b"ollama/", b"ollama-transfer/"))
+
+
 def mirrors_any_registry(headers: Headers) -> bool:
     """Whether a request without a registry's name may be for any registry.
 

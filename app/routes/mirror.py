@@ -2,7 +2,7 @@
 
 It finds the content for OCI names and digests. A mirror must never make a pull fail that would work without it. So it
 reports success only when it has the first bytes, and clients that can fall back to the registry get a 404 after
-`--mirror-timeout`.
+`--mirror-timeout`. The exception are lists, for which clients take a 404 to mean that there is nothing to list.
 """
 
 import asyncio
@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from urllib.parse import urlencode
 
 from fastapi import Request
 from starlette.responses import Response
@@ -19,12 +20,21 @@ from app import docker_hub
 from app.consent import Staleness
 from app.containerd.registry_name import RegistryName
 from app.content.digest import Digest
-from app.content.location import BlobInRegistry, ManifestInRegistry
-from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
+from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
+from app.errors import (
+    BadRequest,
+    ContentUnknown,
+    PeerdError,
+    Unobtainable,
+    UpstreamForbidden,
+    UpstreamRefused,
+    UpstreamRejected,
+    UpstreamUnavailable,
+)
 from app.observability.request import correlation_id
 from app.reading.manifests import FoundManifest
 from app.routes import reference as references
-from app.routes.clients import falls_back, is_containerd, mirrors_any_registry
+from app.routes.clients import falls_back, is_containerd, is_ollama, logs_in, mirrors_any_registry
 from app.routes.conditions import if_match_holds, if_none_match_holds, if_range_holds
 from app.routes.error_responses import API_VERSION, oci_error
 from app.routes.http_range import parse_range
@@ -34,24 +44,12 @@ from app.routes.sending import CACHE_STATUS, FoundContent
 log = logging.getLogger(__name__)
 
 _BLOB_TYPE = "application/octet-stream"
+_INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 
 
 async def get_version(_request: Request) -> Response:
     """`/v2/`: tells clients that this is a registry."""
     return Response("{}", media_type="application/json", headers=API_VERSION)
-
-
-async def refuse_unknown(request: Request) -> Response:
-    """Respond 404 to all other paths under `/v2`: only the registry itself has catalogues and lists of tags."""
-    message = f"{request.scope['path']} is not mirrored; this node mirrors only manifests and blobs"
-    return oci_error(404, "UNSUPPORTED", message)
-
-
-async def refuse_write(_request: Request) -> Response:
-    """Refuse all writes."""
-    return oci_error(
-        405, "UNSUPPORTED", "the mirror is read-only; push to the registry instead", headers={"Allow": "GET, HEAD"}
-    )
 
 
 async def get_manifest(
@@ -77,11 +75,14 @@ async def get_manifest(
         async with _patience(request, is_last_resort=staleness is Staleness.ALWAYS):
             # Also for HEAD: containerd then pulls the digest from the response, so this node must have its manifest.
             found = await node.access.find_manifest(location, staleness)
-    except (UpstreamUnavailable, Unobtainable) as error:
-        if prefer != "redirect" or isinstance(location.reference, Digest):
-            raise
-        log.warning("%s: %s; the client is redirected to the registry", location, error)
-        return Response(status_code=307, headers={**API_VERSION, "Location": _at_registry(location)})
+    except PeerdError as error:
+        is_unavailable = isinstance(error, UpstreamUnavailable | Unobtainable)
+        if is_unavailable and prefer == "redirect" and not isinstance(location.reference, Digest):
+            log.warning("%s: %s; the client is redirected to the registry", location, error)
+            return Response(status_code=307, headers={**API_VERSION, "Location": _at_registry(location)})
+        if references.is_referrers_tag(location.reference):
+            return _list_failed(request, location, error)
+        raise
     headers = _headers(location.registry, found.digest)
     if not if_match_holds(if_match, f'"{found.digest}"'):
         return oci_error(
@@ -138,6 +139,9 @@ async def get_blob(
     async with _patience(request):
         found = await node.access.find(location)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
+    if is_ollama(request.scope["headers"]):
+        # Ollama reads no blob from this response, only ranges from its `Location`, even if it is not a redirect.
+        headers["Location"] = f"/v2/{repository}/blobs/{wanted}?{urlencode({'ns': registry})}"
     etag = f'"{wanted}"'
     if not if_match_holds(if_match, etag):
         return oci_error(412, "BLOB_UNKNOWN", f"If-Match does not match {wanted}, the blob's digest", headers=headers)
@@ -154,6 +158,68 @@ async def get_blob(
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, timeout_seconds)
     node.shortcut.remember(request, content)
     return await content.respond(parse_range(range_) if if_range_holds(if_range, etag, None) else None, request.scope)
+
+
+async def list_referrers(
+    request: Request, *, name: str, digest: str, ns: str | None, oci_namespace: str | None, authorization: str | None
+) -> Response:
+    """The manifests that refer to a manifest, such as its signatures; see openapi/peerd.yaml."""
+    return await _list(request, name, Digest.parse(digest), ns or oci_namespace, authorization)
+
+
+async def list_tags(
+    request: Request, *, name: str, ns: str | None, oci_namespace: str | None, authorization: str | None
+) -> Response:
+    """The tags of a repository; see openapi/peerd.yaml."""
+    return await _list(request, name, None, ns or oci_namespace, authorization)
+
+
+async def _list(
+    request: Request, name: str, subject: Digest | None, namespace: str | None, authorization: str | None
+) -> Response:
+    """Pass on the registry's page of a list, with a link that leads to the next page through this node."""
+    node = node_of(request)
+    registry, repository = _image(request, name, namespace)
+    query = "&".join(_without_ns(request.scope["query_string"].decode("latin-1")))
+    location = ListInRegistry(registry, repository, subject, query, authorization)
+    if not node.settings.pull_through:
+        error = Unobtainable("only the registry has lists, and this node does not ask it (--no-pull-through)")
+        return _list_failed(request, location, error)
+    try:
+        async with _patience(request):
+            page = await node.access.list_page(location)
+    except PeerdError as failure:
+        return _list_failed(request, location, failure)
+    headers = {**API_VERSION, "OCI-Namespace": registry}
+    if page.filters_applied:
+        headers["OCI-Filters-Applied"] = page.filters_applied
+    if page.next_query is not None:
+        following = "&".join([*_without_ns(page.next_query), urlencode({"ns": registry})])
+        headers["Link"] = f'</v2/{name}/{location.path}?{following}>; rel="next"'
+    return Response(page.data, media_type="application/json" if subject is None else _INDEX_TYPE, headers=headers)
+
+
+def _without_ns(query: str) -> list[str]:
+    """The unchanged parameters of a query, except the one that is meant for a mirror."""
+    return [parameter for parameter in query.split("&") if parameter and not parameter.startswith("ns=")]
+
+
+def _list_failed(request: Request, location: ListInRegistry | ManifestInRegistry, error: PeerdError) -> Response:
+    """The response if a list could not be read. Raises `error` where the mirror's usual response is right.
+
+    Only the registry's own 404 is a 404: after one, clients copy an image without its signatures and report success.
+    """
+    wants_login = isinstance(error, UpstreamRefused) and error.challenge and logs_in(request.scope["headers"])
+    if wants_login or isinstance(error, BadRequest):
+        raise error
+    if isinstance(error, ContentUnknown):
+        return oci_error(404, "UNSUPPORTED" if isinstance(location, ListInRegistry) else "MANIFEST_UNKNOWN", str(error))
+    if isinstance(error, UpstreamRefused | UpstreamForbidden):
+        return oci_error(403, "DENIED", str(error))
+    if isinstance(error, UpstreamRejected):  # Some registries without the referrers API answer 400.
+        return oci_error(400, "UNSUPPORTED", str(error))
+    log.warning("%s could not be read: %s", location, error)
+    return oci_error(502, "UNAVAILABLE", str(error))
 
 
 def _at_registry(location: ManifestInRegistry) -> str:
@@ -186,19 +252,21 @@ async def _patience(request: Request, *, is_last_resort: bool = False) -> AsyncI
 
 def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str]:
     """Registry and repository of a request; raises ContentUnknown if this node does not mirror the registry."""
-    node = node_of(request)
-    if is_containerd(request.scope["headers"]):
+    node, headers = node_of(request), request.scope["headers"]
+    if is_containerd(headers):
         node.containerd_asked_at = time.time()
     settings = node.settings
+    if is_ollama(headers) and not namespace:
+        name = references.from_ollama(name)
     registry, repository = references.image(name, namespace or None)
     if registry is None:
         registry = settings.default_registry
     if registry is None:
-        if mirrors_any_registry(request.scope["headers"]):
+        if mirrors_any_registry(headers):
             raise ContentUnknown(
                 f"the request does not name a registry: set the client's mirror location to {request.url.netloc}/REGISTRY, or --default-registry"
             )
-        registry = docker_hub.NAME
+        registry = references.OLLAMA_REGISTRY if is_ollama(headers) else docker_hub.NAME
     mirrored = {one.name for one in settings.hosts}
     if mirrored and "_default" not in mirrored and registry not in mirrored:
         raise ContentUnknown(f"{registry} is not mirrored by this node (--hosts)")

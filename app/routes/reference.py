@@ -1,9 +1,7 @@
-r"""Names of repositories, tags and registries, as the distribution specification writes them.
+"""Names of repositories, tags and registries in requests (distribution-spec, "Pulling manifests").
 
-    <name>      [a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*
-    <tag>       [a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}
-
-(distribution-spec, Pull, Pulling manifests.)
+Repositories may have more names than the specification allows, because registries of models have them: hf.co and
+Ollama's allow capitals, and separators in any order. Each registry judges its own names.
 """
 
 import re
@@ -13,12 +11,16 @@ from app.content.digest import Digest
 from app.errors import BadRequest
 from app.upstream import normal_registry, normal_repository
 
-_COMPONENT = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"
+_COMPONENT = r"[a-zA-Z0-9_][a-zA-Z0-9._-]*"
 _NAME = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*")
 _TAG = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}", re.ASCII)
 _REGISTRY = re.compile(r"(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?", re.ASCII)
 _PORT_IN_PATH = re.compile(r"_([0-9]{1,5})\Z")
 _NAME_LENGTH_MAX = 255
+_REFERRERS_TAG = re.compile(r"sha(?:256|512)-[0-9a-f]{64}")
+
+OLLAMA_REGISTRY = "registry.ollama.ai"
+_HF_FOR_OLLAMA = "hf--"
 
 
 def image(name: str, namespace: str | None) -> tuple[str | None, str]:
@@ -38,11 +40,24 @@ def image(name: str, namespace: str | None) -> tuple[str | None, str]:
     return explicit, repository(name)
 
 
+def from_ollama(name: str) -> str:
+    """A name from Ollama as other clients write it: `hf--org/model` is `hf.co/org/model`.
+
+    Ollama's names have exactly two components after the host, and no dot in the first, so it cannot name a registry.
+    """
+    return f"hf.co/{name.removeprefix(_HF_FOR_OLLAMA)}" if name.startswith(_HF_FOR_OLLAMA) else name
+
+
+def is_referrers_tag(reference: Digest | str) -> bool:
+    """Whether registries without the referrers API list referrers under this tag ("Referrers Tag Schema")."""
+    return isinstance(reference, str) and _REFERRERS_TAG.fullmatch(reference) is not None
+
+
 def repository(text: str) -> str:
     """Return `text` if it is a valid name of a repository; raises BadRequest."""
     if len(text) > _NAME_LENGTH_MAX or not _NAME.fullmatch(text):
         raise BadRequest(
-            f"{text[:_NAME_LENGTH_MAX]!r} is not a repository name; expected lower case, e.g. library/alpine",
+            f"{text[:_NAME_LENGTH_MAX]!r} is not a repository name; expected e.g. library/alpine",
             code="NAME_INVALID",
         )
     return text

@@ -62,7 +62,7 @@ _NOT_COVERED = frozenset(
     )
 )
 # A plan covers only requests in which these headers are the same.
-_CLIENT = frozenset((b"authorization", b"oci-namespace", LIBRARY_HEADER))
+_CLIENT = frozenset((b"authorization", b"oci-namespace", b"user-agent", LIBRARY_HEADER))
 _CACHE_STATUS = {kind: text.encode() for kind, text in CACHE_STATUS.items()}
 
 Headers = Sequence[tuple[bytes, bytes]]

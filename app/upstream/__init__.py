@@ -7,10 +7,12 @@ use httpx on the event loop; file contents are transferred in threads. Both get 
 from app.upstream.challenge import challenges
 from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry, normal_repository
 from app.upstream.patience import Patience
+from app.upstream.registry import ListPage
 from app.upstream.settings import upstream_config
 from app.upstream.source import UpstreamSource
 
 __all__ = [
+    "ListPage",
     "Patience",
     "RegistryNames",
     "UpstreamConfig",

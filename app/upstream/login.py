@@ -18,7 +18,7 @@ from app.upstream.token import Asker, Tokens
 from app.upstream.url import Origin, UpstreamUrl
 
 # distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.
-_PULL = re.compile(r"/v2(?:/[a-z0-9][a-z0-9._-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?", re.ASCII)
+_PULL = re.compile(r"/v2(?:/\w[\w.-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?", re.ASCII)
 
 
 @dataclass(slots=True)

@@ -1,15 +1,17 @@
-"""Requests blobs and manifests from OCI registries (distribution-spec, "Pulling manifests" and "Pulling blobs").
+"""Requests blobs, manifests and lists from OCI registries (distribution-spec, "Pull" and "Content Discovery").
 
 This module also decides whose credential a request has: the client's or this node's.
 """
 
 import contextlib
+import re
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from app import docker_hub
 from app.content.digest import Digest
-from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.json_text import parsed
+from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
 from app.content.manifest_document import (
     ACCEPT,
     DOCUMENT_SIZE_MAX,
@@ -19,7 +21,7 @@ from app.content.manifest_document import (
     plain_type,
 )
 from app.content.source import ManifestStat
-from app.errors import BadRequest, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.api_root import ApiRoots, Sign, api_roots
 from app.upstream.body import content_length, refuse_encoded
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
@@ -36,6 +38,25 @@ from app.upstream.url import RegistryAt, UpstreamUrl
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 # A server without ranges sends the whole file. Up to this size it is read, to keep the connection.
 _PROBE_BYTES_MAX = 64 * 1024
+_ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
+_NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
+
+_InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
+
+
+@dataclass(frozen=True, slots=True)
+class ListPage:
+    """A page of referrers or tags.
+
+    Attributes:
+        data: the registry's JSON document.
+        next_query: the query of the next page; None on the last one.
+        filters_applied: the registry's `OCI-Filters-Applied`.
+    """
+
+    data: bytes
+    next_query: str | None
+    filters_applied: str | None
 
 
 class Registry:
@@ -57,12 +78,12 @@ class Registry:
         name = normal_registry(registry)
         return name in self._names.listed() or name == docker_hub.NAME
 
-    async def node_secret(self, location: BlobInRegistry | ManifestInRegistry) -> str | None:
+    async def node_secret(self, location: _InRegistry) -> str | None:
         """Identifies this node's credentials for a location; None if it has none. Raises the errors of `url`."""
         repository = normal_repository(location.registry, location.repository)
         return await self._tokens.node_secret(Asker(location.registry, self.url(location), repository))
 
-    def url(self, location: BlobInRegistry | ManifestInRegistry) -> UpstreamUrl:
+    def url(self, location: _InRegistry) -> UpstreamUrl:
         """The URL of a blob or manifest. Never blocks; raises UpstreamForbidden or BadRequest."""
         roots = self._roots(location)
         return self._url(self._api_roots.known(roots) or roots[0], location)
@@ -117,6 +138,24 @@ class Registry:
             )
         return answer.body, media_type
 
+    async def list_page(self, location: ListInRegistry, *, alone: bool) -> ListPage:
+        """A page of a list. `alone` as in `ask_for_blob`. Raises ContentUnknown if the registry has no such list."""
+
+        async def send(hop: Hop) -> Answer:
+            return await self._client.send("GET", hop, headers=_ACCEPT_LISTS, body_bytes_max=DOCUMENT_SIZE_MAX)
+
+        _, answer = await self._ask(location, send, self._patience.begin(), alone=alone)
+        if answer.status != 200:
+            raise failure(answer, str(location))
+        refuse_encoded(answer.headers)
+        if answer.body is None:
+            raise SourceLied(f"{location} has more than {DOCUMENT_SIZE_MAX} bytes; request smaller pages with ?n=")
+        if not _has_field(answer.body, "tags" if location.subject is None else "manifests"):
+            # Many servers send a web page for any path that they do not know.
+            raise ContentUnknown(f"upstream answers 200 for {location}, but not with a list")
+        following = _NEXT_QUERY.search(answer.headers.get("Link", ""))
+        return ListPage(answer.body, following[1] if following else None, answer.headers.get("OCI-Filters-Applied"))
+
     async def _ask_for_manifest(self, method: str, location: ManifestInRegistry, *, alone: bool) -> Answer:
         async def send(hop: Hop) -> Answer:
             return await self._client.send(method, hop, headers=_ACCEPT_MANIFESTS, body_bytes_max=DOCUMENT_SIZE_MAX)
@@ -124,9 +163,7 @@ class Registry:
         _, answer = await self._ask(location, send, self._patience.begin(), alone=alone)
         return answer
 
-    async def _ask(
-        self, location: BlobInRegistry | ManifestInRegistry, send: Send, waiting: Waiting, *, alone: bool
-    ) -> tuple[Hop, Answer]:
+    async def _ask(self, location: _InRegistry, send: Send, waiting: Waiting, *, alone: bool) -> tuple[Hop, Answer]:
         """Send a request to the registry's API, after finding its URL if necessary."""
         roots = self._roots(location)
         ask_at = self._ask_alone if alone else self._ask_for_client
@@ -163,13 +200,13 @@ class Registry:
         return hop, answer
 
     async def _ask_for_client(
-        self, location: BlobInRegistry | ManifestInRegistry, url: UpstreamUrl, send: Send, waiting: Waiting
+        self, location: _InRegistry, url: UpstreamUrl, send: Send, waiting: Waiting
     ) -> tuple[Hop, Answer]:
         """Use the client's credential first, if it sent one, and this node's if that is refused."""
         repository = normal_repository(location.registry, location.repository)
         node = Asker(location.registry, url, repository)
         if location.authorization is None:
-            return await self._ask_without_client(node, send, waiting)
+            return await self._ask_without_client(location, node, send, waiting)
         try:
             return await self._ask_as(replace(node, own=location.authorization), send, waiting)
         except UpstreamRefused as error:
@@ -179,7 +216,7 @@ class Registry:
         raise refusal
 
     async def _ask_alone(
-        self, location: BlobInRegistry | ManifestInRegistry, url: UpstreamUrl, send: Send, waiting: Waiting
+        self, location: _InRegistry, url: UpstreamUrl, send: Send, waiting: Waiting
     ) -> tuple[Hop, Answer]:
         """Use only the client's credential, or none if it sent none, to find out what upstream would give to this client.
 
@@ -187,10 +224,16 @@ class Registry:
         """
         repository = normal_repository(location.registry, location.repository)
         asker = Asker(location.registry, url, repository, location.authorization, alone=True)
-        return await (self._ask_without_client if asker.own is None else self._ask_as)(asker, send, waiting)
+        if asker.own is None:
+            return await self._ask_without_client(location, asker, send, waiting)
+        return await self._ask_as(asker, send, waiting)
 
-    async def _ask_without_client(self, asker: Asker, send: Send, waiting: Waiting) -> tuple[Hop, Answer]:
+    async def _ask_without_client(
+        self, location: _InRegistry, asker: Asker, send: Send, waiting: Waiting
+    ) -> tuple[Hop, Answer]:
         """Remember a 401 for the whole repository: containerd's first request for each layer has no credential."""
+        if isinstance(location, ListInRegistry):  # A registry may refuse its lists to clients that may pull.
+            return await self._ask_as(asker, send, waiting)
         key = asker.url.origin, asker.url.target.rsplit("/", 2)[0], asker.alone
         return await self._login_failures.ask(key, lambda: self._ask_as(asker, send, waiting))
 
@@ -210,13 +253,19 @@ class Registry:
             raise _refusal(refusal_text(answer, str(asker.url)), answer.status, asker, log_in)
         return hop, answer
 
-    def _roots(self, location: BlobInRegistry | ManifestInRegistry) -> tuple[str, ...]:
+    def _roots(self, location: _InRegistry) -> tuple[str, ...]:
         with self._guard.counting_refusals():
             return api_roots(self._names.base(location.registry))
 
-    def _url(self, root: str, location: BlobInRegistry | ManifestInRegistry) -> UpstreamUrl:
+    def _url(self, root: str, location: _InRegistry) -> UpstreamUrl:
         repository = normal_repository(location.registry, location.repository)
-        tail = f"blobs/{location.digest}" if isinstance(location, BlobInRegistry) else f"manifests/{location.reference}"
+        match location:
+            case BlobInRegistry():
+                tail = f"blobs/{location.digest}"
+            case ManifestInRegistry():
+                tail = f"manifests/{location.reference}"
+            case ListInRegistry():
+                tail = f"{location.path}?{location.query}" if location.query else location.path
         url = self._guard.url(f"{root}/{repository}/{tail}")
         return replace(url, registry=RegistryAt(location.registry, url.origin))
 
@@ -238,6 +287,14 @@ def _stat_of_headers(headers: Mapping[str, str]) -> ManifestStat | None:
     if digest is None or media_type not in DOCUMENT_TYPES or size is None or not 0 < size <= DOCUMENT_SIZE_MAX:
         return None
     return ManifestStat(digest, media_type, size)
+
+
+def _has_field(data: bytes, name: str) -> bool:
+    try:
+        document = parsed(data.decode("utf-8", "replace"))
+    except ValueError:
+        return False
+    return isinstance(document, dict) and name in document
 
 
 def _digest(headers: Mapping[str, str]) -> Digest | None:

@@ -67,6 +67,7 @@ class UpstreamSource:
         self._registry = registry
         self.is_trusted = registry.is_trusted
         self.node_secret = registry.node_secret
+        self.list_page = registry.list_page
         self._blob_store = blob_store
         self.hub_api = hub_api
         self._locations = locations

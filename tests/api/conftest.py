@@ -21,7 +21,7 @@ import app.api
 import app.routes
 
 ROOT = Path(__file__).parents[2]
-FAKED = ("mirror", "files", "hub", "operations", "page")
+FAKED = ("mirror", "files", "hub", "operations", "page", "unsupported")
 
 
 @pytest.fixture(scope="session")
@@ -47,7 +47,7 @@ class Call:
 
 @dataclass
 class Handlers:
-    """Fakes of app.routes.mirror, files, hub, operations and page. They record each call and respond with `answers[handler]`."""
+    """Fakes of the modules of app.routes in `FAKED`. They record each call and respond with `answers[handler]`."""
 
     calls: list[Call] = field(default_factory=list)
     answers: dict[str, Any] = field(default_factory=dict)

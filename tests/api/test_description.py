@@ -26,6 +26,8 @@ ROUTES = {
     "/v2": READ | WRITE,
     "/v2/{name}/manifests/{reference}": READ,
     "/v2/{name}/blobs/{digest}": READ,
+    "/v2/{name}/referrers/{digest}": READ,
+    "/v2/{name}/tags/list": READ,
     "/v2/{path}": READ | WRITE,
     "/blobs/{url}": READ,
     "/hf/{target}": READ | {"post"},
@@ -225,8 +227,14 @@ def test_error_formats() -> None:
 
 def test_mirror_has_no_status_that_stops_containerd() -> None:
     for path, _, operation in operations():
-        if path.startswith("/v2"):
+        if path.startswith("/v2") and not path.endswith(("/referrers/{digest}", "/tags/list")):
             assert not {"403", "408", "429", "502", "503"} & operation["responses"].keys()
+
+
+def test_operations_that_only_refuse_come_last() -> None:
+    last = DOCUMENT["tags"][-1]["name"]
+    for _, _, operation in operations():
+        assert (min(operation["responses"]) >= "400") == (operation["tags"] == [last]), operation["operationId"]
 
 
 def test_statuses_of_files() -> None:

@@ -42,6 +42,7 @@ LONG = "a/" * 127 + "a"
         pytest.param("my__org.x/app", "ghcr.io", "ghcr.io my__org.x/app", id="a repository that cannot be a host"),
         pytest.param("docker.io/library/a", "harbor.test", "harbor.test docker.io/library/a", id="a proxy project"),
         pytest.param("library/alpine", "docker.io", "docker.io library/alpine", id="containerd"),
+        pytest.param("hf.co/Org/Model-7B_-_GGUF", None, "hf.co Org/Model-7B_-_GGUF", id="a model"),
     ],
 )
 def test_image_of_a_request(name: str, namespace: str | None, expected: str) -> None:
@@ -52,8 +53,10 @@ def test_image_of_a_request(name: str, namespace: str | None, expected: str) -> 
 @pytest.mark.parametrize(
     ("name", "namespace"),
     [
-        pytest.param("Org/app", None, id="upper case in a repository"),
-        pytest.param("quay.io/Org/app", None, id="upper case behind a registry"),
+        pytest.param("org/my app", None, id="a space"),
+        pytest.param("org/app?x", None, id="a query"),
+        pytest.param("org/../app", None, id="a parent folder in the middle"),
+        pytest.param("org/%2e%2e/app", None, id="an escape"),
         pytest.param("quay.io/", None, id="nothing behind a registry"),
         pytest.param("../app", None, id="a parent folder"),
         pytest.param("a@b.test/app", None, id="a user's name"),

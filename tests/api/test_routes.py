@@ -39,6 +39,7 @@ def blob(name: str, digest: str, ns: str | None = None) -> dict[str, Any]:
     return {"name": name, "digest": digest, "ns": ns, "oci_namespace": None, **NO_RANGE, **NO_CONDITIONS}
 
 
+LIST = {"ns": None, "oci_namespace": None, "authorization": None}
 READS = [
     ("/v2", "mirror.get_version", {}),
     ("/v2/", "mirror.get_version", {}),
@@ -53,11 +54,12 @@ READS = [
     ("/v2/app/blobs/sha256:xyz", "mirror.get_blob", blob("app", "sha256:xyz")),
     ("/v2/app/blobs/%00", "mirror.get_blob", blob("app", "\0")),
     (f"/v2//blobs/{DIGEST}", "mirror.get_blob", blob("", DIGEST)),
-    (f"/v2/blobs/{DIGEST}", "mirror.refuse_unknown", {}),
-    ("/v2/_catalog", "mirror.refuse_unknown", {}),
-    ("/v2/library/app/tags/list", "mirror.refuse_unknown", {}),
-    ("/v2/app/blobs/", "mirror.refuse_unknown", {}),
-    ("/v2/app/blobs/uploads/x", "mirror.refuse_unknown", {}),
+    (f"/v2/blobs/{DIGEST}", "unsupported.refuse_unknown", {}),
+    ("/v2/_catalog", "unsupported.refuse_unknown", {}),
+    ("/v2/library/app/tags/list?n=x", "mirror.list_tags", {"name": "library/app", **LIST}),
+    (f"/v2/a/tags/referrers/{DIGEST}", "mirror.list_referrers", {"name": "a/tags", "digest": DIGEST, **LIST}),
+    ("/v2/app/blobs/", "unsupported.refuse_unknown", {}),
+    ("/v2/app/blobs/uploads/x", "unsupported.refuse_unknown", {}),
     ("/blobs/https://host/a//b?c=d", "files.get_file", FILE),
     ("/blobs/https%3A%2F%2Fhost%2Fa", "files.get_file", FILE),
     ("/blobs/", "files.get_file", FILE),
@@ -118,7 +120,7 @@ async def test_purge_accepts_keys_images_and_urls(
 async def test_writes_under_v2_are_refused(application: FastAPI, handlers: Any, method: str, path: str) -> None:
     async with client(application) as node:
         await node.request(method, path, content=b"{")
-    assert [(call.handler, call.request.method) for call in handlers.calls] == [("mirror.refuse_write", method)]
+    assert [(call.handler, call.request.method) for call in handlers.calls] == [("unsupported.refuse_write", method)]
 
 
 @pytest.mark.parametrize(

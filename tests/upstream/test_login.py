@@ -158,6 +158,7 @@ PULL = f"/v2/a/blobs/{blob('').digest}"
     [
         ("blob", PULL, True),
         ("blob", "/v2/a/b/manifests/v1?ns=docker.io", True),
+        ("blob", "/v2/Org/Model-GGUF/manifests/Q4_K_M", True),
         ("blob for the client alone", PULL, False),
         ("file", PULL, False),
         ("file", "/api/npm/auth", False),

@@ -5,8 +5,16 @@
 
 from fastapi import APIRouter
 
-from app.api.routers import docs, files, hub, mirror, operations, page
+from app.api.routers import docs, files, hub, mirror, operations, page, unsupported
 
 __all__ = ["routers"]
 
-routers: list[APIRouter] = [mirror.router, files.router, hub.router, operations.router, page.router, docs.router]
+routers: list[APIRouter] = [
+    mirror.router,
+    files.router,
+    hub.router,
+    operations.router,
+    page.router,
+    docs.router,
+    unsupported.router,
+]

@@ -7,27 +7,10 @@ from typing import Annotated
 
 from fastapi import APIRouter, Header, Request, Response
 
+from app.api.models import TagList
 from app.routes import mirror
 
 router = APIRouter(tags=["mirror"])
-
-
-@router.api_route("/v2/", methods=["GET", "HEAD"], response_model=None)
-async def get_version(request: Request) -> Response:
-    """Check API version."""
-    return await mirror.get_version(request)
-
-
-@router.api_route("/v2", methods=["GET", "HEAD"], response_model=None)
-async def get_version_without_slash(request: Request) -> Response:
-    """Same as `/v2/`."""
-    return await mirror.get_version(request)
-
-
-@router.api_route("/v2", methods=["POST", "PUT", "PATCH", "DELETE"], response_model=None)
-async def refuse_write(request: Request) -> Response:
-    """Not supported, because the mirror is read-only."""
-    return await mirror.refuse_write(request)
 
 
 @router.api_route("/v2/{name:path}/manifests/{reference}", methods=["GET", "HEAD"], response_model=None)
@@ -88,13 +71,40 @@ async def get_blob(
     )
 
 
-@router.api_route("/v2/{path:path}", methods=["GET", "HEAD"], response_model=None)
-async def refuse_unknown(request: Request) -> Response:
-    """Unsupported registry endpoints."""
-    return await mirror.refuse_unknown(request)
+@router.api_route("/v2/{name:path}/referrers/{digest}", methods=["GET", "HEAD"], response_model=None)
+async def list_referrers(
+    request: Request,
+    name: str,
+    digest: str,
+    ns: str | None = None,
+    oci_namespace: Annotated[str | None, Header()] = None,
+    authorization: Annotated[str | None, Header()] = None,
+) -> Response:
+    """List the signatures and other referrers of a manifest."""
+    return await mirror.list_referrers(
+        request, name=name, digest=digest, ns=ns, oci_namespace=oci_namespace, authorization=authorization
+    )
 
 
-@router.api_route("/v2/{path:path}", methods=["POST", "PUT", "PATCH", "DELETE"], response_model=None)
-async def post_upload(request: Request) -> Response:
-    """Not supported, because the mirror is read-only."""
-    return await mirror.refuse_write(request)
+@router.api_route("/v2/{name:path}/tags/list", methods=["GET", "HEAD"], response_model=TagList)
+async def list_tags(
+    request: Request,
+    name: str,
+    ns: str | None = None,
+    oci_namespace: Annotated[str | None, Header()] = None,
+    authorization: Annotated[str | None, Header()] = None,
+) -> TagList | Response:
+    """List the tags of a repository."""
+    return await mirror.list_tags(request, name=name, ns=ns, oci_namespace=oci_namespace, authorization=authorization)
+
+
+@router.api_route("/v2/", methods=["GET", "HEAD"], response_model=None)
+async def get_version(request: Request) -> Response:
+    """Check API version."""
+    return await mirror.get_version(request)
+
+
+@router.api_route("/v2", methods=["GET", "HEAD"], response_model=None)
+async def get_version_without_slash(request: Request) -> Response:
+    """Check API version, without the slash."""
+    return await mirror.get_version(request)

@@ -1,0 +1,178 @@
+"""The real Ollama pulls models through nodes, from registries that are less complete than those for images."""
+
+import hashlib
+import json
+import os
+import random
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from tests.support.conda_programs import conda_folder
+from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.origin import Origin, always
+from tests.support.ports import free_port, listens
+from tests.support.program import Program
+from tests.upstream.conversation import Asked, Wire, part, response
+
+pytestmark = [pytest.mark.xdist_group("ollama")]
+
+GGUF = "application/vnd.ollama.image.model"
+TENSOR = "application/vnd.ollama.image.tensor"
+"""Ollama has a second downloader for models with such layers."""
+
+IN_TWO_RANGES = 101_000_000
+"""Ollama reads ranges of 100 MB in parallel."""
+
+
+@dataclass
+class ModelRegistry:
+    """Serves manifests only by tag, as text and without their digest, and redirects blobs to a store."""
+
+    api: Origin
+    store: Origin
+    sent: dict[str, int] = field(default_factory=dict)
+
+    def publish(self, repository: str, tag: str, media_type: str, size: int) -> dict[str, bytes]:
+        """Publish a model; returns its blobs by digest."""
+        weights = random.Random(repository).randbytes(size)
+        config = json.dumps({"model_format": "gguf", "model_family": repository}).encode()
+        manifest = {
+            "schemaVersion": 2,
+            "mediaType": "application/vnd.docker.distribution.manifest.v2+json",
+            "config": self._blob(repository, config, "application/vnd.docker.container.image.v1+json"),
+            "layers": [self._blob(repository, weights, media_type)],
+        }
+        body = json.dumps(manifest).encode()
+
+        async def send(asked: Asked, wire: Wire) -> None:
+            sent = body if asked.method == "GET" else b""
+            await wire.send(response(200, sent, length=len(body), Content_Type="text/plain; charset=utf-8"))
+
+        self.api.at(f"/v2/{repository}/manifests/{tag}", send)
+        return {digest_of(data): data for data in (config, weights)}
+
+    def _blob(self, repository: str, data: bytes, media_type: str) -> dict[str, object]:
+        digest = digest_of(data)
+
+        async def send(asked: Asked, wire: Wire) -> None:
+            answer = part(data, asked)
+            self.sent[digest] = self.sent.get(digest, 0) + len(answer) - answer.index(b"\r\n\r\n") - 4
+            await wire.send(answer)
+
+        stored = self.store.at(f"/{digest}/data", send)
+        self.api.at(f"/v2/{repository}/blobs/{digest}", always(response(307, Location=f"{stored}?Signature=abc")))
+        return {"mediaType": media_type, "digest": digest, "size": len(data)}
+
+
+def digest_of(data: bytes) -> str:
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+@dataclass(frozen=True)
+class Ollama:
+    """A running `ollama serve`."""
+
+    command: list[str]
+    models: Path
+
+    def pull(self, name: str) -> subprocess.CompletedProcess[str]:
+        command = [*self.command, "pull", "--insecure", name]
+        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
+
+    def blobs(self) -> set[str]:
+        """The digests of the files that Ollama has."""
+        return {digest_of(path.read_bytes()) for path in (self.models / "blobs").iterdir()}
+
+
+@contextmanager
+def running_ollama(folder: Path) -> Iterator[Ollama]:
+    port = free_port()
+    variables = [f"HOME={folder}", f"OLLAMA_HOST=127.0.0.1:{port}", "OLLAMA_NO_CLOUD=1", f"PATH={os.defpath}"]
+    command = ["env", "-i", *variables, str(conda_folder("ollama") / "ollama")]
+    program = Program("ollama", [*command, "serve"], folder / "ollama.log", ready=lambda: listens("127.0.0.1", port))
+    try:
+        program.wait_until_ready()
+        yield Ollama(command, folder / ".ollama" / "models")
+    finally:
+        program.end()
+
+
+@pytest.fixture(scope="module")
+def ollamas(new_folder: Callable[[], Path]) -> Iterator[list[Ollama]]:
+    with running_ollama(new_folder()) as first, running_ollama(new_folder()) as second:
+        yield [first, second]
+
+
+@pytest.fixture(scope="module")
+def registries() -> Iterator[dict[str, ModelRegistry]]:
+    with Origin.running() as ollama, Origin.running() as hf, Origin.running() as store:
+        yield {"registry.ollama.ai": ModelRegistry(ollama, store), "hf.co": ModelRegistry(hf, store)}
+
+
+def options_for(registries: dict[str, ModelRegistry]) -> list[str]:
+    options = [word for name, one in registries.items() for word in ("--registry", f"{name}={one.api.url}")]
+    return [*options, "--upstream-allow", registries["hf.co"].store.netloc]
+
+
+@pytest.fixture(scope="module")
+def nodes(new_folder: Callable[[], Path], registries: dict[str, ModelRegistry]) -> Iterator[list[Node]]:
+    with running_nodes(new_folder(), 2, *options_for(registries)) as nodes:
+        yield nodes
+
+
+@pytest.mark.parametrize(
+    ("registry", "repository", "name", "media_type", "size"),
+    [
+        pytest.param("registry.ollama.ai", "library/tiny", "library/tiny", GGUF, IN_TWO_RANGES, id="library"),
+        pytest.param("registry.ollama.ai", "Ann/Painter", "Ann/Painter", TENSOR, 3 << 20, id="tensors"),
+        pytest.param("hf.co", "Org/Tiny-1.5B_-_GGUF", "hf--Org/Tiny-1.5B_-_GGUF", GGUF, 12 << 20, id="hf.co"),
+    ],
+)
+def test_two_nodes_pull_one_copy(
+    *,
+    ollamas: list[Ollama],
+    nodes: list[Node],
+    registries: dict[str, ModelRegistry],
+    registry: str,
+    repository: str,
+    name: str,
+    media_type: str,
+    size: int,
+) -> None:
+    upstream = registries[registry]
+    blobs = upstream.publish(repository, "Q4_K_M", media_type, size)
+    for ollama, node in zip(ollamas, nodes, strict=True):
+        pulled = ollama.pull(f"{node.netloc}/{name}:Q4_K_M")
+        assert pulled.returncode == 0, pulled.stderr[-500:]
+        assert blobs.keys() <= ollama.blobs()
+        wait_until_agreed(nodes)
+    for digest, data in blobs.items():
+        assert 0 <= upstream.sent[digest] - len(data) <= len(nodes)  # A node may ask for one byte, to learn the size.
+
+
+def test_default_registry_replaces_ollamas(
+    new_folder: Callable[[], Path], ollamas: list[Ollama], registries: dict[str, ModelRegistry]
+) -> None:
+    blobs = registries["hf.co"].publish("Org/Other", "latest", GGUF, 1000)
+    with running_alone(new_folder(), *options_for(registries), "--default-registry", "hf.co") as node:
+        assert ollamas[0].pull(f"{node.netloc}/Org/Other").returncode == 0
+    assert blobs.keys() <= ollamas[0].blobs()
+
+
+def test_unknown_model_fails(ollamas: list[Ollama], nodes: list[Node]) -> None:
+    pulled = ollamas[0].pull(f"{nodes[0].netloc}/library/absent")
+    assert pulled.returncode != 0
+    assert "file does not exist" in pulled.stderr
+
+
+def test_only_ollama_gets_a_location(nodes: list[Node], registries: dict[str, ModelRegistry]) -> None:
+    digest, _ = registries["hf.co"].publish("Org/Shared", "latest", GGUF, 1000)
+    target = f"/v2/Org/Shared/blobs/{digest}?ns=hf.co"
+    for agent, location in 2 * [("curl/8.0", None), ("ollama/0.24.0", target)]:
+        reply = nodes[0].ask(target, headers={"User-Agent": agent})
+        assert (reply.status, reply.headers.get("location")) == (200, location)
