@@ -1,33 +1,50 @@
 """The options `--node` and `--json`, which several commands have."""
 
+import functools
+import os
 from collections.abc import Callable
 from typing import Any
 
 import click
 
+from app.cli.settings_options import config_option
 from app.client.node import Node
+from app.settings import Address
+from app.settings.loading import load_http_addr
 
 
 def _node(ctx: click.Context, parameter: click.Parameter, value: str | None) -> Node | None:  # noqa: ARG001 - click's
-    return None if value is None else Node(value.rstrip("/"))
+    if value is None:
+        return None
+    return Node((value if "://" in value else f"http://{value}").rstrip("/"))
 
 
-def _node_option(**default: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    return click.option(
-        "--node",
-        envvar="PEERD_NODE",
-        metavar="URL",
-        show_envvar=True,
-        callback=_node,
-        help="URL of the node.",
-        **default,
-    )
+configured_node_option = click.option(
+    "--node",
+    envvar="PEERD_NODE",
+    metavar="URL",
+    show_envvar=True,
+    show_default="the node's --http-addr, 127.0.0.1:5000",
+    callback=_node,
+    help="URL of the node.",
+)
+"""Adds `--node` to a command that has the node's settings; its argument `node` is None unless the user sets it."""
 
 
-node_option = _node_option(default="http://127.0.0.1:5000", show_default=True)
-"""Adds `--node` to a command, which receives it as the argument `node`."""
-configured_node_option = _node_option(show_default="that of --http-addr")
-"""The same for a command with node settings; `node` is None unless the user sets it."""
+def node_option(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--node` and `--config` to a command, which receives the node as the argument `node`."""
+
+    @functools.wraps(function)
+    def command(*, node: Node | None, config: str | None, **values: Any) -> Any:
+        return function(node=node or node_at(load_http_addr(config, os.environ)), **values)
+
+    return configured_node_option(config_option(command))
+
+
+def node_at(listener: Address) -> Node:
+    """The node on this machine with this listener, which may be bound to all addresses."""
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listener.host, listener.host)
+    return Node(f"http://{Address(host, listener.port)}")
 
 
 def json_option(function: Callable[..., Any]) -> Callable[..., Any]:

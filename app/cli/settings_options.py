@@ -15,6 +15,8 @@ from app.settings.options import GROUPS
 
 _Function = Callable[..., Any]
 
+config_option = click.option("--config", metavar="FILE", help="YAML file with options, by name. [env PEERD_CONFIG]")
+
 
 class SettingsCommand(ExampleCommand):
     """A command whose help groups the node's options by topic."""
@@ -40,8 +42,7 @@ def settings_options(*names: str) -> Callable[[_Function], _Function]:
             options = {name: values.pop(name) for name in chosen}
             return function(settings=load_settings({"config": config, **options}, os.environ), **values)
 
-        config = click.option("--config", metavar="FILE", help="YAML file with options, by name. [env PEERD_CONFIG]")
-        decorated: _Function = config(command)
+        decorated: _Function = config_option(command)
         for option in reversed([*_options(chosen)]):
             decorated = option(decorated)
         return decorated

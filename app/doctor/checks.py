@@ -147,14 +147,15 @@ def check_disk(facts: DiskFacts) -> Finding:
     subject = "disk"
     if facts.error is not None:
         return failed(subject, facts.error, "set --cache-dir to a folder on a local disk that peerd can write to")
-    summary = f"{facts.folder} has {_gib(facts.free_bytes)} free, the cache {_gib(facts.used_bytes)} of {_gib(facts.quota_bytes)}"
+    used = f"{_gib(facts.used_bytes)} of {_gib(facts.quota_bytes)}"
+    summary = f"{facts.folder} has {_gib(facts.free_bytes)} free on its disk; the cache uses {used}"
     if facts.free_bytes < min(_FREE_BYTES_MIN, facts.quota_bytes):
         return failed(subject, summary, "free some space, or set a smaller --cache-size")
     room = facts.free_bytes + facts.used_bytes - facts.min_free_bytes
     if room >= facts.quota_bytes:
         return ok(subject, summary)
     if facts.min_free_bytes:
-        summary += f", and it leaves {_gib(facts.min_free_bytes)} free"
+        summary += f" and leaves {_gib(facts.min_free_bytes)} free"
     if room <= 0:
         advice = "free some space, or lower --cache-min-free: the cache keeps only what is being transferred"
     else:

@@ -4,6 +4,7 @@ This is the only module that reads options from the environment. It also writes 
 """
 
 import difflib
+import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,9 +18,12 @@ from yaml.reader import ReaderError
 
 from app.errors import PeerdError
 from app.settings.options import Settings
-from app.settings.values import Notation
+from app.settings.values import Address, Notation
+
+log = logging.getLogger(__name__)
 
 ENVIRONMENT_PREFIX: Final = "PEERD_"
+_COMMAND_LINE: Final = "on the command line"
 
 
 class SettingsError(PeerdError):
@@ -45,14 +49,25 @@ def load_settings(command_line: Mapping[str, object], environ: Mapping[str, str]
     Raises:
         SettingsError: a value is invalid, the file cannot be read or has an unknown key, or options contradict each other.
     """
-    config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
-    given = _from_file(Path(str(config))) if config else {}
-    given |= _from_environment(environ)
-    given |= _from_command_line(command_line)
+    given = _given(command_line, environ)
     try:
         return Settings.model_validate({name: one.value for name, one in given.items()})
     except ValidationError as error:
         raise SettingsError("\n".join(_lines(error, given))) from None
+
+
+def load_http_addr(config: str | None, environ: Mapping[str, str]) -> Address:
+    """Only `--http-addr`, for commands that call a node: they may not be allowed to read the files of other options.
+
+    Raises SettingsError.
+    """
+    given = _given({"config": config}, environ).get("http_addr")
+    if given is None:
+        return Address.parse(Settings.model_fields["http_addr"].default)
+    try:
+        return Address.parse(str(given.value))
+    except ValueError as error:
+        raise SettingsError(f"--http-addr: {given.value!r} ({given.place}) {error}") from None
 
 
 def option_of(name: str) -> str:
@@ -115,9 +130,15 @@ def _notation_in(annotation: object) -> Notation | None:
     return next((found for part in inner if (found := _notation_in(part))), None)
 
 
+def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, Given]:
+    config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
+    in_file = _from_file(Path(str(config))) if config else {}
+    return in_file | _from_environment(environ) | _from_command_line(command_line)
+
+
 def _from_command_line(command_line: Mapping[str, object]) -> dict[str, Given]:
     return {
-        name: Given(value, "on the command line")
+        name: Given(value, _COMMAND_LINE)
         for name, value in command_line.items()
         if name in Settings.model_fields and value is not None and value != ()
     }
@@ -136,22 +157,34 @@ def _from_file(path: Path) -> dict[str, Given]:
     try:
         # From bytes, yaml detects UTF-16 by its byte-order mark (YAML 1.2, section 5.2). BaseLoader keeps every scalar as text, so values in
         # the file are parsed like those on the command line.
-        content = yaml.load(path.read_bytes(), Loader=yaml.BaseLoader)  # noqa: S506 - makes text only
+        root = yaml.compose(path.read_bytes(), Loader=yaml.BaseLoader)
+        content = None if root is None else yaml.BaseLoader("").construct_document(root)
     except (OSError, yaml.YAMLError, RecursionError) as error:
         raise SettingsError(f"--config {path}: cannot be read: {_file_fault(error)}") from error
     if content in (None, ""):
         return {}
-    if not isinstance(content, dict):
+    if not isinstance(root, yaml.MappingNode) or not isinstance(content, dict):
         raise SettingsError(f"--config {path}: no options found; expected lines such as `cache-size: 10GiB`")
     if faults := [_unknown(key, path) for key in content if key.replace("-", "_") not in Settings.model_fields]:
         raise SettingsError("\n".join(faults))
     if faults := [_not_text(key, path) for key, value in content.items() if not _is_text(value)]:
         raise SettingsError("\n".join(faults))
+    _warn_of_repeated_keys(root, path)
     return {
         key.replace("-", "_"): Given(value, f"key {key} in {path}")
         for key, value in content.items()
         if value not in ("", "~", "null")
     }
+
+
+def _warn_of_repeated_keys(root: yaml.MappingNode, path: Path) -> None:
+    """Only a warning, because released versions start with such a file."""
+    seen = set()
+    for key, _ in root.value:
+        if (option := option_of(key.value)) in seen:
+            message = "key %s in %s: line %d repeats it, and only one value counts; write several values as a list"
+            log.warning(message, key.value, path, key.start_mark.line + 1)
+        seen.add(option)
 
 
 def _file_fault(error: Exception) -> str:
@@ -203,7 +236,8 @@ def _line(detail: ErrorDetails, given: Mapping[str, Given]) -> str:
     # The user's own text if the fault is in the whole value: pydantic checks limits after parsing, e.g. bytes instead of 20GiB.
     text = str(given[name].value if name in given and not is_list(field) else detail["input"])
     expected = notation_of(field).expected
-    hint = "; separate several with spaces, not commas" if is_list(field) and "," in text else ""
+    several = "repeat the option for several" if place == _COMMAND_LINE else "separate several with spaces, not commas"
+    hint = f"; {several}" if is_list(field) and "," in text else ""
     return f"{option_of(name)}: {text!r} ({place}) {fault}; expected {expected}{hint}"
 
 

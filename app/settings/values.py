@@ -34,6 +34,9 @@ _SIZE_UNITS: Final = {
     "": 1, "B": 1,
     "kB": 10**3, "KB": 10**3, "MB": 10**6, "GB": 10**9, "TB": 10**12,
     "KiB": 2**10, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40,
+    # Only in this spelling: Gb would be gigabits.
+    "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12,
+    "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40,
     # As in Kubernetes (resource.Quantity).
     "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12,
     "Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40,
@@ -119,6 +122,10 @@ def _check_host(host: str) -> str:
 
 def _split_host_port(text: str) -> tuple[str, int | None]:
     """Host without brackets, and port if given. IPv6 addresses need brackets (RFC 3986, section 3.2.2)."""
+    if "://" in text:
+        raise ValueError("is a URL; omit its scheme")
+    if re.fullmatch(r"\d{1,5}", text):
+        raise ValueError(f"has no host; for this machine, use 127.0.0.1:{text}")
     match = re.fullmatch(r"(?:\[([^\]]+)\]|([^:\[\]]*))(?::(\d{1,5}))?", text)
     if not match:
         raise ValueError("is not host:port; an IPv6 address needs brackets")
@@ -277,6 +284,8 @@ _HOST_PATTERN: Final = re.compile(r"[A-Za-z0-9_.*?\[\]!:-]+")
 
 def parse_host_pattern(text: str) -> str:
     """A glob for `host` or `host:port`, lower case. URLs are refused, because their paths would have no effect."""
+    if re.fullmatch(r"[0-9A-Fa-f.:]+/\d{1,3}", text):
+        raise ValueError("is a network, but only patterns for hosts are supported")
     if not _HOST_PATTERN.fullmatch(text):
         raise ValueError("is not a pattern for hosts")
     return text.lower()
@@ -308,6 +317,14 @@ def _parse_qualified_name(text: str) -> str:
     if len(name) > 63 or not _NODE_NAME.fullmatch(name) or (slash and not _DNS_SUBDOMAIN.fullmatch(prefix)):
         raise ValueError("is not a valid key")
     return text
+
+
+def _expanded(path: Path) -> Path:
+    """Replace a leading `~`, which only a shell would do otherwise."""
+    try:
+        return path.expanduser()
+    except RuntimeError:
+        raise ValueError("begins with a home folder that is unknown") from None
 
 
 def _existing(path: Path) -> Path:
@@ -374,8 +391,9 @@ TaintKey = Annotated[
     _text(_parse_qualified_name),
     Notation("KEY", "a Kubernetes qualified name, without value and effect, e.g. example.com/peerd-not-ready"),
 ]
-ExistingFile = Annotated[Path, AfterValidator(_existing), Notation("FILE", "the path of a file that exists")]
-FilePath = Annotated[Path, Notation("FILE", "a path")]
-Directory = Annotated[Path, Notation("DIR", "the path of a folder")]
+_Path = Annotated[Path, AfterValidator(_expanded)]
+ExistingFile = Annotated[_Path, AfterValidator(_existing), Notation("FILE", "the path of a file that exists")]
+FilePath = Annotated[_Path, Notation("FILE", "a path")]
+Directory = Annotated[_Path, Notation("DIR", "the path of a folder")]
 Pattern = Annotated[re.Pattern[str], Notation("REGEX", "a regular expression, e.g. ^ghcr\\.io/")]
 Word = Annotated[str, Notation("NAME", "a name")]

@@ -34,9 +34,12 @@ def read_docker_config(path: Path) -> DockerConfig:
             return _parsed(file.read(_BYTES_MAX))
     except OSError as error:
         raise ValueError(f"{path} cannot be read: {error.strerror}") from error
-    except json.JSONDecodeError:
+    except json.JSONDecodeError as error:
         # The decoder's own message may quote the file.
-        raise ValueError(f"{path} is not a Docker config.json: it is not valid JSON") from None
+        fault = f"it is not valid JSON at line {error.lineno}, column {error.colno}"
+        if "kind: Secret" in error.doc:
+            fault = "it is a Secret in YAML; save it with `kubectl get secret NAME --output json`"
+        raise ValueError(f"{path} is not a Docker config.json: {fault}") from None
     except UnicodeError:
         raise ValueError(f"{path} is not a Docker config.json: it is not UTF-8") from None
     except ValueError as error:

@@ -92,6 +92,25 @@ def test_node_url_is_read_from_the_environment(node: Any, peerd: Peerd, monkeypa
     assert peerd("status", "--json").exit_code == 0
 
 
+@pytest.mark.parametrize("place", ["--node", "--config", "PEERD_HTTP_ADDR"])
+def test_node_is_found_by_its_address(
+    place: str, node: Any, peerd: Peerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("PEERD_NODE", raising=False)
+    address, config = node.url.removeprefix("http://"), tmp_path / "peerd.yaml"
+    config.write_text(f"http-addr: {address}\ntls-key: /not/readable\n")
+    if place == "PEERD_HTTP_ADDR":
+        monkeypatch.setenv(place, address)
+    options = {"--node": (place, address), "--config": (place, str(config))}.get(place, ())
+    assert peerd("status", *options).exit_code == 0
+    assert ("GET /api/v1/status", "") in node.requests
+
+
+def test_purge_leaves_models_to_the_node(node: Any, peerd: Peerd) -> None:
+    peerd("purge", "--node", node.url, "hf://org/model")
+    assert any(line.startswith("DELETE /api/v1/contents/hf") for line, _ in node.requests)
+
+
 def test_unexpected_response_suggests_another_version(api_node: Any, peerd: Peerd) -> None:
     api_node.answers("GET /api/v1/status", '{"hello": "world"}')
     result = peerd("status", "--node", api_node.url)

@@ -28,6 +28,8 @@ from app.settings.values import (
         pytest.param("64Mi", 64 * 2**20, id="Kubernetes notation"),
         pytest.param("64MB", 64 * 10**6, id="decimal units"),
         pytest.param("1.5GiB", 3 * 2**29, id="fraction"),
+        pytest.param("10gb", 10**10, id="decimal unit in lower case"),
+        pytest.param("10gib", 10 * 2**30, id="binary unit in lower case"),
         pytest.param("10 GiB", 10 * 2**30, id="space before the unit"),
     ],
 )
@@ -35,7 +37,7 @@ def test_size_is_parsed(text: str, size: int) -> None:
     assert parse_size(text) == size
 
 
-@pytest.mark.parametrize("text", ["", "MiB", "-1", "64MIB", "64 parrots", "1e6", "0x10"])
+@pytest.mark.parametrize("text", ["", "MiB", "-1", "64MIB", "1Gb", "64 parrots", "1e6", "0x10"])
 def test_invalid_size_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a size"):
         parse_size(text)

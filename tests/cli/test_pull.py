@@ -158,7 +158,7 @@ def test_json_output_contains_the_error(peerd: Peerd, registry: Registry) -> Non
             "cannot be used together",
             id="one platform and all",
         ),
-        pytest.param(("--node", "127.0.0.1:5000", "alpine"), "invalid node URL", id="node without http://"),
+        pytest.param(("--node", "ftp://127.0.0.1:5000", "alpine"), "invalid node URL", id="node with another scheme"),
         pytest.param(("--node", "http://127.0.0.1:99999", "alpine"), "invalid node URL", id="invalid port"),
         pytest.param(("--node", "http://[::1:5000", "alpine"), "invalid node URL", id="incomplete address"),
     ],

@@ -1,5 +1,6 @@
 """Sources of options, their precedence, and errors about invalid ones."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,10 @@ def test_yaml_booleans_and_numbers_can_be_names(tmp_path: Path) -> None:
         ("cache_size", "10 parrots", "e.g. 64MiB or 10GiB"),
         ("tag_ttl", "soon", "e.g. 30s"),
         ("http_addr", "5000", "127.0.0.1:5000"),
+        ("http_addr", "6110", "use 127.0.0.1:6110"),
+        ("http_addr", "http://127.0.0.1:6110", "omit its scheme"),
+        ("upstream_allow", "10.0.0.0/8", "is a network"),
+        ("cache_dir", "~no-such-user/cache", "home folder"),
         ("membership", "sref", "serf, static or dns"),
         ("max_uploads", "0", "greater than or equal to 1"),
         ("chunk_size", "20GiB", "less than or equal to"),
@@ -100,6 +105,24 @@ def test_invalid_value_error_has_source_and_expected_format(
 @pytest.mark.parametrize(("name", "text"), [("hosts", "docker.io,ghcr.io"), ("join", "a:7946,b:7946")])
 def test_error_about_a_list_with_commas_names_the_separator(name: str, text: str) -> None:
     assert error_of({}, {f"PEERD_{name.upper()}": text}).endswith("; separate several with spaces, not commas")
+    assert error_of({name: (text,)}).endswith("; repeat the option for several")
+
+
+def test_tilde_is_the_home_folder(tmp_path: Path, pem: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    config = tmp_path / "peerd.yaml"
+    config.write_text("cache-dir: ~/cache\nupstream-ca: ~/some.pem\n")
+    settings = load_settings({"config": config}, {"PEERD_CONTAINERD_SOCKET": "~/c.sock"})
+    assert (settings.cache_dir, settings.containerd_socket) == (tmp_path / "cache", tmp_path / "c.sock")
+    assert str(settings.upstream_ca) == pem
+
+
+@pytest.mark.parametrize(("key", "lines"), [("tag-ttl", ["3"]), ("tag_ttl", ["3"]), ("consent-ttl", [])])
+def test_repeated_key_is_reported(key: str, lines: list[str], tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    config = tmp_path / "peerd.yaml"
+    config.write_text(f"tag-ttl: 1s\nzone: a\n{key}: 2s\n")
+    load_settings({"config": config}, {})
+    assert re.findall(r"line (\d+) repeats it", caplog.text) == lines
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from app.upstream.credentials import Credential, CredentialFile
+from app.upstream.docker_config import read_docker_config
 
 AUTH = b64encode(b"me:pass:word").decode()
 ME = Credential("me", "pass:word")
@@ -199,3 +200,16 @@ def test_parse_basic_authorization(authorization: str | None, want: Credential |
 
 def test_format_basic_authorization() -> None:
     assert ME.basic == f"Basic {AUTH}"
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        pytest.param('{"auths":\n {"secret": {}}\n oops}', "not valid JSON at line 3, column 2$", id="syntax error"),
+        pytest.param("apiVersion: v1\nkind: Secret\n", "--output json`$", id="Secret in YAML"),
+    ],
+)
+def test_error_about_a_file_says_what_to_correct(tmp_path, text: str, fault: str) -> None:
+    (tmp_path / "config.json").write_text(text)
+    with pytest.raises(ValueError, match=fault):
+        read_docker_config(tmp_path / "config.json")

@@ -7,13 +7,13 @@ from dataclasses import asdict
 import click
 
 from app.cli.help import ExampleCommand
-from app.cli.node_option import configured_node_option, json_option
+from app.cli.node_option import configured_node_option, json_option, node_at
 from app.cli.settings_options import settings_options
 from app.client.node import Node
 from app.doctor import Verdict
 from app.doctor.checks import examine
 from app.doctor.observe import observe
-from app.settings import Address, Settings
+from app.settings import Settings
 
 _COLOURS = {Verdict.OK: "green", Verdict.WARNING: "yellow", Verdict.FAILED: "red"}
 
@@ -46,7 +46,7 @@ def command(*, settings: Settings, node: Node | None, as_json: bool) -> None:
 
     Prints a line for each check: ok, warning or failed, with a suggested fix. Exits with 1 if a check failed.
     """
-    findings = examine(observe(settings, node or Node(f"http://{_reachable(settings.http_addr)}")))
+    findings = examine(observe(settings, node or node_at(settings.http_addr)))
     if as_json:
         click.echo(json.dumps([asdict(finding) for finding in findings], indent=2))
     else:
@@ -55,8 +55,3 @@ def command(*, settings: Settings, node: Node | None, as_json: bool) -> None:
             click.echo(click.style(verdict, fg=_COLOURS[verdict]) + line.removeprefix(verdict))
     if any(finding.verdict is Verdict.FAILED for finding in findings):
         sys.exit(1)
-
-
-def _reachable(listener: Address) -> Address:
-    """Return the address at which this machine reaches a listener that may be bound to all addresses."""
-    return Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listener.host, listener.host), listener.port)

@@ -9,6 +9,7 @@ from app.cli.node_option import json_option, node_option
 from app.cli.units import bytes_text
 from app.client import api
 from app.client.identity import recognise
+from app.client.model_reference import is_model
 from app.client.node import Node, NodeRefused
 from app.client.reference import ImageReference, is_url
 from app.content.digest import Digest
@@ -54,8 +55,8 @@ def command(*, target: str, node: Node, all_nodes: bool, as_json: bool) -> None:
 
 
 def _full_target(target: str) -> str:
-    """Return a digest, key or URL unchanged, and an image with its full name."""
-    if is_url(target) or target.startswith("url:"):
+    """Return a digest, key, model or URL unchanged, and an image with its full name."""
+    if is_url(target) or is_model(target) or target.startswith("url:"):
         return target
     try:
         Digest.parse(common_name(target))

@@ -64,7 +64,8 @@ def _node_table(status: Status) -> Table:
     table.add_row(
         "cache",
         f"{bytes_text(cache.used_bytes)} of {bytes_text(cache.quota_bytes)} "
-        f"({share_text(cache.used_bytes, cache.quota_bytes)}), {cache.contents} blobs and files",
+        f"({share_text(cache.used_bytes, cache.quota_bytes)}), {cache.contents} "
+        + ("blob or file" if cache.contents == 1 else "blobs and files"),
     )
     if cache.limit_bytes is not None and cache.limit_bytes < cache.quota_bytes:
         table.add_row(
