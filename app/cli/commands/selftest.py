@@ -10,7 +10,7 @@ import click
 from app.api.models import Preheat
 from app.cli.commands.preheat import wait_for
 from app.cli.help import ExampleCommand
-from app.cli.node_option import node_option
+from app.cli.node_option import configured_node_option, node_at
 from app.cli.settings_options import settings_options
 from app.cli.units import bytes_text
 from app.client import api
@@ -35,9 +35,9 @@ _POLL_SECONDS: Final = 0.5
     short_help="Check that nodes share content.",
     examples={"peerd selftest": "each other node gets a test file from its peers"},
 )
-@node_option
+@configured_node_option
 @settings_options("registry")
-def command(*, settings: Settings, node: Node) -> None:
+def command(*, settings: Settings, node: Node | None) -> None:
     """Send a random file of 16 MiB to this node, from it to all others, and show where each node got it from.
 
     This command serves the file at the loopback address in --registry selftest.test=http://127.0.0.1:5007. Nodes need the same option, which
@@ -45,6 +45,7 @@ def command(*, settings: Settings, node: Node) -> None:
     is not configured to use this node.
     """
     port = _port(settings)
+    node = node or node_at(settings.http_addr)
     recognise(node)
     if not _has_peers(node):
         raise Unobtainable(
