@@ -49,11 +49,12 @@ from app.routes.error_responses import answer_error
 from app.routes.node import Node
 from app.routes.shortcut import Shortcut
 from app.server.certificates import Certificates
-from app.server.exchange import App
+from app.server.for_clients import serve_clients
+from app.server.for_peers import serve_peers
 from app.server.handover import Handover, Inherited
-from app.server.listener import open_listener
-from app.server.listeners import bound, listening
+from app.server.messages import App
 from app.server.restricted import hubs_only, operations_only
+from app.server.sockets import bound, listening
 from app.settings import Settings
 from app.swarm.admission import Admission
 from app.swarm.advertiser import Advertiser
@@ -179,7 +180,7 @@ async def running(
             loads=Loads(others, tasks=await stack.enter_async_context(Tasks())),
             recent_errors=recent_errors,
             transfers=transfers,
-            shortcut=Shortcut(core.reader, transfers, metrics, node=settings.node_name),
+            shortcut=Shortcut(core.reader, transfers, metrics),
             metrics=metrics,
             gossip=gossip,
             certificates=certificates,
@@ -201,12 +202,12 @@ async def running(
             shared,
             OrderRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies)),
         )
-        drained = partial(open_listener, drain_seconds=settings.drain_timeout)
+        drained = partial(serve_clients, drain_seconds=settings.drain_timeout)
         opening = {  # Metrics first, so that this listener closes last.
-            "metrics": partial(open_listener, app=operations_only(app), drain_seconds=0.0),
-            "peer": partial(drained, app=for_peers, tls=certificates),
+            "metrics": partial(serve_clients, app=operations_only(app), drain_seconds=0.0),
+            "peer": partial(serve_peers, app=for_peers, tls=certificates, drain_seconds=settings.drain_timeout),
             "hub": partial(drained, app=hubs_only(logged, core.hubs)),
-            "http": partial(drained, app=logged, shortcut=node.shortcut.find),
+            "http": partial(drained, app=logged),
         }
         opened = {
             name: await stack.enter_async_context(open_one(f"--{name}-addr", listeners[name]))

@@ -11,8 +11,7 @@ from dataclasses import replace
 from app.containerd.mirrors import search_path
 from app.containerd.registry_tls import registry_tls
 from app.server.certificates import Certificates
-from app.server.listener import ListenError
-from app.server.listeners import check_addresses
+from app.server.sockets import ListenError, check_addresses
 from app.settings import Settings, SettingsError
 from app.swarm.joining import membership_of
 from app.upstream import UpstreamConfig, UpstreamSource, upstream_config

@@ -27,9 +27,8 @@ from app.routes import error_responses as answers
 from app.routes.node import Node
 from app.routes.request_body import LimitedBody
 from app.server.handover import Handover, Inherited, take_over
-from app.server.listener import ListenError
-from app.server.listeners import taken_address
-from app.server.open_files import set_soft_limit
+from app.server.limits import set_soft_limit
+from app.server.sockets import ListenError, taken_address
 from app.settings import Settings, misspelt_variables
 from peerd_gossip import GossipError
 

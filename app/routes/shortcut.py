@@ -1,9 +1,9 @@
 """Responds to repeated requests without FastAPI.
 
 Clients that read a layer or a file in ranges request the same target again and again, and FastAPI's routing costs
-several times as much as sendfile. So a route that has found content calls `remember`, which stores how to respond: a
-*plan*. For one second, the plan covers GET requests for the same target with the same credential. If all requested
-bytes are cached, `find` returns the response, and the listener sends it directly. Otherwise `in_front_of` fetches them.
+several times as much as sending a cached range. So a route that has found content calls `remember`, which stores how to
+respond: a *plan*. For one second, the plan covers GET requests for the same target with the same credential, and the
+ASGI middleware `in_front_of` responds to them.
 
 Requests with a condition, with several ranges or an unsatisfiable one, and HEAD always use the route. So does the first
 request after that second, and the route then stores a new plan. A response is therefore never based on a decision of
@@ -15,32 +15,24 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 from fastapi import Request
 from starlette.responses import Response
 
 from app.cache.entry import Entry
-from app.cache.open_file import OpenFile
-from app.content.source import SourceKind
-from app.ending import Ending
+from app.cache.open_file import OpenFile, Slice
 from app.errors import PeerdError
 from app.observability.metrics import Metrics
-from app.observability.request import (
-    CORRELATION_HEADER,
-    NODE_HEADER,
-    log_request,
-    new_correlation_id,
-    valid_correlation_id,
-)
+from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfers
 from app.reading.manifests import FoundManifest
 from app.reading.reader import Reader
 from app.routes.clients import LIBRARY_HEADER
 from app.routes.http_range import parse_range
 from app.routes.sending import CACHE_STATUS, FoundContent
-from app.server.exchange import App
-from app.server.parts import FilePart, head_of, ignore
+from app.server.messages import App, BodyBrokenOff, Send, send_slice
 
 PLAN_SECONDS = 1.0
 PLANS_MAX = 1024
@@ -75,7 +67,7 @@ class _Plan:
 
     Attributes:
         content: None for a manifest, which is only sent from the cache.
-        file: the content's file, which the plan keeps open, and its descriptor.
+        file: the content's file, which the plan keeps open.
         headers: of every response.
         client: those headers of the request on which the response depends.
     """
@@ -83,23 +75,18 @@ class _Plan:
     content: FoundContent | None
     entry: Entry
     file: OpenFile
-    fd: int
     headers: list[tuple[bytes, bytes]]
     kind: Literal["blob", "manifest", "file"]
     client: frozenset[tuple[bytes, bytes]]
 
 
 class Shortcut:
-    """The plans of a node. A target is a path and a query, as they were sent.
+    """The plans of a node. A target is a path and a query, as they were sent."""
 
-    It is also an ASGI application in front of `app`, for requests whose bytes must be fetched.
-    """
-
-    def __init__(self, reader: Reader, transfers: Transfers, metrics: Metrics, *, node: str) -> None:
-        self.reader = reader
-        self.transfers = transfers
-        self.metrics = metrics
-        self.node = node.encode("latin-1")
+    def __init__(self, reader: Reader, transfers: Transfers, metrics: Metrics) -> None:
+        self._reader = reader
+        self._transfers = transfers
+        self._metrics = metrics
         self._plans: dict[bytes, _Plan] = {}
 
     def remember(self, request: Request, content: FoundContent) -> None:
@@ -108,7 +95,7 @@ class Shortcut:
 
     def remember_manifest(self, request: Request, found: FoundManifest, headers: Mapping[str, str]) -> None:
         """Plan to respond with `found` to requests like this one. `headers` are those of every response."""
-        if self.reader.is_settled(found.entry):
+        if self._reader.is_settled(found.entry):
             self._remember(request, found.entry, headers, found.media_type, "manifest")
 
     def _remember(
@@ -126,35 +113,21 @@ class Shortcut:
         lines = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in headers.items()]
         lines.append((b"content-type", media_type.encode("latin-1")))
         try:
-            head_of(200, lines, keeps_alive=True)
             file = entry.file()
-        except (OSError, ValueError):  # The route meets the same error, and reports it.
+        except OSError:  # The route meets the same error, and reports it.
             return
         client = frozenset(pair for pair in request.scope["headers"] if pair[0] in _CLIENT)
-        plan = self._plans[target] = _Plan(content, entry, file, file.fileno(), lines, kind, client)
+        plan = self._plans[target] = _Plan(content, entry, file, lines, kind, client)
         asyncio.get_running_loop().call_later(PLAN_SECONDS, self._forget, target, plan)
 
     def _forget(self, target: bytes, plan: _Plan) -> None:
         if self._plans.get(target) is plan:
             del self._plans[target]
 
-    def find(self, target: bytes, headers: Headers) -> "_Response | None":
-        """The response to a GET request, if a plan covers it and its bytes are cached."""
-        planned = self._find(target, headers)
-        if planned is None:
-            return None
-        plan, asked, first, last = planned
-        content = None if plan.content is None else plan.content.found.content
-        chunks = self.reader.hold(content, plan.entry, first, last + 1)
-        if chunks is None:
-            return None
-        body = FilePart(b"", plan.fd, first, last + 1 - first)
-        return _Response(self, plan, target, chunks, 200 if asked.range is None else 206, body, asked.correlation_id)
-
     def _find(self, target: bytes, headers: Headers) -> "tuple[_Plan, _Asked, int, int] | None":
         """The plan for a GET request, and the first and last byte to send."""
         plan = self._plans.get(target)
-        if plan is None or not self.reader.is_current(plan.entry):
+        if plan is None or not self._reader.is_current(plan.entry):
             return None
         asked = _read(headers, has_ranges=plan.kind != "manifest")
         if asked is None or asked.client != plan.client:
@@ -168,35 +141,71 @@ class Shortcut:
         return None if first > last else (plan, asked, first, last)
 
     def in_front_of(self, app: App, answer_error: Callable[[Request, PeerdError], Response]) -> App:
-        """Respond without `app` to requests that a plan covers, also if their bytes must be fetched.
+        """Respond without `app` to requests that a plan covers.
 
         `answer_error` creates the response if an error occurs before the first byte.
         """
 
         async def respond(scope: Any, receive: Any, send: Any) -> None:
-            is_get = scope["type"] == "http" and scope["method"] == "GET"
-            planned = self._find(_target(scope), scope["headers"]) if is_get else None
-            content = None if planned is None else planned[0].content
-            if planned is None or content is None:
+            planned = self._find(_target(scope), scope["headers"]) if scope["method"] == "GET" else None
+            if planned is None:
                 await app(scope, receive, send)
                 return
-            plan, asked, _, _ = planned
+            plan, asked, first, last = planned
             began = time.perf_counter()
+            status = await self._send_cached(plan, first, last, 200 if asked.range is None else 206, scope, send)
+            if status is None:
+                response = await fetched(plan, asked, scope)
+                if response is None:
+                    await app(scope, receive, send)
+                    return
+                await response(scope, receive, send)
+                status = response.status_code
+            self._metrics.request_ended("files" if plan.kind == "file" else "oci", status, time.perf_counter() - began)
+
+        async def fetched(plan: _Plan, asked: _Asked, scope: Any) -> Response | None:
+            if plan.content is None:
+                return None
             try:
                 requested = None if asked.range is None else parse_range(asked.range.decode("ascii"))
-                response = await content.respond(requested, scope)
+                return await plan.content.respond(requested, scope)
             except PeerdError as error:
                 self._forget(_target(scope), plan)  # The next request uses the route.
-                response = answer_error(Request({**scope, "app": app}), error)
+                return answer_error(Request({**scope, "app": app}), error)
             except OSError:  # A disk error, or too many open files. The route reports it.
                 self._forget(_target(scope), plan)
-                await app(scope, receive, send)
-                return
-            await response(scope, receive, send)
-            handler: Literal["files", "oci"] = "files" if plan.kind == "file" else "oci"
-            self.metrics.request_ended(handler, response.status_code, time.perf_counter() - began)
+                return None
 
         return respond
+
+    async def _send_cached(self, plan: _Plan, first: int, last: int, status: int, scope: Any, send: Send) -> int | None:
+        """Send these bytes and return `status` if they are cached. Raises ClientLeft, BodyBrokenOff."""
+        entry, count = plan.entry, last + 1 - first
+        chunks = self._reader.hold(None if plan.content is None else plan.content.found.content, entry, first, last + 1)
+        if chunks is None:
+            return None
+        kind = entry.origin(chunks.start)
+        headers = [*plan.headers, (b"content-length", b"%d" % count), (b"cache-status", _CACHE_STATUS[kind])]
+        if status == 206:
+            headers.append((b"content-range", b"bytes %d-%d/%d" % (first, last, entry.meta.size)))
+        try:
+            with self._transfers.transfer(
+                entry.meta.key.text,
+                kind=plan.kind,
+                door="files" if plan.kind == "file" else "mirror",
+                total=count,
+                correlation_id=scope[CORRELATION_ID],
+            ) as transfer:
+                await send({"type": "http.response.start", "status": status, "headers": headers})
+                sent = partial(self._transfers.sent, transfer, kind)
+                await send_slice(Slice(plan.file, first, count, kind), send, sent)
+                await send({"type": "http.response.body"})
+        except BodyBrokenOff:  # The disk may be unable to read the chunks.
+            entry.distrust(chunks.start, chunks.stop)
+            raise
+        finally:
+            self._reader.release(entry, chunks)
+        return status
 
 
 def _target(scope: Mapping[str, Any]) -> bytes:
@@ -210,12 +219,11 @@ class _Asked(NamedTuple):
 
     client: frozenset[tuple[bytes, bytes]]
     range: bytes | None
-    correlation_id: bytes | None
 
 
 def _read(headers: Headers, *, has_ranges: bool) -> _Asked | None:
     """Return None if no plan can cover the request."""
-    range_ = correlation_id = None
+    range_ = None
     client = []
     for pair in headers:
         name = pair[0]
@@ -223,73 +231,9 @@ def _read(headers: Headers, *, has_ranges: bool) -> _Asked | None:
             return None
         if name == b"range":
             range_ = pair[1] if has_ranges else None
-        elif name == CORRELATION_HEADER:
-            correlation_id = valid_correlation_id(pair[1])
         elif name in _CLIENT:
             client.append(pair)
     distinct = frozenset(client)
     if len(distinct) != len(client):  # The route refuses repeated headers.
         return None
-    return _Asked(distinct, range_, correlation_id)
-
-
-class _Response:
-    """One response, with the log line and the metrics of all responses. See `app.server.connection.CachedResponse`."""
-
-    __slots__ = (
-        "_began", "_chunks", "_correlation_id", "_kind", "_plan", "_shortcut", "_target", "_transfer", "body", "headers", "status",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        shortcut: Shortcut,
-        plan: _Plan,
-        target: bytes,
-        chunks: range,
-        status: int,
-        body: FilePart,
-        correlation_id: bytes | None,
-    ) -> None:
-        self._began = time.perf_counter()
-        self._shortcut = shortcut
-        self._plan = plan
-        self._target = target
-        self._chunks = chunks
-        self._correlation_id = correlation_id = correlation_id or new_correlation_id()
-        self._kind = plan.entry.sources.get(chunks.start, SourceKind.CACHE)
-        self.status = status
-        self.body = body
-        body.sent = self._sent
-        self.headers = [
-            *plan.headers,
-            (b"content-length", b"%d" % body.count),
-            (b"cache-status", _CACHE_STATUS[self._kind]),
-            (NODE_HEADER, shortcut.node),
-            (CORRELATION_HEADER, correlation_id),
-        ]
-        meta = plan.entry.meta
-        if status == 206:
-            last = body.offset + body.count - 1
-            self.headers.append((b"content-range", b"bytes %d-%d/%d" % (body.offset, last, meta.size)))
-        self._transfer = shortcut.transfers.begin(
-            meta.key.text,
-            kind=plan.kind,
-            door="files" if plan.kind == "file" else "mirror",
-            total=body.count,
-            correlation_id=correlation_id.decode(),
-        )
-
-    def _sent(self, count: int) -> None:
-        self._shortcut.transfers.sent(self._transfer, self._kind, count)
-
-    def ended(self, ending: Ending) -> None:
-        """See `CachedResponse`."""
-        self.body.sent = ignore  # Break the reference cycle, which would keep the file open.
-        if ending is Ending.BROKEN:  # The disk may be unable to read the chunks.
-            self._plan.entry.distrust(self._chunks.start, self._chunks.stop)
-        self._shortcut.reader.release(self._plan.entry, self._chunks)
-        self._shortcut.transfers.end(self._transfer, ending)
-        seconds = time.perf_counter() - self._began
-        if ending is Ending.WHOLE:
-            self._shortcut.metrics.request_ended("files" if self._plan.kind == "file" else "oci", self.status, seconds)
-        log_request("GET", self._target, self.status, ending, seconds, self._correlation_id)
+    return _Asked(distinct, range_)

@@ -1,1 +1,1 @@
-"""The HTTP server: listeners from bind to drain, and HTTP/1.1 connections with sendfile and TLS."""
+"""Listeners from bind to drain: uvicorn for clients, and a small HTTP server with mutual TLS for other nodes."""

@@ -1,175 +1,138 @@
-"""Listeners: sockets with an ASGI application behind each, from bind to drain."""
+"""What the listeners for clients and for other nodes have in common: limits over all their connections, and the drain."""
 
 import asyncio
-import errno
 import logging
+import math
 import socket
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
-from typing import Any
+from contextlib import asynccontextmanager
+from typing import Any, Protocol
 
-from app.server.certificates import Certificates
-from app.server.connection import Connection
-from app.server.exchange import App
-from app.server.handover import Inherited
-from app.server.handshakes import Handshakes
-from app.server.interfaces import Shortcut
-from app.server.memory import RequestMemory
-from app.server.open_files import (
-    CONNECTIONS_MAX,
-    PEER_CONNECTIONS_MAX,
-    ConnectionLimit,
-    OpenConnection,
-    connections_max,
-)
+from app.server import limits
+from app.server.messages import Refused
 from app.settings import Address
 
 log = logging.getLogger(__name__)
-
-BACKLOG = 2048
-"""Maximum number of connections that wait to be accepted. The event loop accepts them all at once, so the limit of open
-files may require a lower number."""
 
 RECEIVE_BUFFER_BYTES = 64 << 10
 """The kernel doubles this, which gives its usual initial size. Without it, the kernel would grow the buffer of each
 connection to several MiB, and these count as the node's memory."""
 
-CHECK_SECONDS = 1.0
-"""Interval of the check for connections whose deadline has passed."""
-
-DRAIN_POLL_SECONDS = 0.05
+LOG_SECONDS = 60.0
+DRAIN_POLL_SECONDS = 0.02
 
 
-class ListenError(Exception):
-    """A listener cannot be opened."""
+class Connection(Protocol):
+    """A connection as its listener sees it."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it may be closed: it is open, no response is in flight, and no request is about to arrive."""
+
+    def abort(self) -> None:
+        """Close it without waiting for anything."""
 
 
 class Listener:
-    """An open listener. `address` has the port that was actually bound."""
+    """The connections of the socket `bound`. `name` is its option, and `most` the maximum number of connections.
 
-    def __init__(
-        self, address: Address, app: App, shortcut: Shortcut | None, limit: ConnectionLimit, memory: RequestMemory
-    ) -> None:
-        self.address = address
-        self.app = app
+    Attributes:
+        connections: the open ones, each with the bytes of shared memory that its requests take.
+        responses: the tasks that respond. They may outlast their connections.
+    """
+
+    def __init__(self, name: str, bound: socket.socket, most: int, *, drain_seconds: float) -> None:
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+        self.address = Address(*bound.getsockname()[:2])
+        self.most = limits.connections_max(most)
+        self.connections: dict[Connection, int] = {}
+        self.responses: set[asyncio.Task[Any]] = set()
+        self.shared_bytes = 0
         self.is_closing = False
-        self.connections: set[OpenConnection] = set()
-        self.shortcut = shortcut
-        self.memory = memory
-        self._limit = limit
+        self._name = name
+        self._lacks_files = self.most < most
+        self._bound = bound
+        self._drain_seconds = drain_seconds
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._next_check: asyncio.TimerHandle | None = None
-        self._server: asyncio.Server
+        self._measures: Counter[str] = Counter()
+        self._logged_at = self._drain_until = -math.inf
+        self._stop: Callable[[], object]
 
-    async def listen(self, listener: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
-        """Accept connections, each with a new `protocol`."""
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        backlog = min(BACKLOG, self._limit.most)
-        self._server = await self._loop.create_server(protocol, sock=listener, backlog=backlog)
+    @asynccontextmanager
+    async def running(self, accept: Coroutine[Any, Any, None], stop: Callable[[], object]) -> AsyncIterator[None]:
+        """Run `accept` within this block, and drain at its end. After `stop`, `accept` must close the socket."""
+        self._stop, accepting = stop, self._loop.create_task(accept)
+        log.info("%s listens on %s", self._name, self.address)
+        try:
+            yield
+        finally:
+            self.close()
+            while self._bound.fileno() >= 0 and not accepting.done():  # noqa: ASYNC110 -- uvicorn sets no event
+                await asyncio.sleep(DRAIN_POLL_SECONDS)
+            await self._drain()
+            await accepting
 
     def close(self) -> None:
-        """Stop accepting connections, and close each after its responses in flight. Returns immediately."""
+        """Stop accepting connections, and start the time in which responses may finish. Returns immediately."""
         if not self.is_closing:
-            self.is_closing = True
-            self._server.close()
-            for connection in list(self.connections):
-                connection.shutdown()
+            self.is_closing, self._drain_until = True, self._loop.time() + self._drain_seconds
+            self._stop()
 
-    async def drain(self, seconds: float) -> None:
-        """Wait until all connections are closed; after `seconds`, abort them and their responses."""
-        until = self._loop.time() + seconds
-        while self.connections and self._loop.time() < until:
-            # Repeated, because the event loop may have accepted another connection since, and because TLS connections
-            # stay open until their last data was delivered.
+    async def _drain(self) -> None:
+        while self.connections:
+            is_late = self._loop.time() >= self._drain_until
             for connection in list(self.connections):
-                connection.shutdown()
+                if is_late or connection.is_idle:
+                    connection.abort()
             await asyncio.sleep(DRAIN_POLL_SECONDS)
-        for connection in list(self.connections):
-            connection.abort()
-        for task in self._tasks:
+        for task in self.responses:
             task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
-        if self._next_check is not None:
-            self._next_check.cancel()
+        await asyncio.gather(*self.responses, return_exceptions=True)
 
-    # Called by connections
+    def admits(self, connection: Connection) -> bool:
+        """Count a new connection, and return whether it may stay. A full listener closes an idle one for it."""
+        self.connections[connection] = 0
+        if len(self.responses) < self.most:
+            if len(self.connections) <= self.most:
+                return True
+            if idle := next((one for one in self.connections if one.is_idle), None):
+                idle.abort()
+                self._is_full("idle connections closed")
+                return True
+        self._is_full("new connections refused")
+        return False
 
-    def opened(self, connection: OpenConnection) -> bool:
-        """See `ConnectionListener`."""
-        self.connections.add(connection)
-        if self._next_check is None:
-            self._next_check = self._loop.call_later(CHECK_SECONDS, self._expire_connections)
-        return self._limit.admits(self.connections, len(self._tasks))
+    def holds(self, connection: Connection, count: int) -> None:
+        """The requests of a connection need `count` bytes now. Raises Refused if that is more than is left.
 
-    def closed(self, connection: OpenConnection) -> None:
-        """See `ConnectionListener`."""
-        self.connections.discard(connection)
+        Limits for each request are not enough: thousands of connections could each send the largest one.
+        """
+        if connection in self.connections:
+            growth = max(0, count - limits.OWN_BYTES) - self.connections[connection]
+            if growth > 0 and self.shared_bytes + growth > limits.SHARED_BYTES_MAX:
+                self._is_full("large requests refused")
+                raise Refused(503, "too many large requests are in progress; retry later")
+            self.connections[connection] += growth
+            self.shared_bytes += growth
 
-    def run(self, response: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """See `ConnectionListener`."""
-        task = self._loop.create_task(response)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+    def closed(self, connection: Connection) -> None:
+        """A connection was closed."""
+        self.shared_bytes -= self.connections.pop(connection)
 
-    def _expire_connections(self) -> None:
-        """Expire connections. One timer serves them all: several per response would add a tenth to its cost."""
-        now = self._loop.time()
-        for connection in list(self.connections):
-            if connection.deadline < now:
-                connection.expire()
-        self._next_check = self._loop.call_later(CHECK_SECONDS, self._expire_connections) if self.connections else None
-
-
-def bind(name: str, address: Address, inherited: Inherited | None = None) -> socket.socket:
-    """Listen at `address`, on an inherited socket if there is one. Raises ListenError with the option and the cause."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    try:
-        if inherited is not None and (listener := inherited.take(address)) is not None:
-            return listener
-        listener = socket.create_server(
-            (address.host, address.port), family=family, backlog=min(BACKLOG, connections_max())
+    def _is_full(self, measure: str) -> None:
+        self._measures[measure] += 1
+        if self._loop.time() - self._logged_at < LOG_SECONDS:
+            return
+        log.warning(
+            "%s is full: it has %d connections of %d; since the last such message, %s.%s",
+            self._name,
+            min(len(self.connections), self.most),
+            self.most,
+            ", ".join(f"{what}: {count}" for what, count in self._measures.items()),
+            " Raise the hard limit of open files (systemd: LimitNOFILE, Docker: --ulimit nofile)"
+            if self._lacks_files and len(self.connections) >= self.most
+            else "",
         )
-    except OSError as error:
-        advice = "; stop the program that uses it, or set another address" if error.errno == errno.EADDRINUSE else ""
-        raise ListenError(f"{name}: cannot listen on {address}: {error.strerror or error}{advice}") from error
-    if address.is_loopback:
-        # BBR, the default on some hosts, paces packets with timers. That is useless on loopback, and costs a tenth of the throughput.
-        # Every process may choose Reno (tcp(7)), except in sandboxes. Accepted connections inherit it.
-        with suppress(OSError):
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
-    return listener
-
-
-@asynccontextmanager
-async def open_listener(
-    name: str,
-    bound: socket.socket,
-    app: App,
-    *,
-    tls: Certificates | None = None,
-    shortcut: Shortcut | None = None,
-    drain_seconds: float,
-) -> AsyncIterator[Listener]:
-    """Serve `app` on the socket `bound`, except for requests to which `shortcut` has the response.
-
-    At the end of the block, or at `Listener.close`, stop accepting connections. At the end of the block, let responses
-    finish for `drain_seconds`.
-    """
-    limit = ConnectionLimit(name, connections_max(CONNECTIONS_MAX if tls is None else PEER_CONNECTIONS_MAX))
-    listener = Listener(Address(*bound.getsockname()[:2]), app, shortcut, limit, RequestMemory(name))
-    if tls is None:
-        await listener.listen(bound, lambda: Connection(listener))
-    else:
-        handshakes = Handshakes(listener, tls, limit)
-        await listener.listen(bound, handshakes.begin)
-    log.info("%s listens on %s", name, listener.address)
-    try:
-        yield listener
-    finally:
-        listener.close()
-        await listener.drain(drain_seconds)
-        if tls is not None:
-            await handshakes.end()
+        self._logged_at = self._loop.time()
+        self._measures.clear()

@@ -1,21 +1,21 @@
-"""What the server and its applications exchange beyond the core of the ASGI specification."""
+"""What the listeners and their applications exchange beyond the core of the ASGI specification."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from http import HTTPStatus
 from typing import Any
 
 from app.cache.open_file import Slice
 
-ZEROCOPY = "http.response.zerocopysend"
-"""A message, and the extension that announces it (ASGI specification, Extensions, Zero Copy Send)."""
-
-SENT = "peerd.sent"
-"""An optional key of that message: a function that is called with the number of bytes each time some were sent."""
+SLICE = "peerd.slice"
+"""A message with the next piece of a body as a slice of a file, which the listener reads when the client takes it."""
 
 CLIENT_NAMES = "peerd.client_names"
 """The key of a request's scope for the DNS names in the client's certificate. Only set with TLS."""
 
-Send = Callable[[Any], Awaitable[None]]
-"""The function by which an application responds."""
+Message = Any
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+App = Callable[[Message, Receive, Send], Awaitable[None]]
 
 
 # Like ClientLeft, this is not a PeerdError: those become an error document, but here the response has begun.
@@ -32,6 +32,26 @@ def _ignore(_count: int) -> None: ...
 async def send_slice(part: Slice, send: Send, sent: Callable[[int], None] = _ignore) -> None:
     """Send a slice as the next piece of the response's body. Raises ClientLeft, BodyBrokenOff.
 
-    `sent` is called with the number of bytes each time some were sent, even if the slice is not sent completely.
+    `sent` is called with numbers of bytes that were sent, even if the slice is not sent completely. The slice's bytes
+    are copied, so its file may change after this call.
     """
-    await send({"type": ZEROCOPY, "file": part.file.fileno(), "offset": part.offset, "count": part.count, SENT: sent})
+    await send({"type": SLICE, "slice": part, "sent": sent})
+
+
+def head_of(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    """The head of a response that uvicorn does not send. Raises ValueError for a line break in a header."""
+    lines = [b"%b: %b\r\n" % (name, value) for name, value in headers]
+    text = b"".join(lines)
+    if text.count(b"\n") != len(lines) or text.count(b"\r") != len(lines):
+        raise ValueError("a header of the response has a line break")
+    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, HTTPStatus(status).phrase.encode(), text)
+
+
+class Refused(Exception):
+    """A request does not reach the application. Its connection is closed after `response`."""
+
+    def __init__(self, status: int, reason: str) -> None:
+        super().__init__(reason)
+        body = f"{reason}\n".encode()
+        headers = {b"content-type": b"text/plain", b"content-length": b"%d" % len(body), b"connection": b"close"}
+        self.response = head_of(status, headers.items()) + body

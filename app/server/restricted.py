@@ -1,16 +1,12 @@
 """Restricts the application to some of its paths, for additional listeners that serve clients on other hosts."""
 
-from collections.abc import Awaitable, Callable, Iterable, MutableMapping
-from typing import Any
+from collections.abc import Callable, Iterable
 
 from starlette.responses import PlainTextResponse
 
-_OPERATIONS = ("/metrics/prometheus", "/healthz", "/readyz")
+from app.server.messages import App, Message, Receive, Send
 
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
-App = Callable[[Message, Receive, Send], Awaitable[None]]
+_OPERATIONS = ("/metrics/prometheus", "/healthz", "/readyz")
 
 
 def operations_only(app: App) -> App:

@@ -22,12 +22,12 @@ CONNECT_SECONDS = 1.0
 """For TCP only, which the kernel of the other machine accepts even if its processors are busy."""
 
 HANDSHAKE_SECONDS = 10.0
-"""Maximum for TLS; the other node's listener uses the same limit (`app/server/handshakes.py`)."""
+"""Maximum for TLS; the other node's listener uses the same limit (`app/server/for_peers.py`)."""
 
 KEPT_PER_MEMBER = 8
 KEPT_SECONDS = 60.0
 """Connections that were idle for this time are not used again. They are closed when the next one is opened, as the other node may be gone for
-good. The other node keeps them longer (`app/server/connection.py`), so that it does not close one just when a request is sent."""
+good. The other node keeps them longer (`app/server/limits.py`), so that it does not close one just when a request is sent."""
 
 Endpoint = tuple[str, int]
 """The node's address, and the generation of the certificates that this node used."""

@@ -4,10 +4,9 @@ import asyncio
 
 import pytest
 
-from app.server import connection
-from app.server.listener import bind, open_listener
-from app.server.requests import HEAD_BYTES_MAX
-from app.settings import Address
+from app.server import limits
+from app.server.limits import HEAD_BYTES_MAX
+from tests.server.serving import for_clients
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n"
 SECONDS_MAX = 20
@@ -23,7 +22,7 @@ async def app(scope, receive, send):
         if not message["more_body"]:
             break
     if scope["path"] == "/slow":
-        await asyncio.sleep(connection.REQUEST_SECONDS * 3)
+        await asyncio.sleep(limits.REQUEST_SECONDS * 3)
     await send(
         {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (5 + len(body)))]}
     )
@@ -32,13 +31,14 @@ async def app(scope, receive, send):
 
 @pytest.fixture
 async def address():
-    async with open_listener("test", bind("test", Address("127.0.0.1", 0)), app, drain_seconds=1) as opened:
+    async with for_clients(app, drain_seconds=1) as opened:
         yield opened.address
 
 
 @pytest.fixture
 def short_timeout(monkeypatch):
-    monkeypatch.setattr(connection, "REQUEST_SECONDS", 0.3)
+    monkeypatch.setattr(limits, "REQUEST_SECONDS", 0.3)
+    monkeypatch.setattr("app.server.for_clients.CHECK_SECONDS", 0.05)
 
 
 async def response_to(address, *pieces):
@@ -128,6 +128,7 @@ async def test_body_does_not_count_as_head(address):
     "pieces",
     [
         pytest.param([], id="nothing"),
+        pytest.param([b"\r\n"] * 3, id="empty lines"),
         pytest.param([b"GET"], id="the beginning of a request line"),
         pytest.param([REQUEST, b"A: b\r\n", b"C: d\r\n"], id="headers without an end"),
         pytest.param([b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n", b"some"], id="a body without an end"),
@@ -165,3 +166,21 @@ async def test_body_does_not_count_as_head_of_the_next_request(address):
     received = await response_to(address, post, body + REQUEST, b"Connection: close\r\n\r\n")
     assert b" 431 " not in received
     assert received.count(b"HTTP/1.1 200") == 2
+
+
+@pytest.mark.parametrize("more", [b"", b"\r\n"], ids=["nothing", "an empty line"])
+async def test_idle_connection_is_closed(short_timeout, monkeypatch, more):
+    monkeypatch.setattr(limits, "KEEP_ALIVE_SECONDS", 0.3)
+    async with for_clients(app) as listener, asyncio.timeout(SECONDS_MAX):
+        reader, writer = await asyncio.open_connection(listener.address.host, listener.address.port)
+        writer.write(REQUEST + b"\r\n")
+        await reader.readuntil(b"bytes")
+        writer.write(more)
+        assert await reader.read() == b""
+        writer.close()
+
+
+@pytest.mark.parametrize("invalid", [b"nonsense\r\n\r\n", REQUEST + b"A: " + b"a" * HEAD_BYTES_MAX], ids=["400", "431"])
+async def test_error_response_waits_for_the_one_in_progress(address, short_timeout, invalid):
+    received = await response_to(address, b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n" + invalid)
+    assert received.startswith(b"HTTP/1.1 200 ")

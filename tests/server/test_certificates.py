@@ -9,8 +9,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from app.cli.authority import new_authority
 from app.server.certificates import Certificates
-from app.server.listener import bind, open_listener
-from app.settings import Address
+from tests.server.serving import for_peers
 from tests.support.certificates import written
 
 NOW = dt.datetime.now(dt.UTC)
@@ -30,9 +29,7 @@ def authority():
 @pytest.fixture
 async def address(tmp_path, authority):
     certificates = Certificates(written(tmp_path / "server", authority, "node-a"))
-    async with open_listener(
-        "peer", bind("peer", Address("127.0.0.1", 0)), app, tls=certificates, drain_seconds=1
-    ) as opened:
+    async with for_peers(app, certificates, drain_seconds=1) as opened:
         yield opened.address
 
 
@@ -118,9 +115,7 @@ async def test_idle_connection_does_not_delay_shutdown(tmp_path, authority):
     certificates = Certificates(written(tmp_path / "server", authority, "node-a"))
     context = client(written(tmp_path / "b", authority, "node-b"))
     async with asyncio.timeout(15):  # Waiting for the client to close the connection would take 30 s.
-        async with open_listener(
-            "peer", bind("peer", Address("127.0.0.1", 0)), app, tls=certificates, drain_seconds=60
-        ) as opened:
+        async with for_peers(app, certificates, drain_seconds=60) as opened:
             address = opened.address
             reader, writer = await asyncio.open_connection(
                 address.host, address.port, ssl=context, server_hostname="node-a.peerd"

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from app.server.listener import Listener, bind, open_listener
-from app.settings import Address
+from app.server.listener import Listener
+from tests.server.serving import for_clients
 
 OFFER = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n"
 """As Java's HTTP client and curl send it."""
@@ -29,7 +29,7 @@ async def app(scope: Any, receive: Any, send: Any) -> None:
 
 @pytest.fixture
 async def listener() -> AsyncIterator[Listener]:
-    async with open_listener("test", bind("test", Address("127.0.0.1", 0)), app, drain_seconds=1) as opened:
+    async with for_clients(app, drain_seconds=1) as opened:
         yield opened
 
 

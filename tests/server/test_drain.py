@@ -4,16 +4,18 @@ import asyncio
 import datetime as dt
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
 from app.cli.authority import new_authority
 from app.server.certificates import Certificates
-from app.server.listener import Listener, bind, open_listener
-from app.settings import Address
+from app.server.listener import Listener
+from tests.server.serving import for_clients, for_peers, until
 from tests.support.certificates import written
 
 DRAIN_SECONDS = 40
@@ -47,13 +49,13 @@ def certificates(tmp_path_factory) -> tuple[Certificates, ssl.SSLContext]:
     return Certificates(written(folder / "server", authority, "node-a")), client
 
 
-@pytest.fixture(params=["plain", "tls"])
+@pytest.fixture(params=["clients", "peers", "tls"])
 def serving(request, certificates) -> Callable:
     """A server within a block, which must end long before its drain timeout."""
     server_tls, client_tls = certificates if request.param == "tls" else (None, None)
 
     @asynccontextmanager
-    async def serving() -> AsyncIterator[Server]:
+    async def serving(drain_seconds: float = DRAIN_SECONDS) -> AsyncIterator[Server]:
         may_end = asyncio.Event()
 
         async def app(_scope, _receive, send):
@@ -63,10 +65,9 @@ def serving(request, certificates) -> Callable:
             await may_end.wait()
             await send({"type": "http.response.body", "body": BODY[500:]})
 
-        bound = bind("test", Address("127.0.0.1", 0))
-        async with asyncio.timeout(SECONDS_MAX):
-            async with open_listener("test", bound, app, tls=server_tls, drain_seconds=DRAIN_SECONDS) as listener:
-                yield Server(listener, client_tls, may_end)
+        opening = for_clients if request.param == "clients" else partial(for_peers, tls=server_tls)
+        async with asyncio.timeout(SECONDS_MAX), opening(app, drain_seconds=drain_seconds) as listener:
+            yield Server(listener, client_tls, may_end)
 
     return serving
 
@@ -109,3 +110,31 @@ async def test_connection_accepted_last_does_not_delay_shutdown(serving) -> None
         client = socket.create_connection((address.host, address.port), SECONDS_MAX)
         server.listener.close()
     client.close()
+
+
+async def test_request_on_its_way_is_answered(serving, monkeypatch) -> None:
+    """Its client has connected just before another process took over."""
+    monkeypatch.setattr("app.server.limits.FIRST_REQUEST_SECONDS", SECONDS_MAX)
+
+    def ask_later() -> bytes:
+        with client:
+            time.sleep(0.3)
+            client.sendall(REQUEST)
+            return read_until(client, BODY)
+
+    async with serving() as server:
+        server.may_end.set()
+        client = await asyncio.to_thread(server.connect)
+        await until(lambda: server.listener.connections)
+        asking = asyncio.create_task(asyncio.to_thread(ask_later))
+    assert b"connection: close" in await asking
+
+
+async def test_response_is_aborted_after_the_drain_time(serving, caplog) -> None:
+    async with serving(drain_seconds=0.1) as server:
+        client = await asyncio.to_thread(server.connect)
+        await asyncio.to_thread(client.sendall, REQUEST)
+        await asyncio.to_thread(read_until, client, BODY[:500])
+    with client:
+        assert client.recv(1) == b""
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]

@@ -4,15 +4,14 @@ import asyncio
 import datetime as dt
 import errno
 import os
+import socket
 import ssl
 
 import pytest
 
 from app.cli.authority import new_authority
-from app.server import handshakes
 from app.server.certificates import Certificates
-from app.server.listener import bind, open_listener
-from app.settings import Address
+from tests.server.serving import for_peers, until
 from tests.support.certificates import written
 
 SECONDS_MAX = 20
@@ -31,8 +30,7 @@ def authority():
 @pytest.fixture
 async def address(tmp_path, authority):
     certificates = Certificates(written(tmp_path / "server", authority, "node-a"))
-    listener = bind("peer", Address("127.0.0.1", 0))
-    async with open_listener("peer", listener, app, tls=certificates, drain_seconds=SECONDS_MAX) as opened:
+    async with for_peers(app, certificates, drain_seconds=SECONDS_MAX) as opened:
         yield opened.address
 
 
@@ -77,13 +75,13 @@ HELLO = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"
 
 @pytest.mark.parametrize("sent", [b"", HELLO], ids=["nothing", "a part of a ClientHello"])
 async def test_incomplete_handshake_times_out(address, client_tls, monkeypatch, sent):
-    monkeypatch.setattr(handshakes, "HANDSHAKE_SECONDS", 0.2)
+    monkeypatch.setattr("app.server.for_peers.HANDSHAKE_SECONDS", 0.2)
     assert await response_to_plaintext(address, sent) == b""
     assert await is_served(address, client_tls)
 
 
 async def test_too_many_handshakes_abort_the_oldest(address, client_tls, monkeypatch):
-    monkeypatch.setattr(handshakes, "HANDSHAKES_MAX", 3)
+    monkeypatch.setattr("app.server.for_peers.HANDSHAKES_MAX", 3)
     idle = [await asyncio.open_connection(address.host, address.port) for _ in range(4)]
     async with asyncio.timeout(SECONDS_MAX):
         assert await idle[0][0].read() == b""
@@ -107,8 +105,9 @@ async def test_too_many_open_files_are_logged(address, client_tls, monkeypatch, 
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "dup", no_more)
-        assert await response_to_plaintext(address) == b""
+        patch.setattr(socket.socket, "accept", no_more)
+        with socket.create_connection((address.host, address.port)):
+            await until(lambda: logged_reasons(caplog))
     assert logged_reasons(caplog) == ["[Errno 24] Too many open files"]
     assert await is_served(address, client_tls)
 
@@ -133,9 +132,8 @@ async def test_port_check_is_not_logged(address, client_tls, caplog, sent):
 
 async def test_handshake_in_progress_does_not_delay_shutdown(tmp_path, authority):
     certificates = Certificates(written(tmp_path / "server", authority, "node-a"))
-    listener = bind("peer", Address("127.0.0.1", 0))
     async with asyncio.timeout(SECONDS_MAX / 2):
-        async with open_listener("peer", listener, app, tls=certificates, drain_seconds=SECONDS_MAX) as opened:
+        async with for_peers(app, certificates, drain_seconds=SECONDS_MAX) as opened:
             reader, writer = await asyncio.open_connection(opened.address.host, opened.address.port)
             await asyncio.sleep(0.05)
         assert await reader.read() == b""

@@ -6,20 +6,10 @@ from typing import Any
 
 import pytest
 
-from app.server.listener import Listener, bind, open_listener
-from app.settings import Address
+from app.server.listener import Listener
+from tests.server.serving import for_clients
 
 SECONDS_MAX = 20
-
-
-class Shortcut:
-    """Has no responses, and records the targets of all requests that reach it."""
-
-    def __init__(self) -> None:
-        self.seen: list[bytes] = []
-
-    def find(self, target: bytes, _headers: Any) -> None:
-        self.seen.append(target)
 
 
 async def app(_scope: Any, _receive: Any, send: Any) -> None:
@@ -28,14 +18,8 @@ async def app(_scope: Any, _receive: Any, send: Any) -> None:
 
 
 @pytest.fixture
-def shortcut() -> Shortcut:
-    return Shortcut()
-
-
-@pytest.fixture
-async def listener(shortcut: Shortcut) -> AsyncIterator[Listener]:
-    bound = bind("test", Address("127.0.0.1", 0))
-    async with open_listener("test", bound, app, shortcut=shortcut.find, drain_seconds=1) as opened:
+async def listener() -> AsyncIterator[Listener]:
+    async with for_clients(app) as opened:
         yield opened
 
 
@@ -65,9 +49,8 @@ async def status(listener: Listener, sent: bytes) -> int:
         pytest.param(b"GET / HTTP/1.1\r\nHost: ::1\r\n\r\n", id="an IPv6 address without brackets"),
     ],
 )
-async def test_invalid_host_is_400(listener: Listener, shortcut: Shortcut, sent: bytes) -> None:
+async def test_invalid_host_is_400(listener: Listener, sent: bytes) -> None:
     assert await status(listener, sent) == 400
-    assert shortcut.seen == []
 
 
 @pytest.mark.parametrize(

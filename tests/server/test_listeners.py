@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from app.server.handover import Inherited, take_over
-from app.server.listener import ListenError, bind
-from app.server.listeners import check_addresses
+from app.server.sockets import ListenError, bind, check_addresses
 from app.settings import Address, load_settings
 
 

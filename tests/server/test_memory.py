@@ -2,16 +2,19 @@
 
 import asyncio
 import socket
+import tracemalloc
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 from starlette.responses import PlainTextResponse
 
-from app.server import memory
-from app.server.listener import RECEIVE_BUFFER_BYTES, Listener, bind, open_listener
-from app.server.memory import OWN_BYTES, RequestMemory
+from app.server import limits
+from app.server.for_clients import serve_clients
+from app.server.listener import RECEIVE_BUFFER_BYTES, Listener
+from app.server.sockets import bind
 from app.settings import Address
+from tests.server.serving import for_clients, for_peers, send_file, until
 
 SECONDS_MAX = 20
 SHARED_BYTES = 150_000
@@ -28,7 +31,7 @@ def may_respond() -> asyncio.Event:
 
 @pytest.fixture(autouse=True)
 def little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "SHARED_BYTES_MAX", SHARED_BYTES)
+    monkeypatch.setattr(limits, "SHARED_BYTES_MAX", SHARED_BYTES)
 
 
 @pytest.fixture
@@ -41,7 +44,7 @@ async def listener(may_respond: asyncio.Event) -> AsyncIterator[Listener]:
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"0")]})
         await send({"type": "http.response.body"})
 
-    async with open_listener("--test-addr", bind("test", Address("127.0.0.1", 0)), app, drain_seconds=0) as opened:
+    async with for_clients(app, drain_seconds=0) as opened:
         yield opened
 
 
@@ -61,12 +64,6 @@ async def connect(listener: Listener) -> AsyncIterator[Callable]:
         writer.transport.abort()
 
 
-async def until(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(SECONDS_MAX):
-        while not holds():
-            await asyncio.sleep(0.01)
-
-
 async def status(reader: asyncio.StreamReader) -> int | None:
     """The status of the next response; None if the connection is closed instead."""
     async with asyncio.timeout(SECONDS_MAX):
@@ -82,7 +79,7 @@ async def status(reader: asyncio.StreamReader) -> int | None:
         pytest.param(GET + b"\r\n" + GET + LARGE, id="an incomplete head behind a request"),
         pytest.param(GET + b"A: b\r\n" * 450, id="many short headers"),
         pytest.param(SLOW + LARGE + b"\r\n\r\n", id="a request that waits for its response"),
-        pytest.param((SLOW + b"\r\n") * 30, id="pipelined requests"),
+        pytest.param((SLOW + b"\r\n") * 2000, id="pipelined requests"),
         pytest.param(b"POST /read HTTP/1.1\r\nHost: x\r\nContent-Length: 99999\r\n\r\n" + LARGE, id="a body"),
         pytest.param(
             b"POST /read HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n" + LARGE, id="a trailer"
@@ -93,8 +90,8 @@ async def test_only_small_requests_are_served_while_memory_is_taken(
     listener, connect, may_respond, monkeypatch, caplog, held: bytes
 ) -> None:
     _, holder = await connect(held)
-    await until(lambda: listener.memory.shared_bytes > 50_000)
-    monkeypatch.setattr(memory, "SHARED_BYTES_MAX", 100_000)
+    await until(lambda: listener.shared_bytes > 50_000)
+    monkeypatch.setattr(limits, "SHARED_BYTES_MAX", 100_000)
     for request, expected in ((GET + LARGE, 503), (GET + LARGE + b"\r\n\r\n", 503), (GET + b"\r\n", 200)):
         reader, _ = await connect(request)
         assert await status(reader) == expected
@@ -102,20 +99,7 @@ async def test_only_small_requests_are_served_while_memory_is_taken(
 
     holder.close()
     may_respond.set()
-    await until(lambda: listener.memory.shared_bytes == 0)
-
-
-@pytest.mark.parametrize(
-    "data",
-    [
-        pytest.param((SLOW + b"\r\n") * 1000, id="pipelined requests"),
-        pytest.param(b"POST /read HTTP/1.1\r\nHost: x\r\nContent-Length: 999999\r\n\r\n" + LARGE * 5, id="a body"),
-    ],
-)
-async def test_connection_that_takes_too_much_during_a_response_is_closed(listener, connect, data: bytes) -> None:
-    reader, _ = await connect(data)
-    assert await status(reader) is None
-    await until(lambda: listener.memory.shared_bytes == 0)
+    await until(lambda: listener.shared_bytes == 0)
 
 
 async def test_answered_requests_and_bodies_that_nobody_reads_take_no_memory(listener, connect) -> None:
@@ -127,7 +111,51 @@ async def test_answered_requests_and_bodies_that_nobody_reads_take_no_memory(lis
     assert await status(reader) == 200
     writer.write(bytes(10 * SHARED_BYTES) + GET + b"\r\n")
     assert await status(reader) == 200
-    assert listener.memory.shared_bytes == 0
+    assert listener.shared_bytes == 0
+
+
+async def test_connection_whose_body_takes_too_much_is_closed(listener, connect) -> None:
+    reader, _ = await connect(b"POST /read HTTP/1.1\r\nHost: x\r\nContent-Length: 999999\r\n\r\n" + LARGE * 5)
+    assert await status(reader) is None
+    await until(lambda: listener.shared_bytes == 0)
+
+
+async def test_requests_of_other_nodes_share_limited_memory() -> None:
+    async with for_peers(PlainTextResponse()) as listener:
+        ends = [await asyncio.open_connection(listener.address.host, listener.address.port) for _ in range(2)]
+        ends[0][1].write(GET + LARGE)
+        await until(lambda: listener.shared_bytes > 100_000)
+        ends[1][1].write(GET + LARGE)
+        assert await status(ends[1][0]) == 503
+        for _, writer in ends:
+            writer.close()
+        await until(lambda: listener.shared_bytes == 0)
+
+
+async def test_stalled_clients_keep_little_of_a_file_in_memory(tmp_path) -> None:
+    count, size = 200, 64 << 20
+    sending = 0
+
+    async def app(_scope, _receive, send):
+        nonlocal sending
+        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % size)]})
+        await until(lambda: len(listener.responses) == count)
+        sending += 1
+        await send_file(send, file.fileno(), 0, size)
+
+    bound = bind("test", Address("127.0.0.1", 0))
+    bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16 << 10)
+    with (tmp_path / "data").open("w+b") as file, ExitStack() as stack:
+        file.truncate(size)
+        file.read(1 << 20)
+        tracemalloc.start()
+        stack.callback(tracemalloc.stop)
+        async with serve_clients("test", bound, app, drain_seconds=0) as listener:
+            for _ in range(count):
+                stack.enter_context(socket.create_connection(bound.getsockname())).sendall(GET + b"\r\n")
+            await until(lambda: sending == count)
+            await asyncio.sleep(0.2)
+            assert tracemalloc.get_traced_memory()[1] < 32 << 20
 
 
 async def test_receive_buffer_is_fixed() -> None:
@@ -135,14 +163,6 @@ async def test_receive_buffer_is_fixed() -> None:
     with socket.socket() as fixed:
         fixed.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 3 * RECEIVE_BUFFER_BYTES)
-        async with open_listener("test", bound, PlainTextResponse(), drain_seconds=0):
+        async with serve_clients("test", bound, PlainTextResponse(), drain_seconds=0):
             sizes = {one.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) for one in (bound, fixed)}
     assert len(sizes) == 1
-
-
-def test_connection_may_shrink_while_memory_is_exceeded() -> None:
-    shared = RequestMemory("test")
-    assert shared.admits(0, OWN_BYTES + SHARED_BYTES)
-    assert not shared.admits(0, OWN_BYTES + 10)
-    assert shared.admits(OWN_BYTES + SHARED_BYTES, OWN_BYTES + SHARED_BYTES - 1)
-    assert shared.admits(0, OWN_BYTES)

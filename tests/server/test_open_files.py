@@ -6,18 +6,16 @@ from collections.abc import Iterator
 
 import pytest
 
-from app.server import open_files
-from app.server.listener import Listener, bind, open_listener
-from app.server.open_files import ConnectionLimit
-from app.settings import Address
-from tests.server.test_memory import until
+from app.server import limits
+from app.server.listener import Listener
+from tests.server.serving import for_clients, for_peers, until
 
 SECONDS_MAX = 20
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
 @pytest.fixture
-def limits() -> Iterator[tuple[int, int]]:
+def file_limits() -> Iterator[tuple[int, int]]:
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield before
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
@@ -36,25 +34,30 @@ def limits() -> Iterator[tuple[int, int]]:
 def test_soft_limit_is_raised_to_the_hard_limit(monkeypatch, soft: int, hard: int, want: int | None) -> None:
     set_limits = []
     monkeypatch.setattr(resource, "getrlimit", lambda _which: (soft, hard))
-    monkeypatch.setattr(resource, "setrlimit", lambda _which, limits: set_limits.append(limits))
-    open_files.set_soft_limit()
+    monkeypatch.setattr(resource, "setrlimit", lambda _which, both: set_limits.append(both))
+    limits.set_soft_limit()
     assert set_limits == ([] if want is None else [(want, hard)])
+
+
+waiting: list[object] = []
+"""The requests for /slow, which get no response."""
 
 
 async def app(scope, _receive, send):
     if scope["path"] == "/slow":
+        waiting.append(scope)
         await asyncio.Event().wait()
     await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]})
     await send({"type": "http.response.body", "body": b"bytes"})
 
 
-@pytest.fixture
-async def listener(limits: tuple[int, int]):
+@pytest.fixture(params=[for_clients, for_peers])
+async def listener(request, file_limits: tuple[int, int]):
     """A listener that may have 10 connections."""
-    resource.setrlimit(resource.RLIMIT_NOFILE, (100, limits[1]))
-    bound = bind("--test-addr", Address("127.0.0.1", 0))
-    async with open_listener("--test-addr", bound, app, drain_seconds=1) as opened:
-        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    waiting.clear()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (100, file_limits[1]))
+    async with request.param(app, drain_seconds=0) as opened:
+        resource.setrlimit(resource.RLIMIT_NOFILE, file_limits)
         yield opened
 
 
@@ -95,8 +98,7 @@ async def test_full_listener_closes_idle_connections_for_new_ones(listener: List
 
 async def test_listener_without_idle_connections_refuses_new_ones(listener: Listener, caplog) -> None:
     busy = [await send_request(listener, REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
-    while sum(one.is_responding for one in listener.connections) < 10:
-        await asyncio.sleep(0.01)
+    await until(lambda: len(waiting) == 10)
     reader, writer = await send_request(listener)
     assert not await is_served(reader)
     assert len(messages(caplog)) == 1
@@ -108,8 +110,8 @@ async def test_listener_without_idle_connections_refuses_new_ones(listener: List
 @pytest.mark.parametrize("soft", [1 << 20, resource.RLIM_INFINITY])
 def test_many_open_files_do_not_allow_more_connections(monkeypatch, soft: int) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _which: (soft, soft))
-    assert open_files.connections_max() == open_files.CONNECTIONS_MAX
-    assert open_files.connections_max(open_files.PEER_CONNECTIONS_MAX) >= 2 * 3000
+    assert limits.connections_max() == limits.CONNECTIONS_MAX
+    assert limits.connections_max(limits.PEER_CONNECTIONS_MAX) >= 2 * 3000
 
 
 async def test_clients_that_never_finish_a_request_do_not_keep_others_out(listener: Listener) -> None:
@@ -121,24 +123,13 @@ async def test_clients_that_never_finish_a_request_do_not_keep_others_out(listen
         one.close()
 
 
+@pytest.mark.parametrize("listener", [for_clients], indirect=True)
 async def test_responses_count_after_their_clients_have_left(listener: Listener) -> None:
     busy = [await send_request(listener, REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
-    await until(lambda: sum(one.is_responding for one in listener.connections) == 10)
+    await until(lambda: len(waiting) == 10)
     for _, one in busy:
         one.close()
     await until(lambda: not listener.connections)
     reader, writer = await send_request(listener)
     assert not await is_served(reader)
     writer.close()
-
-
-def test_refused_connections_are_logged_once_a_minute(caplog) -> None:
-    now = 0.0
-    limit = ConnectionLimit("--test-addr", 0, clock=lambda: now)
-
-    class Busy:
-        is_idle = False
-
-    for now in (0.0, 1.0, 59.0, 60.0, 61.0):  # noqa: B007
-        assert not limit.admits([Busy()])
-    assert ["refused 1 " in text or "refused 3 " in text for text in messages(caplog)] == [True, True]

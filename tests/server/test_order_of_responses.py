@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,13 +19,15 @@ from app.content.byte_range import ByteRange
 from app.content.source import Sink
 from app.errors import PeerdError, SourceUnavailable
 from app.observability.metrics import Metrics
+from app.observability.request import RequestLog
 from app.observability.transfers import Transfers
 from app.reading.library import Found
+from app.reading.reader import Reading
 from app.routes.sending import FoundContent
 from app.routes.shortcut import Shortcut
-from app.server.listener import Listener, bind, open_listener
-from app.settings import Address
+from app.server.listener import Listener
 from tests.content.core import CHUNK, Conduct, FakeSource, Heart, heart, pattern
+from tests.server.serving import for_clients
 
 SIZE = 64 * CHUNK
 DATA = pattern(SIZE, seed=3)
@@ -41,8 +44,17 @@ def range_in(header: str) -> ByteRange:
 async def opened(core: Heart, transfers: Transfers) -> AsyncIterator[Listener]:
     """A listener with the product's shortcut, and an application that reads from the cache or fetches."""
     content, entry = core.content(DATA)
-    shortcut = Shortcut(core.reader, transfers, Metrics("node"), node="node")
-    library: Any = None  # The application below does not use it.
+
+    @asynccontextmanager
+    async def reading() -> AsyncIterator[Reading]:
+        with core.reader.reading(content, entry) as one:
+            yield one
+
+    def failed(request: Request, _error: PeerdError) -> Response:
+        return Response("no", 502, {"Content-Range": request.headers["range"]})
+
+    shortcut = Shortcut(core.reader, transfers, Metrics("node"))
+    library: Any = SimpleNamespace(reading=lambda *_: reading())
     found = FoundContent(Found(content, entry), {}, "a/b", "file", library, transfers)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
@@ -56,8 +68,8 @@ async def opened(core: Heart, transfers: Transfers) -> AsyncIterator[Listener]:
             response = Response("no", 502, headers)
         await response(scope, receive, send)
 
-    bound = bind("test", Address("127.0.0.1", 0))
-    async with open_listener("test", bound, app, shortcut=shortcut.find, drain_seconds=1) as listener:
+    logged = RequestLog(shortcut.in_front_of(app, failed), node="node")
+    async with for_clients(logged) as listener:
         yield listener
 
 

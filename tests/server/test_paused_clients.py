@@ -21,10 +21,10 @@ from app.content.key import ContentKey
 from app.content.source import Content, Offer, Sink, SourceKind, Stat, Want
 from app.fetching.in_order import InOrder
 from app.fetching.uncached import UncachedResponse
-from app.server.listener import Listener, bind, open_listener
+from app.server.listener import Listener
 from app.server.messages import send_slice
-from app.settings import Address
 from tests.content.core import UPSTREAM, Conduct, FakeSource, Heart, heart, pattern
+from tests.server.serving import for_clients
 from tests.support.disks import disk
 
 ROUNDS = int(os.environ.get("PEERD_PAUSE_ROUNDS") or 2)
@@ -190,9 +190,7 @@ async def test_bytes_in_a_socket_never_change(tmp_path: Path, file_system: str, 
             sources = Sources()
             async with heart(root / str(chunk_size), sources, quota=QUOTA, chunk_size=chunk_size) as core:
                 application = Application(core, sources, rng)
-                async with open_listener(
-                    "test", bind("test", Address("127.0.0.1", 0)), application, drain_seconds=1
-                ) as listener:
+                async with for_clients(application, drain_seconds=1) as listener:
                     size = len(FILES["/read"])
                     for number in range(ROUNDS):
                         await application.drop_from_memory()

@@ -3,11 +3,11 @@
 import asyncio
 import contextlib
 import datetime as dt
-import errno
 import gc
 import os
 import socket
 import struct
+import threading
 import time
 import weakref
 
@@ -17,18 +17,17 @@ from starlette.requests import Request
 
 from app.cli.authority import new_authority
 from app.ending import ClientLeft, ClientStalled
-from app.server import connection
 from app.server.certificates import Certificates
-from app.server.listener import bind, open_listener
-from app.server.messages import ZEROCOPY, BodyBrokenOff
-from app.settings import Address
+from app.server.messages import BodyBrokenOff
+from tests.server.serving import for_clients, for_peers, send_file, until
 from tests.support.certificates import written
 
 
 class Serve:
-    """Opens listeners, and sends requests to them, all plain or all over mutual TLS."""
+    """Opens listeners with `opening`, and sends requests to them. With an `authority`, they use mutual TLS."""
 
-    def __init__(self, authority=None, folder=None):
+    def __init__(self, opening=for_clients, authority=None, folder=None):
+        self._opening = opening
         self.own = self.client = None
         if authority is not None:
             self.own = Certificates(written(folder / "own", authority, "node-a"))
@@ -37,24 +36,36 @@ class Serve:
 
     @contextlib.asynccontextmanager
     async def __call__(self, app):
-        bound = bind("test", Address("127.0.0.1", 0))
-        async with open_listener("test", bound, app, tls=self.own, drain_seconds=1) as listener:
+        async with self._opening(app, *([self.own] if self.own else [])) as listener:
             yield listener.address.host, listener.address.port
 
     async def connect(self, address):
         return await asyncio.open_connection(*address, ssl=self.client, server_hostname="" if self.client else None)
 
     async def exchange(self, address, request: bytes) -> bytes:
-        reader, writer = await self.connect(address)
-        writer.write(request)
-        data = await asyncio.wait_for(reader.read(-1), 30)
-        writer.close()
-        return data
+        def exchange() -> bytes:
+            plain = socket.create_connection(address, 30)
+            with plain if self.client is None else self.client.wrap_socket(plain) as client:
+                client.sendall(request)
+                return b"".join(iter(lambda: client.recv(1 << 20), b""))
+
+        return await asyncio.to_thread(exchange)
 
 
-@pytest.fixture(params=["plain", "tls"])
+@pytest.fixture
 def served(request, tmp_path):
-    return Serve(*(() if request.param == "plain" else (new_authority(days=10, now=dt.datetime.now(dt.UTC)), tmp_path)))
+    kind = getattr(request, "param", "clients")
+    authority = new_authority(days=10, now=dt.datetime.now(dt.UTC)) if kind == "peers with TLS" else None
+    return Serve(for_clients if kind == "clients" else for_peers, authority, tmp_path)
+
+
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch):
+    monkeypatch.setattr("app.server.for_clients.CHECK_SECONDS", 0.1)
+
+
+on_all_listeners = pytest.mark.parametrize("served", ["clients", "peers", "peers with TLS"], indirect=True)
+CLOSE = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 
 
 @pytest.fixture
@@ -68,7 +79,6 @@ def file(tmp_path):
 
 def app_sending(pieces, length):
     async def app(scope, receive, send):
-        assert ZEROCOPY in scope["extensions"]
         headers = [(b"content-length", b"%d" % length), (b"connection", b"close")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         for piece in pieces:
@@ -76,28 +86,30 @@ def app_sending(pieces, length):
                 await send({"type": "http.response.body", "body": piece, "more_body": True})
             else:
                 fd, offset, count = piece
-                await send({"type": ZEROCOPY, "file": fd, "offset": offset, "count": count})
+                await send_file(send, fd, offset, count)
         await send({"type": "http.response.body", "body": b""})
 
     return app
 
 
+@on_all_listeners
 async def test_file_larger_than_all_buffers_is_sent_whole(served, file):
     fd, data = file
     async with served(app_sending([(fd, 0, len(data))], len(data))) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = await served.exchange(address, CLOSE)
     head, _, body = response.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200")
     assert body == data
 
 
+@on_all_listeners
 async def test_pieces_from_files_and_memory_keep_their_order(served, file):
     fd, data = file
     big = os.urandom(3 << 20)
     pieces = [b"--part\r\n", (fd, 100, 5000), big, (fd, 0, 1 << 20), b"", (fd, 7 << 20, 2 << 20), b"--end"]
     expected = b"".join(p if isinstance(p, bytes) else data[p[1] : p[1] + p[2]] for p in pieces)
     async with served(app_sending(pieces, len(expected))) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = await served.exchange(address, CLOSE)
     assert response.partition(b"\r\n\r\n")[2] == expected
 
 
@@ -107,12 +119,12 @@ async def test_body_without_length_is_chunked(served, file):
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
         for offset, count in (0, 5000), (5000, 0), (5000, len(data) - 5000):
-            await send({"type": ZEROCOPY, "file": fd, "offset": offset, "count": count})
+            await send_file(send, fd, offset, count)
             await send({"type": "http.response.body", "body": b"|", "more_body": True})
         await send({"type": "http.response.body", "body": b""})
 
     async with served(app) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = await served.exchange(address, CLOSE)
     head, _, rest = response.partition(b"\r\n\r\n")
     assert b"transfer-encoding: chunked" in head.lower()
     body = []
@@ -131,7 +143,7 @@ async def test_http_1_0_body_without_length_ends_with_the_connection(served, fil
         await send({"type": "http.response.start", "status": 200, "headers": [(b"x-of-file", b"yes")]})
         await send({"type": "http.response.body", "body": b"|", "more_body": True})
         for offset, count in (0, 5000), (5000, len(data) - 5000):
-            await send({"type": ZEROCOPY, "file": fd, "offset": offset, "count": count})
+            await send_file(send, fd, offset, count)
         await send({"type": "http.response.body", "body": b"|"})
 
     async with served(app) as address:
@@ -147,7 +159,7 @@ async def test_aborted_http_1_0_body_without_length_ends_with_a_reset(file):
 
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": []})
-        await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": 5000})
+        await send_file(send, fd, 0, 5000)
         await received.wait()
         raise BodyBrokenOff("upstream has gone")
 
@@ -164,41 +176,46 @@ async def test_aborted_http_1_0_body_without_length_ends_with_a_reset(file):
     assert isinstance(end, ConnectionResetError)
 
 
+@on_all_listeners
 async def test_response_to_head_has_no_body(served, file):
     fd, _ = file
     async with served(app_sending([(fd, 0, 1 << 20)], 1 << 20)) as address:
-        response = await served.exchange(address, b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = await served.exchange(address, CLOSE.replace(b"GET", b"HEAD"))
     assert b"content-length: 1048576" in response
     assert response.endswith(b"\r\n\r\n")
 
 
 @pytest.mark.parametrize("count", [5000, 9 << 20])
+@on_all_listeners
 async def test_file_outside_the_page_cache_is_sent(served, file, count):
     fd, data = file
     os.fsync(fd)
     os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
     async with served(app_sending([(fd, 0, count)], count)) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = await served.exchange(address, CLOSE)
     assert response.partition(b"\r\n\r\n")[2] == data[:count]
 
 
+@on_all_listeners
 async def test_too_short_file_closes_the_connection(served, file):
     fd, data = file
     async with served(app_sending([(fd, 1 << 20, len(data))], len(data))) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = await served.exchange(address, CLOSE)
     assert response.partition(b"\r\n\r\n")[2] == data[1 << 20 :]
 
 
+@on_all_listeners
 async def test_stalled_client_is_disconnected(served, file, monkeypatch):
     fd, data = file
-    monkeypatch.setattr(connection, "STALLED_SECONDS", 0.5)
+    monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 0.5)
+    monkeypatch.setattr("app.server.for_peers.TAKE_SECONDS", 0.5)
     ended: list[type[BaseException]] = []
 
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (1 << 40))]})
         try:
             while True:
-                await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": len(data)})
+                await send_file(send, fd, 0, len(data))
         except Exception as error:
             ended.append(type(error))
             raise
@@ -217,13 +234,13 @@ async def test_stalled_client_is_disconnected(served, file, monkeypatch):
 async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch):
     """It takes longer than the time limit until the buffers have space again."""
     fd, data = file
-    monkeypatch.setattr(connection, "STALLED_SECONDS", 1.0)
+    monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 1.0)
     ended: list[BaseException] = []
 
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(data))]})
         try:
-            await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": len(data)})
+            await send_file(send, fd, 0, len(data))
         except Exception as error:
             ended.append(error)
             raise
@@ -244,7 +261,7 @@ async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch
 
 
 async def test_slow_client_receives_a_whole_body_from_memory(served, monkeypatch):
-    monkeypatch.setattr(connection, "STALLED_SECONDS", 1.5)
+    monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 1.5)
     body = os.urandom(16 << 20)
 
     async def app(scope, receive, send):
@@ -267,7 +284,7 @@ async def test_pipelined_requests_are_answered_in_order(served, file):
 
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"1000")]})
-        await send({"type": ZEROCOPY, "file": fd, "offset": int(scope["path"][1:]), "count": 1000})
+        await send_file(send, fd, int(scope["path"][1:]), 1000)
         await send({"type": "http.response.body", "body": b""})
 
     async with served(app) as address:
@@ -278,12 +295,13 @@ async def test_pipelined_requests_are_answered_in_order(served, file):
     assert second.endswith(data[77:1077])
 
 
+@on_all_listeners
 async def test_aborted_body_ends_without_a_reset(served, file):
     fd, data = file
 
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(data))]})
-        await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": 1 << 20})
+        await send_file(send, fd, 0, 1 << 20)
         raise BodyBrokenOff("no source has the rest")
 
     async with served(app) as address:
@@ -293,6 +311,7 @@ async def test_aborted_body_ends_without_a_reset(served, file):
     assert response.partition(b"\r\n\r\n")[2] == data[: 1 << 20]
 
 
+@on_all_listeners
 async def test_disconnected_client_ends_the_response(served, file):
     fd, data = file
     ended = asyncio.Event()
@@ -303,7 +322,7 @@ async def test_disconnected_client_ends_the_response(served, file):
                 {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (1 << 40))]}
             )
             while True:
-                await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": len(data)})
+                await send_file(send, fd, 0, len(data))
         finally:
             ended.set()
 
@@ -311,7 +330,7 @@ async def test_disconnected_client_ends_the_response(served, file):
         reader, writer = await served.connect(address)
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await reader.readexactly(1 << 20)
-        writer.close()
+        writer.transport.abort()
         await asyncio.wait_for(ended.wait(), 30)
 
 
@@ -419,7 +438,7 @@ async def test_client_that_stops_sending_gets_all_responses(file, request_):
         await asyncio.sleep(0.1)
         length = (b"content-length", b"%d" % len(data))
         await send({"type": "http.response.start", "status": 200, "headers": [length]})
-        await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": len(data)})
+        await send_file(send, fd, 0, len(data))
         await send({"type": "http.response.body", "body": b""})
 
     async with Serve()(app) as address, asyncio.timeout(20):
@@ -458,10 +477,10 @@ async def test_body_longer_than_its_content_length_is_not_sent(served, file):
 
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"10")]})
-        await send({"type": ZEROCOPY, "file": fd, "offset": 0, "count": 11})
+        await send_file(send, fd, 0, 11)
 
     async with served(app) as address:
-        assert data[:11] not in await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert data[:11] not in await served.exchange(address, CLOSE)
 
 
 async def test_completed_response_releases_its_objects():
@@ -475,7 +494,7 @@ async def test_completed_response_releases_its_objects():
     async def app(scope, receive, send):
         used = Used()
         kept.append(weakref.ref(used))
-        scope["extensions"]["used"] = used
+        scope["used"] = used
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"0")]})
         await send({"type": "http.response.body", "body": b""})
 
@@ -493,16 +512,66 @@ async def test_completed_response_releases_its_objects():
         gc.enable()
 
 
-@pytest.mark.parametrize("header", [(b"x", b"a\r\nb: c"), (b"x", b"a\0"), (b"x: y\r\nz", b"a")])
-async def test_header_with_control_characters_is_500(served, header, caplog):
+@on_all_listeners
+@pytest.mark.parametrize("header", [(b"x", b"a\r\nb: c"), (b"x: y\r\nb", b"c")])
+async def test_header_with_a_line_break_is_not_sent(served, header):
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [header, (b"content-length", b"0")]})
         await send({"type": "http.response.body", "body": b""})
 
     async with served(app) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert response.startswith(b"HTTP/1.1 500 ")
-    assert "control character" in caplog.text
+        assert b"b: c" not in await served.exchange(address, CLOSE)
+
+
+async def test_slow_disk_does_not_delay_other_requests(served, file, monkeypatch):
+    fd, data = file
+    is_reading, may_read, pread = threading.Event(), threading.Event(), os.pread
+
+    def only_on_disk(*_):
+        raise BlockingIOError
+
+    def slow_pread(*arguments):
+        is_reading.set()
+        assert may_read.wait(20)
+        return pread(*arguments)
+
+    async def app(scope, receive, send):
+        await app_sending([b"b" if is_reading.is_set() else (fd, 0, 1)], 1)(scope, receive, send)
+
+    monkeypatch.setattr(os, "preadv", only_on_disk)
+    monkeypatch.setattr(os, "pread", slow_pread)
+    async with served(app) as address:
+        slow = asyncio.create_task(served.exchange(address, CLOSE))
+        await until(is_reading.is_set)
+        assert (await served.exchange(address, CLOSE)).endswith(b"b")
+        may_read.set()
+        assert (await slow).endswith(data[:1])
+
+
+@on_all_listeners
+async def test_unreadable_file_breaks_the_body_off(served, tmp_path, caplog):
+    errors = []
+
+    async def app(scope, receive, send):
+        with (tmp_path / "data").open("wb") as unreadable, pytest.raises(BodyBrokenOff) as raised:
+            await app_sending([(unreadable.fileno(), 0, 10)], 10)(scope, receive, send)
+        errors.append(raised.value)
+        raise raised.value
+
+    async with served(app) as address:
+        assert (await served.exchange(address, CLOSE)).endswith(b"\r\n\r\n")
+    assert errors
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+async def test_disconnect_with_pipelined_requests_is_not_an_error(served, file, caplog):
+    fd, data = file
+    async with served(app_sending([(fd, 0, len(data))] * 9, 9 * len(data))) as address:
+        reader, writer = await served.connect(address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 3)
+        await reader.readexactly(1000)
+        writer.transport.abort()
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
 async def test_client_that_expects_100_continue_gets_it(served):
@@ -520,17 +589,6 @@ async def test_client_that_expects_100_continue_gets_it(served):
         writer.close()
 
 
-async def test_http_1_0_client_gets_no_interim_response(served):
-    """RFC 9110, section 10.1.1."""
-
-    async def app(scope, receive, send):
-        body = (await receive())["body"]
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"4")]})
-        await send({"type": "http.response.body", "body": body})
-
-    request = b"POST / HTTP/1.0\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\nbody"
-    async with served(app) as address:
-        assert (await served.exchange(address, request)).startswith(b"HTTP/1.1 200 ")
 
 
 async def test_large_body_is_read_as_the_application_takes_it(served):
@@ -559,7 +617,9 @@ async def test_large_body_is_read_as_the_application_takes_it(served):
         ),
         pytest.param(b"POST / HTTP/1.0\r\nContent-Length: 8000000\r\n\r\n", 405, id="body in HTTP/1.0"),
         pytest.param(b"GET / HTTP/1.1\r\nHost: x\r\nX-Long: ", 431, id="too large head"),
-        pytest.param(b"POST / HTTP/1.1\r\nContent-Length: 8000000\r\n\r\n", 400, id="body of an invalid request"),
+        pytest.param(
+            b"POST / HTTP/1.0\r\nHost: a b\r\nContent-Length: 8000000\r\n\r\n", 400, id="body of an invalid request"
+        ),
     ],
 )
 async def test_client_that_sends_its_whole_request_first_gets_the_response(served, head, status):
@@ -585,16 +645,6 @@ async def test_client_that_sends_its_whole_request_first_gets_the_response(serve
     assert response.startswith(b"HTTP/1.1 %d " % status)
 
 
-@pytest.mark.parametrize("target", [b"http://x", b"http://x?a=b", b"http://x/"])
-async def test_path_of_a_target_without_path_is_the_root(served, target):
-    async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
-        await send({"type": "http.response.body", "body": b"path %b" % scope["raw_path"]})
-
-    async with served(app) as address:
-        assert b"path /\r\n" in await served.exchange(address, b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n" % target)
-
-
 async def test_letters_beyond_ascii_in_a_target_are_escaped(served):
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
@@ -605,36 +655,15 @@ async def test_letters_beyond_ascii_in_a_target_are_escaped(served):
         assert b"/donn%C3%A9es%20%C3%A9 a=%C3%BC" in await served.exchange(address, request)
 
 
-async def test_response_to_an_invalid_request_has_the_reason(served):
-    async with served(None) as address:
-        response = await served.exchange(address, b"GET /healthz HTTP/1.1\nHost: x\n\n")
-    assert response.startswith(b"HTTP/1.1 400 ")
-    assert response.endswith(b"invalid HTTP request: Expected CRLF after version")
-
-
+@on_all_listeners
 async def test_trailers_are_not_added_to_the_headers(served):
     async def app(scope, receive, send):
-        while (await receive())["more_body"]:
-            pass
+        await Request(scope, receive).body()
         names = b" ".join(name for name, _ in scope["headers"])
         await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
-        await send({"type": "http.response.body", "body": names})
+        await send({"type": "http.response.body", "body": names + b";"})
 
-    head = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+    head = b"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
     async with served(app) as address:
         response = await served.exchange(address, head + b"1\r\na\r\n0\r\nAuthorization: b\r\n\r\n")
-    assert b"host transfer-encoding\r\n" in response
-
-
-async def test_connection_is_closed_if_no_more_files_can_be_opened(monkeypatch, caplog):
-    def no_more(_fd):
-        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-
-    async with Serve()(app_sending([], 0)) as address, asyncio.timeout(20):
-        with monkeypatch.context() as patch:
-            patch.setattr(os, "dup", no_more)
-            reader, writer = await asyncio.open_connection(*address)
-            assert await reader.read() == b""
-            writer.close()
-        assert b" 200 OK" in await Serve().exchange(address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+    assert b"host connection transfer-encoding;" in response

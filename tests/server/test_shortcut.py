@@ -12,14 +12,16 @@ import pytest
 from fastapi import Request
 
 from app.cache.open_file import nameless
-from app.ending import Ending
+from app.content.source import SourceKind
 from app.observability.metrics import Metrics
+from app.observability.request import RequestLog
 from app.observability.transfers import Transfers
 from app.reading.library import Found
 from app.reading.reader import Reader
 from app.routes import shortcut
 from app.routes.sending import FoundContent
 from app.routes.shortcut import Shortcut
+from app.server.messages import SLICE, BodyBrokenOff
 
 SIZE = 1000
 TARGET = b"/blobs/x"
@@ -31,13 +33,14 @@ class CachedFile:
     def __init__(self) -> None:
         self.is_cached = self.settled = self.current = True
         self.pinned = 0
+        self.distrusted: list[tuple[int, ...]] = []
         self.file = nameless(cast("Any", tempfile.gettempdir()))
         os.pwrite(self.file.fileno(), bytes(SIZE), 0)
         self.entry: Any = SimpleNamespace(
             meta=SimpleNamespace(size=SIZE, key=SimpleNamespace(text="key")),
             file=lambda: self.file,
-            sources={},
-            distrust=lambda *_: None,
+            origin=lambda _index: SourceKind.CACHE,
+            distrust=lambda *chunks: self.distrusted.append(chunks),
         )
 
     def is_settled(self, _entry: object) -> bool:
@@ -64,7 +67,7 @@ class Client:
         self.kind = cast("Any", kind)
         self.metrics = Metrics("node")
         self.transfers = Transfers(sent=lambda *_: None)
-        self.shortcut = Shortcut(cast("Reader", self.reader), self.transfers, self.metrics, node="node")
+        self.shortcut = Shortcut(cast("Reader", self.reader), self.transfers, self.metrics)
 
     def remember(self, *headers: tuple[str, str], target: bytes = TARGET) -> None:
         scope = {"type": "http", "method": "GET", "raw_path": target, "query_string": b"", "headers": raw(headers)}
@@ -78,8 +81,26 @@ class Client:
         )
         self.shortcut.remember(request, content)
 
-    def get(self, *headers: tuple[str, str], target: bytes = TARGET) -> Any:
-        return self.shortcut.find(target, raw(headers))
+    async def get(self, *headers: tuple[str, str], target: bytes = TARGET, error: Exception | None = None) -> Any:
+        """The shortcut's response; None if it passes the request on. Sending the body raises `error`."""
+        response = SimpleNamespace(status=None)
+
+        async def route(*_: object) -> None: ...
+
+        async def send(message: Any) -> None:
+            if message["type"] == "http.response.start":
+                response.status, response.headers = message["status"], message["headers"]
+            elif message["type"] == SLICE:
+                assert self.reader.pinned == 1
+                if error is not None:
+                    raise error
+                response.body = message["slice"]
+                message["sent"](response.body.count)
+
+        scope = {"type": "http", "method": "GET", "raw_path": target, "query_string": b"", "headers": raw(headers)}
+        unused: Any = None
+        await RequestLog(self.shortcut.in_front_of(route, unused), node="node")(scope, unused, send)
+        return response if response.status else None
 
 
 def raw(headers: Sequence[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
@@ -94,9 +115,9 @@ async def client() -> Client:
 
 
 async def test_response_has_the_headers_of_the_route(client: Client) -> None:
-    response = client.get(("Range", "bytes=10-19"), ("X-MS-Peerd-CorrelationId", "mine"))
+    response = await client.get(("Range", "bytes=10-19"), ("X-MS-Peerd-CorrelationId", "mine"))
     body = response.body
-    assert (response.status, body.fd, body.offset, body.count) == (206, client.reader.file.fileno(), 10, 10)
+    assert (response.status, body.file, body.offset, body.count) == (206, client.reader.file, 10, 10)
     assert dict(response.headers) == {
         b"etag": b'"1"',
         b"content-type": b"a/b",
@@ -120,32 +141,28 @@ async def test_response_has_the_headers_of_the_route(client: Client) -> None:
 async def test_range_selects_status_and_bytes(
     client: Client, requested: str | None, status: int, start: int, count: int
 ) -> None:
-    response = client.get(*([("Range", requested)] if requested else []))
+    response = await client.get(*([("Range", requested)] if requested else []))
     assert (response.status, response.body.offset, response.body.count) == (status, start, count)
 
 
 async def test_response_is_counted_and_shown(client: Client) -> None:
-    response = client.get(("Range", "bytes=10-19"))
-    assert [(one.state, one.total, one.kind) for one in client.transfers] == [("waiting", 10, "file")]
-    response.body.sent(10)
-    response.ended(Ending.WHOLE)
+    await client.get(("Range", "bytes=10-19"))
     labels = {"method": "GET", "handler": "files", "code": "206"}
     assert client.metrics.registry.get_sample_value("peerd_request_duration_seconds_count", labels) == 1
     assert [(one.state, one.done) for one in client.transfers] == [("finished", 10)]
 
 
-async def test_bytes_are_pinned_until_the_response_ends(client: Client) -> None:
-    response = client.get()
-    assert client.reader.pinned == 1
-    response.ended(Ending.BROKEN)
-    assert client.reader.pinned == 0
+async def test_chunks_are_checked_again_if_they_cannot_be_read(client: Client) -> None:
+    with pytest.raises(BodyBrokenOff):
+        await client.get(error=BodyBrokenOff())
+    assert (client.reader.pinned, client.reader.distrusted) == (0, [(0, 1)])
     assert [one.state for one in client.transfers] == ["broken"]
 
 
 async def test_manifest_is_sent_whole() -> None:
     client = Client("manifest")
     client.remember()
-    response = client.get(("Range", "bytes=10-19"))
+    response = await client.get(("Range", "bytes=10-19"))
     assert (response.status, response.body.count) == (200, SIZE)
 
 
@@ -168,32 +185,34 @@ async def test_manifest_is_sent_whole() -> None:
     ],
 )
 async def test_route_responds_to_other_headers(client: Client, header: tuple[str, str]) -> None:
-    assert client.get(header) is None
+    assert await client.get(header) is None
 
 
 async def test_route_responds_to_repeated_range_headers(client: Client) -> None:
-    assert client.get(("Range", "bytes=0-1"), ("Range", "bytes=5-6")) is None
+    assert await client.get(("Range", "bytes=0-1"), ("Range", "bytes=5-6")) is None
 
 
 async def test_route_responds_to_another_target(client: Client) -> None:
-    assert client.get(target=b"/blobs/y") is None
-    assert client.get(target=TARGET + b"?a") is None
+    assert await client.get(target=b"/blobs/y") is None
+    assert await client.get(target=TARGET + b"?a") is None
 
 
 async def test_response_is_only_for_clients_with_the_same_credential() -> None:
     client = Client()
     client.remember(("Authorization", "Basic eA=="))
-    assert client.get() is None
-    assert client.get(("Authorization", "Basic eB==")) is None
-    assert client.get(("Authorization", "Basic eA==")) is not None
-    assert client.get(("Authorization", "Basic eA=="), ("Authorization", "Basic eA==")) is None
+    assert await client.get() is None
+    assert await client.get(("Authorization", "Basic eB==")) is None
+    assert await client.get(("Authorization", "Basic eA==")) is not None
+    assert await client.get(("Authorization", "Basic eA=="), ("Authorization", "Basic eA==")) is None
 
 
-async def test_route_responds_if_bytes_must_be_fetched_or_were_replaced(client: Client) -> None:
+async def test_route_responds_if_a_manifest_must_be_fetched_or_was_replaced() -> None:
+    client = Client("manifest")
+    client.remember()
     client.reader.is_cached = False
-    assert client.get() is None
+    assert await client.get() is None
     client.reader.is_cached, client.reader.current = True, False
-    assert client.get() is None
+    assert await client.get() is None
 
 
 async def test_plan_expires_and_closes_its_file(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -202,7 +221,7 @@ async def test_plan_expires_and_closes_its_file(monkeypatch: pytest.MonkeyPatch)
     client.remember()
     await asyncio.sleep(0.01)
     file, client.reader.file = weakref.ref(client.reader.file), cast("Any", None)
-    assert client.get() is None
+    assert await client.get() is None
     assert file() is None
 
 
@@ -211,5 +230,5 @@ async def test_number_of_plans_is_limited(monkeypatch: pytest.MonkeyPatch) -> No
     client = Client()
     client.remember()
     client.remember(target=b"/blobs/y")
-    assert client.get() is not None
-    assert client.get(target=b"/blobs/y") is None
+    assert await client.get() is not None
+    assert await client.get(target=b"/blobs/y") is None

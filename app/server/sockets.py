@@ -3,11 +3,33 @@
 import errno
 import socket
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 from app.server.handover import Inherited
-from app.server.listener import bind
+from app.server.limits import connections_max
 from app.settings import Address, Settings
+
+
+class ListenError(Exception):
+    """A listener cannot be opened."""
+
+
+def bind(name: str, address: Address, inherited: Inherited | None = None) -> socket.socket:
+    """Listen at `address`, on an inherited socket if there is one. Raises ListenError with the option and the cause."""
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    try:
+        if inherited is not None and (listener := inherited.take(address)) is not None:
+            return listener
+        listener = socket.create_server((address.host, address.port), family=family, backlog=connections_max())
+    except OSError as error:
+        advice = "; stop the program that uses it, or set another address" if error.errno == errno.EADDRINUSE else ""
+        raise ListenError(f"{name}: cannot listen on {address}: {error.strerror or error}{advice}") from error
+    if address.is_loopback:
+        # BBR, the default on some hosts, paces packets with timers. That is useless on loopback, and costs a tenth of the throughput.
+        # Every process may choose Reno (tcp(7)), except in sandboxes. Accepted connections inherit it.
+        with suppress(OSError):
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+    return listener
 
 
 def addresses_of(settings: Settings) -> dict[str, Address]:

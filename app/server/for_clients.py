@@ -1,0 +1,301 @@
+"""The listeners for clients: uvicorn, with the limits that it lacks.
+
+`_Connection` extends uvicorn's protocol only by the callbacks of asyncio and httptools. It passes on one request at a
+time, because uvicorn queues pipelined requests without a limit, and reports a disconnect only to the last of them.
+"""
+
+import asyncio
+import logging
+import math
+import re
+import socket
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from functools import partial
+from typing import Any, cast
+from urllib.parse import quote
+
+import uvicorn
+from starlette.requests import ClientDisconnect
+from starlette.responses import PlainTextResponse
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+
+from app.ending import ClientLeft, ClientStalled
+from app.server import limits
+from app.server.exchange import Exchange
+from app.server.listener import Listener
+from app.server.messages import App, BodyBrokenOff, Message, Receive, Refused, Send
+
+log = logging.getLogger(__name__)
+
+STALLED_SECONDS = 60.0
+"""A client that takes no data for this time is disconnected. A kernel with a full receive buffer takes more only when a
+part of it is free again, so a client that reads only a few KB/s may be disconnected too."""
+
+CHECK_SECONDS = 1.0
+"""Interval of the checks of a connection's time limits. Timers for each request would cost more."""
+
+UNSENT_BYTES_MAX = 2 << 10
+"""A response waits while the socket has not taken more than this. uvloop holds back less until the next write or the
+end of the iteration, so a head leaves together with its body."""
+
+_BYTES_ACKED = 120
+"""Offset of `tcpi_bytes_acked` in `struct tcp_info` (linux/tcp.h, since Linux 4.1)."""
+
+_UPGRADE = re.compile(rb"\r\nupgrade:[^\r\n]*(?=\r\n)", re.IGNORECASE)
+# An empty host is valid, as the target URI may have no authority. Zone identifiers of IPv6 come escaped or not.
+_HOST = re.compile(rb"(?:\[[0-9A-Fa-f:.]+(?:%[\w.~%-]+)?\]|[\w.~!$&'()*+,;=%-]*)(?::[0-9]*)?[ \t]*")
+
+
+@asynccontextmanager
+async def serve_clients(name: str, bound: socket.socket, app: App, *, drain_seconds: float) -> AsyncIterator[Listener]:
+    """Serve `app` on the socket `bound`. At the end of the block, responses have `drain_seconds` to finish."""
+    listener = Listener(name, bound, limits.CONNECTIONS_MAX, drain_seconds=drain_seconds)
+
+    async def respond(scope: Message, receive: Receive, send: Send) -> None:
+        await scope["state"].pop("connection").respond(app, scope, receive, send)
+
+    config = uvicorn.Config(
+        respond,
+        http=cast("type[asyncio.Protocol]", partial(_Connection, listener)),
+        ws="none",
+        lifespan="off",
+        backlog=listener.most,  # The event loop accepts all waiting connections at once.
+        timeout_keep_alive=limits.KEEP_ALIVE_SECONDS,
+        proxy_headers=False,
+        server_header=False,
+        access_log=False,
+        log_config=None,
+        log_level="error",  # Any client could fill the log with warnings about invalid requests.
+    )
+    server = _Server(config)
+    async with listener.running(server.serve([bound]), stop=lambda: setattr(server, "should_exit", True)):
+        yield listener
+
+
+class _Server(uvicorn.Server):
+    def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
+        """Leave signals to the node, which has more to do before its listeners close."""
+        return nullcontext()
+
+
+class _Connection(HttpToolsProtocol):
+    """See the module."""
+
+    def __init__(self, listener: Listener, **arguments: Any) -> None:
+        self._state: dict[str, Any] = {"connection": self}  # Each request gets a copy in its scope.
+        super().__init__(**arguments | {"app_state": self._state})
+        self._listener = listener
+        self._clock = asyncio.get_running_loop()
+        self._unparsed = bytearray()
+        self._is_in_head = True
+        self._is_in_request = self._is_refused = False
+        self._unanswered = 0
+        self._head_bytes = self._body_bytes = 0  # The memory of the last request.
+        self._framing_bytes = 0  # Since the last part of a head or body that the parser has passed on.
+        self._expected_since = self._progress_at = self._clock.time()  # Infinite if no request is expected.
+        self._acknowledged = 0
+        self._exchange: Exchange | None = None
+        self._writable = asyncio.Event()
+        self._lost = asyncio.Event()
+        self._has_stalled = False
+
+    # Called by the event loop
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(transport)
+        self._wire = transport
+        transport.set_write_buffer_limits(UNSENT_BYTES_MAX)
+        self._writable.set()
+        self._next_check = self._clock.call_later(CHECK_SECONDS, self._check)
+        if not self._listener.admits(self):
+            self.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self._next_check.cancel()
+        self._state.clear()
+        self._listener.closed(self)
+        self._writable.set()
+        self._lost.set()
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        super().resume_writing()
+        self._writable.set()
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Stay open if the client may still read: it has marked its last request, or it is unknown whether it has."""
+        may_read = bool(self._unparsed) or self._exchange is None or self._exchange.is_last
+        return may_read and self._unanswered > 0 and not self._is_in_request
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_refused:
+            return
+        self._unparsed += data
+        try:
+            while self._unparsed and (self._is_in_request or not self._unanswered) and not self._wire.is_closing():
+                super().data_received(self._next_piece())
+            trailer_bytes = 0 if self._is_in_head else self._framing_bytes
+            self._listener.holds(self, len(self._unparsed) + self._head_bytes + self._body_bytes + trailer_bytes)
+        except Refused as refusal:
+            self._refuse(refusal)
+        if self._unparsed and not self._wire.is_closing():
+            self._wire.pause_reading()
+
+    def _next_piece(self) -> bytes:
+        """Take unparsed data up to the next place where a head may end. Raises Refused."""
+        room = limits.HEAD_BYTES_MAX - self._framing_bytes
+        if room <= 0:  # RFC 6585, section 5
+            raise Refused(431, f"a request's head and its trailers have at most {limits.HEAD_BYTES_MAX} bytes each")
+        end = self._unparsed.find(b"\r\n\r\n", 0, room)
+        stop = room if end < 0 else end + 4
+        piece = bytes(self._unparsed[:stop])
+        del self._unparsed[:stop]
+        self._framing_bytes += len(piece)
+        if not self._is_in_request:
+            self._expected_since = min(self._expected_since, self._clock.time())
+            self._head_bytes, piece = 0, _acceptable(piece)
+        if self._is_in_head:
+            self._head_bytes += len(piece) + piece.count(b"\n") * limits.HEADER_OBJECTS_BYTES
+            self._listener.holds(self, self._head_bytes)
+        return piece
+
+    def _refuse(self, refusal: Refused) -> None:
+        self._is_refused = True
+        self._unparsed.clear()
+        if self._unanswered:  # The client would take the response for a part of the one in progress.
+            self._wire.close()
+        elif not self._wire.is_closing():
+            # Closing while the client sends would reset the connection, and it could lose the response.
+            self._wire.write(refusal.response)
+            self._wire.write_eof()
+            self._expected_since = min(self._expected_since, self._clock.time())
+
+    def _check(self) -> None:
+        self._next_check = self._clock.call_later(CHECK_SECONDS, self._check)
+        now, before = self._clock.time(), self._acknowledged
+        if self._wire.get_write_buffer_size():
+            # A full socket takes more only when a third of its buffer is free, so ask what the client has received.
+            with suppress(OSError):
+                info = self._wire.get_extra_info("socket").getsockopt(socket.SOL_TCP, socket.TCP_INFO, _BYTES_ACKED + 8)
+                self._acknowledged = int.from_bytes(info[_BYTES_ACKED:], sys.byteorder)
+        if self._acknowledged != before or not self._wire.get_write_buffer_size():
+            self._progress_at = now
+        if now - self._progress_at > STALLED_SECONDS:
+            self._has_stalled = True
+            self.abort()
+        elif now - self._expected_since > limits.REQUEST_SECONDS:
+            self._wire.close()
+
+    # Called by httptools
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self._is_in_request = True
+        self._expected_since = min(self._expected_since, self._clock.time())
+
+    def on_url(self, url: bytes) -> None:
+        super().on_url(url)
+        self._head_bytes += 2 * len(url)  # The scope has copies.
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self._is_in_head:  # Trailers must not become headers (RFC 9110, section 6.5.1).
+            super().on_header(name, value)
+
+    def on_headers_complete(self) -> None:
+        super().on_headers_complete()
+        self._is_in_head, self._framing_bytes = False, 0
+        self._unanswered += 1
+
+    def on_body(self, body: bytes) -> None:
+        super().on_body(body)
+        self._framing_bytes = 0
+        if self._exchange is None or not self._exchange.is_discarding:
+            self._body_bytes += len(body)
+
+    def on_message_complete(self) -> None:
+        super().on_message_complete()
+        self._is_in_request, self._is_in_head, self._framing_bytes = False, True, 0
+        self._expected_since = math.inf
+
+    # Responses
+
+    async def respond(self, app: App, scope: Message, receive: Receive, send: Send) -> None:
+        """Let the application respond, and continue with the next request."""
+        task = cast("asyncio.Task[None]", asyncio.current_task())
+        self._listener.responses.add(task)
+        exchange = self._exchange = Exchange(self._wire, self._ready, self._listener, scope, receive, send)
+        if not _has_valid_host(scope):
+            app = PlainTextResponse("a request needs one Host header, with a host and an optional port\n", 400)
+        try:
+            try:
+                await app(scope.copy(), exchange.receive, exchange.send)  # uvicorn keeps its scope until the next one.
+            except (ClientLeft, ClientDisconnect, BodyBrokenOff) as reason:
+                log.debug("connection closed before the body's end: %s", reason)
+                self._wire.close()
+            if self._wire.is_closing():  # uvicorn reports an incomplete response as a defect until it knows that.
+                await self._lost.wait()
+        except asyncio.CancelledError:
+            log.debug("response aborted: the node ends")
+        finally:
+            self._listener.responses.discard(task)
+            self._exchange = None
+        self._unanswered -= 1
+        if self._unparsed or self._body_bytes:
+            self._body_bytes = 0
+            if not self._wire.is_closing():
+                self._wire.resume_reading()
+            self.data_received(b"")
+
+    async def _ready(self) -> None:
+        """Wait until the socket has taken what was written. Raises ClientLeft."""
+        if not self._writable.is_set():
+            await self._writable.wait()
+        if self._has_stalled:
+            raise ClientStalled(f"the client took no byte for {STALLED_SECONDS:.0f} s")
+        if self._wire.is_closing():
+            raise ClientLeft("the connection is closed")
+
+    # Called by the listener, and by uvicorn
+
+    @property
+    def is_idle(self) -> bool:
+        """See `Connection`."""
+        if self._unanswered or self._wire.is_closing() or self._wire.get_write_buffer_size():
+            return False
+        return not 0 <= self._clock.time() - self._expected_since < limits.FIRST_REQUEST_SECONDS
+
+    def shutdown(self) -> None:
+        """Leave a connection without a response to the listener: its first request may be on its way."""
+        if self._unanswered:
+            super().shutdown()
+
+    def abort(self) -> None:
+        """See `Connection`."""
+        self._wire.abort()
+
+
+def _acceptable(head: bytes) -> bytes:
+    """The beginning of a request without what llhttp, the parser in httptools, would mistake.
+
+    Java's client, and curl with `--http2`, offer another protocol. A server may ignore that (RFC 9110, section 7.8), but
+    llhttp takes the body for data of that protocol. BusyBox's wget does not escape letters beyond ASCII in the target,
+    which nginx and Go accept.
+    """
+    if not head.isascii():
+        line, separator, rest = head.partition(b"\n")
+        head = quote(line, safe=bytes(range(128))).encode() + separator + rest
+    return _UPGRADE.sub(b"", head)
+
+
+def _has_valid_host(scope: Message) -> bool:
+    """See RFC 9112, section 3.2."""
+    hosts = [value for name, value in scope["headers"] if name == b"host"]
+    if not hosts:
+        return scope["http_version"] in ("0.9", "1.0")
+    return len(hosts) == 1 and _HOST.fullmatch(hosts[0]) is not None

@@ -1,0 +1,334 @@
+"""The listener for other nodes: the part of HTTP/1.1 that they use, with mutual TLS if there are certificates.
+
+Each connection is a task. It shakes hands, reads requests and sends small responses on the event loop, so idle
+connections need no thread. A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the
+application limits how many are sent at once. Nodes do not pipeline requests, and all responses have a length.
+"""
+
+import asyncio
+import logging
+import math
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+import httptools
+
+from app.cache.open_file import Slice
+from app.concurrency.buffers import borrowed
+from app.ending import ClientLeft, ClientStalled
+from app.server import limits
+from app.server.certificates import Certificates
+from app.server.listener import Listener
+from app.server.messages import CLIENT_NAMES, SLICE, App, BodyBrokenOff, Message, Refused, head_of
+from app.server.rejections import Rejections, names_in, reason_of
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+HANDSHAKE_SECONDS = 10.0
+"""The handshake of a peer takes some milliseconds."""
+
+HANDSHAKES_MAX = 1024
+"""Any host can begin a handshake, and a thousand nodes may do so at once. Another one aborts the oldest."""
+
+REQUEST_BYTES_MAX = 2 << 20
+"""Of a request with its body, which is read before the application runs. Orders have 1 MiB at most."""
+
+TAKE_SECONDS, TAKE_BYTES = 10.0, 1 << 20
+"""A node that does not receive this many bytes within this time is disconnected: it may be gone, and others wait for its place.
+
+Progress is only visible when buffers become free, so a node that receives twice as many bytes is never disconnected.
+"""
+
+_RECORD_BYTES = 16 << 10
+"""The maximum size of a record (RFC 8446, section 5.1), and so of a read."""
+
+
+@asynccontextmanager
+async def serve_peers(
+    name: str, bound: socket.socket, app: App, *, tls: Certificates | None, drain_seconds: float
+) -> AsyncIterator[Listener]:
+    """Serve `app` on the socket `bound`. At the end of the block, responses have `drain_seconds` to finish."""
+    most = limits.CONNECTIONS_MAX if tls is None else limits.PEER_CONNECTIONS_MAX
+    listener = Listener(name, bound, most, drain_seconds=drain_seconds)
+    bound.setblocking(False)
+    bound.listen(listener.most)
+    bound.setsockopt(socket.SOL_TCP, socket.TCP_NODELAY, 1)
+    with ThreadPoolExecutor(listener.most, "sending") as threads:  # It starts a thread only if all others are busy.
+        server = _Server(listener, app, tls, threads)
+        async with listener.running(server.accept(bound), stop=server.stopped.set):
+            yield listener
+
+
+@dataclass
+class _Server:
+    listener: Listener
+    app: App
+    tls: Certificates | None
+    threads: ThreadPoolExecutor
+    stopped: asyncio.Event = field(default_factory=asyncio.Event)
+    rejections: Rejections = field(default_factory=Rejections)
+    handshakes: dict["_Connection", None] = field(default_factory=dict)
+
+    async def accept(self, bound: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        async with asyncio.TaskGroup() as connections:
+
+            def listen() -> None:
+                if not self.stopped.is_set():
+                    loop.add_reader(bound.fileno(), accept_one)
+
+            def accept_one() -> None:
+                try:
+                    _Connection(self, bound.accept()[0], connections)
+                except (BlockingIOError, ConnectionError, ssl.SSLError):
+                    pass  # The client has disconnected, or the process that takes over has accepted it.
+                except OSError as error:  # Too many open files. The event loop would call this continuously.
+                    self.rejections.add(str(error))
+                    loop.remove_reader(bound.fileno())
+                    loop.call_later(0.1, listen)
+
+            with bound:
+                listen()
+                try:
+                    await self.stopped.wait()
+                finally:
+                    loop.remove_reader(bound.fileno())
+
+
+class _Request:
+    """Parses one request. httptools calls the methods that begin with `on`."""
+
+    def __init__(self) -> None:
+        self.target, self.body = b"", bytearray()
+        self.headers: list[tuple[bytes, bytes]] = []
+        self.has_head = self.is_complete = self.keeps_alive = False
+        self.method = ""
+        self.parser: Any = httptools.HttpRequestParser(self)
+
+    def on_message_begin(self) -> None:
+        if self.is_complete:
+            raise ValueError("requests must not be pipelined")
+
+    def on_url(self, part: bytes) -> None:
+        self.target += part
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self.has_head:
+            self.headers.append((name.lower(), value))
+
+    def on_headers_complete(self) -> None:
+        self.has_head, self.method = True, self.parser.get_method().decode()
+        self.keeps_alive = self.parser.get_http_version() == "1.1" and self.parser.should_keep_alive()
+
+    def on_body(self, part: bytes) -> None:
+        self.body += part
+
+    def on_message_complete(self) -> None:
+        self.is_complete = True
+
+    async def receive(self) -> Message:
+        return {"type": "http.request", "body": bytes(self.body)}
+
+
+class _Connection:
+    """Only its task closes the socket. Others shut it down, which wakes the task or its thread."""
+
+    def __init__(self, server: _Server, wire: socket.socket, tasks: asyncio.TaskGroup) -> None:
+        self._server = server
+        self._loop = asyncio.get_running_loop()
+        self._idle_from = self._loop.time() + limits.FIRST_REQUEST_SECONDS
+        self._is_aborted = False
+        self._head = b""  # Leaves with the first bytes of the body.
+        self._request: _Request | None = None
+        self._scope: dict[str, Any] = {"type": "http", "scheme": "http", "http_version": "1.1", "root_path": ""}
+        wire.setblocking(False)
+        if server.tls is not None:
+            with wire:
+                wire = server.tls.server().wrap_socket(wire, server_side=True, do_handshake_on_connect=False)
+        self._wire = wire
+        self._sending: Future[None] | None = None
+        self._task = tasks.create_task(self._serve())
+        if not server.listener.admits(self):
+            self.abort()
+
+    @property
+    def is_idle(self) -> bool:
+        """See `Connection`."""
+        return not self._is_aborted and self._loop.time() >= self._idle_from
+
+    def abort(self) -> None:
+        """See `Connection`."""
+        self._server.handshakes.pop(self, None)
+        self._shut_down()
+        if self._request is not None:
+            self._task.cancel()
+
+    def _shut_down(self) -> None:
+        self._is_aborted = True
+        with suppress(OSError):  # SSLSocket.shutdown would discard the TLS state, and a thread would send plain text.
+            socket.socket.shutdown(self._wire, socket.SHUT_RDWR)
+
+    def _close(self, *_: object) -> None:
+        with self._wire, suppress(OSError):  # With unread data, closing would reset the connection.
+            socket.socket.recv(self._wire, 2 * limits.HEAD_BYTES_MAX)
+
+    async def _serve(self) -> None:
+        try:
+            if isinstance(self._wire, ssl.SSLSocket):
+                await self._shake_hands(self._wire)
+            seconds = limits.REQUEST_SECONDS
+            while await self._respond(await self._read_request(seconds)) and not self._server.listener.is_closing:
+                self._server.listener.holds(self, 0)
+                self._idle_from, seconds = 0.0, limits.KEEP_ALIVE_SECONDS
+        except Refused as refusal:
+            with suppress(OSError, ClientLeft):
+                await self._write(refusal.response)
+        except (OSError, ClientLeft, BodyBrokenOff) as reason:
+            log.debug("connection of another node closed: %r", reason)
+        except Exception:
+            log.exception("connection of another node closed because of a defect")
+        finally:
+            self._server.listener.closed(self)
+            if self._sending is None:
+                self._close()
+            else:  # Its thread may still use the socket.
+                self._sending.add_done_callback(self._close)
+
+    async def _shake_hands(self, wire: ssl.SSLSocket) -> None:
+        handshakes = self._server.handshakes
+        if len(handshakes) >= max(1, min(HANDSHAKES_MAX, self._server.listener.most // 2)):
+            next(iter(handshakes)).abort()
+        handshakes[self] = None
+        try:
+            async with asyncio.timeout(HANDSHAKE_SECONDS):
+                await self._when_possible(wire.do_handshake)
+        except OSError as error:
+            if reason := reason_of(error):
+                self._server.rejections.add(reason)
+            raise
+        finally:
+            handshakes.pop(self, None)
+        self._scope |= {"scheme": "https", CLIENT_NAMES: names_in(wire.getpeercert())}
+
+    async def _read_request(self, seconds: float) -> _Request:
+        """Wait `seconds` for a request to begin, and read it. Raises Refused, ClientLeft, OSError."""
+        async with asyncio.timeout(seconds) as limit:
+            await self._until_ready(writes=False)  # This also lets other connections run.
+            request, received = _Request(), 0
+            try:
+                while not request.is_complete:
+                    data = await self._when_possible(lambda: self._wire.recv(_RECORD_BYTES))
+                    if not data or self._is_aborted:
+                        raise ClientLeft("the connection is closed")
+                    request.parser.feed_data(data)
+                    if not received and not request.is_complete:
+                        limit.reschedule(self._loop.time() + limits.REQUEST_SECONDS)
+                        self._idle_from = self._loop.time() + limits.FIRST_REQUEST_SECONDS
+                    received += len(data)
+                    if received > (REQUEST_BYTES_MAX if request.has_head else limits.HEAD_BYTES_MAX):
+                        raise Refused(413 if request.has_head else 431, "the request is too large")
+                    self._server.listener.holds(self, 2 * received + len(request.headers) * limits.HEADER_OBJECTS_BYTES)
+            except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+                raise Refused(400, "invalid HTTP request") from error
+            finally:
+                del request.parser  # It refers to the request.
+        return request
+
+    async def _respond(self, request: _Request) -> bool:
+        """Run the application. Returns whether another request may follow."""
+        raw_path, _, query = request.target.partition(b"?")
+        scope = self._scope | {"method": request.method, "headers": request.headers, "query_string": query}
+        scope |= {"raw_path": raw_path, "path": unquote(raw_path.decode("latin-1"))}
+        self._request, self._idle_from = request, math.inf
+        try:
+            await self._server.app(scope, request.receive, self._send)
+        finally:
+            self._request = None
+        return request.keeps_alive
+
+    async def _send(self, message: Message) -> None:
+        """Handle a message of the application. Raises ClientLeft, BodyBrokenOff."""
+        if message["type"] == "http.response.start":
+            closing = [(b"connection", b"close")] if self._server.listener.is_closing else []
+            self._head = head_of(message["status"], [*message.get("headers", ()), *closing])
+            return
+        head, self._head = self._head, b""
+        try:
+            if self._request is not None and self._request.method == "HEAD":
+                await self._write(head)
+            elif message["type"] == SLICE:
+                await self._send_slice(head, message["slice"])
+                message["sent"](message["slice"].count)
+            else:
+                await self._write(head + message.get("body", b""))
+        except TimeoutError as error:
+            raise ClientStalled(f"the node took less than {TAKE_BYTES} bytes in {TAKE_SECONDS:.0f} s") from error
+        except OSError as error:
+            raise ClientLeft(f"the connection broke: {error}") from error
+
+    async def _write(self, data: bytes) -> None:
+        rest = memoryview(data)
+        while rest:
+            async with asyncio.timeout(TAKE_SECONDS):
+                sent = await self._when_possible(lambda: self._wire.send(rest[:TAKE_BYTES]), writes=True)  # noqa: B023
+            rest = rest[sent:]
+
+    async def _send_slice(self, head: bytes, part: Slice) -> None:
+        self._sending = self._server.threads.submit(_send_file, self._wire, head, part)
+        try:
+            await asyncio.wrap_future(self._sending)
+            self._sending = None
+        except asyncio.CancelledError:
+            self._shut_down()  # Before the application lets the file change.
+            raise
+
+    async def _when_possible(self, call: Callable[[], T], *, writes: bool = False) -> T:
+        """Repeat a call of the socket until it does not need to wait."""
+        while True:
+            try:
+                return call()
+            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+                is_full = writes if isinstance(error, BlockingIOError) else isinstance(error, ssl.SSLWantWriteError)
+            await self._until_ready(writes=is_full)
+
+    async def _until_ready(self, *, writes: bool) -> None:
+        ready, loop, fd = asyncio.Event(), self._loop, self._wire.fileno()
+        (loop.add_writer if writes else loop.add_reader)(fd, ready.set)
+        try:
+            await ready.wait()
+        finally:
+            (loop.remove_writer if writes else loop.remove_reader)(fd)
+
+
+def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
+    """Send `head` and a slice. Blocks. Raises OSError for the connection, and BodyBrokenOff for the file."""
+    with suppress(BlockingIOError):  # The node may have given up while its request waited.
+        if not socket.socket.recv(wire, 1, socket.MSG_PEEK):
+            raise ConnectionAbortedError("the node has closed it")
+    wire.settimeout(TAKE_SECONDS)
+    wire.setsockopt(socket.SOL_TCP, socket.TCP_CORK, 1)  # Otherwise each record of TLS is a packet.
+    try:
+        wire.sendall(head)
+        offset, stop = part.offset, part.offset + part.count
+        with borrowed() as buffer:
+            while offset < stop:
+                try:
+                    count = os.preadv(part.file.fileno(), [buffer[: min(TAKE_BYTES, stop - offset)]], offset)
+                except OSError as error:
+                    raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
+                if not count:
+                    raise BodyBrokenOff("the cache's file is too short")
+                wire.sendall(buffer[:count])
+                offset += count
+    finally:
+        wire.setblocking(False)
+        wire.setsockopt(socket.SOL_TCP, socket.TCP_CORK, 0)
