@@ -35,7 +35,7 @@ LINES = {
     "node": "memory and idle CPU time of a node in a cluster of 3,000",
     "swarm": "simulated flash crowds of 100 to 3,000 nodes",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
-    "overlaybd": "a scan and random reads through /blobs, compared with nginx",
+    "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
     "models": "eight real nodes that load a model of 1 GiB at the same moment",
     "flashcrowd": "eight real nodes that pull the same image at the same time",
 }

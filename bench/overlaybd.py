@@ -1,158 +1,255 @@
-"""Measures the reads of overlaybd through `/blobs` of real nodes, and directly from nginx: a sequential scan and random reads.
+"""Measures how long a container on overlaybd waits for its reads through real nodes, as a multiple of the direct time.
 
-    python -m bench.overlaybd [--link 200] [--size 256] [--reads 400]
+    python -m bench.overlaybd [slow distant fast crowd scattered scan] [--rounds 3] [--against FILE]
 
-Each host is in a separate network namespace with `--link` Mbit/s in both directions, and mutual TLS between peers. Each pattern uses a
-separate file. The first node reads it cold from upstream, the second from the first, and then again from its own cache. The scan requests
-256 KiB at a time on one connection; the random reads have 4 KiB to 1 MiB, on four connections. All bytes are compared. Exits with 1 if a
-scan that needs downloads is slower than the goal, a share of the link speed.
+slow       the recorded start of Python (python-start.txt), 200 Mbit/s
+distant    the same, 1 Gbit/s, with a round trip of 30 ms to the registry
+fast       the same, 1 Gbit/s
+crowd      the same on eight nodes at once, 100 Mbit/s, the registry 200 Mbit/s; the slowest counts
+scattered  a synthetic start with large reads and pauses, 200 Mbit/s
+scan       a whole layer in blocks of 256 KiB, 200 Mbit/s
+
+`direct` is overlaybd without a proxy, which fetches aligned blocks of 256 KiB from the registry (nginx), each once. With a
+proxy, it sends every read as it is. `cold` is a node in a cluster that lacks the layer. `from a peer` is a second node,
+after the first has run the trace and has the whole layer. Nodes have default options and mutual TLS. They keep running
+between rounds, and each round has a new layer.
+
+A line shows the medians of the rounds: the seconds spent waiting for reads, the MiB that a host had received by the last
+read, the seconds from the first read until all nodes had the whole layer, and the copies that the registry had sent by
+then. `--against` measures another version of peerd in turn with this one. Exits with 1 if a goal is missed.
 """
 
 import argparse
-import random
+import json
+import math
+import statistics
+import subprocess
 import sys
 import tempfile
-import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any, NamedTuple
 
+from bench import replay
+from bench.long_link import long_link
+from bench.replay import MIB, Player, Trace
+from tests.containerd.fleet import HostedNode
 from tests.containerd.network import Host, network
 from tests.support import made
 from tests.support.blob_store import BlobStore, running_blob_store
-from tests.support.hosted import running_hosted_nodes
-from tests.support.wire import Wire
+from tests.support.hosted import DOOR, running_hosted_nodes
+from tests.support.nodes import wait_until_agreed
 
-MIB = 1 << 20
-BLOCK_BYTES = 256 << 10
-READERS = 4
-SCAN_MIN = 0.8
-"""Minimum share of the link speed."""
+DIRECT, COLD, PEER, CROWD = "direct", "cold", "from a peer", "all at once"
+COPIES_MAX = 1.2
+"""For nodes that start at once."""
 
-NODE_ADDRESS = ("127.0.0.1", 5000)
-
-Span = tuple[int, int]
-"""First byte, and number of bytes."""
+COMPLETE_SECONDS_MAX = 60
+POLL_SECONDS = 0.25
 
 
 @dataclass(frozen=True)
-class Outcome:
-    """Number of bytes, total duration, and duration of each request, in seconds."""
+class Case:
+    """A trace and a network. `goals` are the highest multiples of the direct time, by line.
 
-    count: int
+    The `crowd` nodes start at once. Without a crowd, two nodes start in turn.
+    """
+
+    title: str
+    trace: Trace
+    node_mbit: int
+    registry_mbit: int
+    goals: Mapping[str, float] = field(default_factory=dict)
+    round_trip_seconds: float = 0.0
+    crowd: int = 0
+
+
+PYTHON = replay.parse(Path(__file__).with_name("python-start.txt").read_text())
+CASES = {
+    "slow": Case("Python, 200 Mbit/s", PYTHON, 200, 200, {COLD: 1.2, PEER: 0.8}),
+    "distant": Case(
+        "Python, 1 Gbit/s, registry 30 ms away", PYTHON, 1000, 1000, {COLD: 0.7, PEER: 0.2}, round_trip_seconds=0.03
+    ),
+    "fast": Case("Python, 1 Gbit/s", PYTHON, 1000, 1000, {PEER: 2}),
+    "crowd": Case("Python on eight nodes, 100 Mbit/s, registry 200 Mbit/s", PYTHON, 100, 200, {CROWD: 0.7}, crowd=8),
+    "scattered": Case("large scattered reads with pauses, 200 Mbit/s", replay.scattered(), 200, 200),
+    "scan": Case("sequential scan of 64 MiB, 200 Mbit/s", replay.scan(64 * MIB), 200, 200, {COLD: 1.2, PEER: 1.2}),
+}
+
+
+class Result(NamedTuple):
+    """One start. Of several hosts, `seconds` is the highest and `received_mib` the mean."""
+
     seconds: float
-    latencies: Sequence[float]
+    received_mib: float
+    complete_seconds: float
+    copies: float
 
-    @property
-    def mib_per_second(self) -> float:
-        """Throughput over all connections."""
-        return self.count / MIB / self.seconds
 
-    @property
-    def p99_ms(self) -> float:
-        """99th percentile of the request durations."""
-        return sorted(self.latencies)[int(0.99 * (len(self.latencies) - 1))] * 1000
+Round = Mapping[str, Result]
+"""Results by line."""
+
+
+@dataclass(frozen=True)
+class Layer:
+    """A blob in the registry, at the request path `path`."""
+
+    data: bytes
+    path: str
 
 
 def main() -> int:
-    """Measure and print the table; returns 1 if the goal is missed."""
+    """Measure and print; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--link", type=int, default=200, help="link speed of each host in Mbit/s, in both directions")
-    parser.add_argument("--size", type=int, default=256, help="file size in MiB")
-    parser.add_argument("--reads", type=int, default=400, help="number of random reads")
+    parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="cases to run (default: all)")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     arguments = parser.parse_args()
-    size, line = arguments.size * MIB, arguments.link * 1e6 / 8 / MIB
-    patterns = {
-        "scan": [[(at, BLOCK_BYTES) for at in range(0, size, BLOCK_BYTES)]],
-        "random reads": [list(random_ranges(number, size, arguments.reads // READERS)) for number in range(READERS)],
-    }
-    print(f"links of {arguments.link} Mbit/s ({line:.1f} MiB/s), files of {arguments.size} MiB")
-    print(f"{'':14}  {'':16}  {'MiB/s':>7}  {'of the line':>11}  {'p99 ms':>8}")
-    met = True
-    with (
-        tempfile.TemporaryDirectory(prefix="peerd-bench-") as name,
-        running_hosts(Path(name), arguments.link) as (store, a, b),
-    ):
-        for pattern, spans in patterns.items():
-            file = pattern.replace(" ", "-")
-            data = made.content(pattern, size)
-            (store.files / file).write_bytes(data)
-            straight, through = f"/{file}", f"/blobs/{store.url}/{file}"
-            origin = (store.address, store.port)
-            for source, host, server, target in (
-                ("nginx", a, origin, straight),
-                ("cold", a, NODE_ADDRESS, through),
-                ("from a peer", b, NODE_ADDRESS, through),
-                ("warm", b, NODE_ADDRESS, through),
-            ):
-                outcome = read(host, server, target, spans, data)
-                part = outcome.mib_per_second / line
-                fetched = source in ("cold", "from a peer")
-                verdict = ""
-                if pattern == "scan" and fetched:
-                    verdict = f"  (goal {SCAN_MIN}: {'met' if part >= SCAN_MIN else 'MISSED'})"
-                    met &= part >= SCAN_MIN
-                print(
-                    f"{pattern:14}  {source:16}  {outcome.mib_per_second:7.1f}  {part:11.2f}  {outcome.p99_ms:8.1f}{verdict}",
-                    flush=True,
-                )
-    return 0 if met else 1
+    print(f"medians of {arguments.rounds}; goal for each layer: complete within {COMPLETE_SECONDS_MAX} s")
+    print(f"{'':15}{'waited s':>9}{'MiB':>7}{'complete s':>12}{'copies':>8}{'× direct':>10}")
+    is_met = True
+    for name in arguments.cases or CASES:
+        case = CASES[name]
+        print(f"{case.title}:", flush=True)
+        with ExitStack() as stack:
+            programs = [None, arguments.against] if arguments.against else [None]
+            clusters = [stack.enter_context(running_cluster(case, program)) for program in programs]
+            rounds = [[measure(case, *cluster, f"{name} {n}") for cluster in clusters] for n in range(arguments.rounds)]
+        ours, *others = zip(*rounds, strict=True)
+        is_met &= report(case.goals, ours)
+        for other in others:
+            report_other(ours, other)
+    return 0 if is_met else 1
 
 
 @contextmanager
-def running_hosts(folder: Path, link: int) -> Iterator[tuple[BlobStore, Host, Host]]:
-    """Run a blob store and two nodes during this block; yields the store and the nodes' hosts."""
-    with ExitStack() as stack:
-        net = stack.enter_context(network())
-        upstream, hosts = net.host(100), {f"node-{number}": net.host(number) for number in (1, 2)}
-        for host in (upstream, *hosts.values()):
-            host.limit(link, both_ways=True)
-        (folder / "store").mkdir()
-        store = stack.enter_context(running_blob_store(folder / "store", upstream))
-        options = ["--upstream-allow", f"{upstream.address}:*", "--log-level", "warning"]
-        stack.enter_context(running_hosted_nodes(folder, hosts, *options))
-        first, second = hosts.values()
-        yield store, first, second
+def running_cluster(case: Case, program: Path | None) -> Iterator[tuple[BlobStore, list[HostedNode]]]:
+    """Run the registry and the nodes of a case during this block, each in a separate network namespace."""
+    with tempfile.TemporaryDirectory(prefix="peerd-bench-") as name, network() as net, ExitStack() as stack:
+        hosts = {f"node-{number}": net.host(number) for number in range(1, (case.crowd or 2) + 1)}
+        for host in hosts.values():
+            host.limit(case.node_mbit, both_ways=True)
+        upstream = net.host(100)
+        upstream.limit(case.registry_mbit, both_ways=True)
+        if case.round_trip_seconds:
+            upstream = stack.enter_context(behind(upstream, net.host(101), [*hosts.values()], case.round_trip_seconds))
+        store = stack.enter_context(running_blob_store(Path(name), upstream))
+        options = ["--upstream-allow", f"{upstream.address}:*"]
+        nodes = stack.enter_context(running_hosted_nodes(Path(name), hosts, *options, program=program))
+        yield store, list(nodes.values())
 
 
-def random_ranges(seed: int, size: int, count: int) -> Iterator[Span]:
-    """Yield random positions and sizes; small sizes are as frequent as large ones."""
-    rng = random.Random(seed)
-    for _ in range(count):
-        length = int(4096 * 256 ** rng.random())
-        yield rng.randrange(size - length), length
+@contextmanager
+def behind(router: Host, far: Host, hosts: Sequence[Host], round_trip_seconds: float) -> Iterator[Host]:
+    """Let `hosts` reach `far` only through `router` and a long link; yields `far` with its address on that link."""
+    with far.unplugged(), long_link(router, far, round_trip_seconds) as distant:
+        router.inside(lambda: Path("/proc/sys/net/ipv4/ip_forward").write_text("1"))
+        for host, gateway in [(distant, ["dev", "long0"]), *((host, ["via", router.address]) for host in hosts)]:
+            subprocess.run(host.command("ip", "route", "add", "default", *gateway), check=True, timeout=10)
+        yield distant
 
 
-def read(host: Host, server: tuple[str, int], target: str, spans: Sequence[Sequence[Span]], data: bytes) -> Outcome:
-    """Read several lists of ranges at the same time, each on its own connection."""
-    latencies: list[float] = []
-    wires = [host.inside(lambda: Wire(*server)) for _ in spans]
-    readers = [
-        threading.Thread(target=_read_one, args=(wire, target, some, data, latencies))
-        for wire, some in zip(wires, spans, strict=True)
-    ]
-    began = time.monotonic()
-    for reader in readers:
-        reader.start()
-    for reader in readers:
-        reader.join()
-    seconds = time.monotonic() - began
-    for wire in wires:
-        wire.close()
-    if len(latencies) != sum(map(len, spans)):
-        raise SystemExit("some requests got no response")
-    return Outcome(sum(count for some in spans for _, count in some), seconds, latencies)
+def measure(case: Case, store: BlobStore, nodes: Sequence[HostedNode], seed: str) -> Round:
+    """Run one round with a new layer, and delete the layer everywhere."""
+    data = made.content(seed, case.trace.size)
+    layer = Layer(data, f"/v2/bench/blobs/{made.digest_of(data)}")
+    file = store.files / layer.path.lstrip("/")
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_bytes(data)
+    lines = {CROWD: nodes} if case.crowd else {COLD: nodes[:1], PEER: nodes[1:]}
+    results = {DIRECT: start(case.trace, layer, store, nodes[: case.crowd or 1], is_direct=True)}
+    for line, starting in lines.items():
+        wait_until_agreed(nodes)
+        results[line] = start(case.trace, layer, store, starting, is_direct=False)
+    file.unlink()
+    for node in nodes:
+        for content in contents(node):
+            node.ask(f"/api/v1/contents/{content['key']}", method="DELETE")
+    return results
 
 
-def _read_one(wire: Wire, target: str, spans: Sequence[Span], data: bytes, latencies: list[float]) -> None:
-    for start, count in spans:
-        sent_at = time.monotonic()
-        reply = wire.ask(target, headers={"Range": f"bytes={start}-{start + count - 1}"})
-        latencies.append(time.monotonic() - sent_at)
-        if reply.status != 206 or reply.body != data[start : start + count]:
-            raise SystemExit(f"{target}, {count} bytes at {start}: {reply.status}")
+def start(trace: Trace, layer: Layer, store: BlobStore, nodes: Sequence[HostedNode], *, is_direct: bool) -> Result:
+    """Replay a trace on the hosts of these nodes at once, and wait until the nodes have the whole layer."""
+    if is_direct:
+        trace, server, target = replay.without_proxy(trace), (store.address, store.port), layer.path
+    else:
+        server, target = DOOR, f"/blobs/{store.url}{layer.path}"
+
+    def play(node: HostedNode, player: Player) -> tuple[float, int]:
+        before = received_bytes(node)
+        return player.play(), received_bytes(node) - before
+
+    with ExitStack() as stack, ThreadPoolExecutor(len(nodes)) as threads:
+        players = [stack.enter_context(replay.connected(trace, node.machine, server, target)) for node in nodes]
+        sent, began = store.sent_of(layer.path), time.monotonic()
+        seconds, received = zip(*threads.map(play, nodes, players), strict=True)
+        complete_seconds = math.nan if is_direct else seconds_until_complete(nodes, began)
+        for player in players:
+            player.compare(layer.data)
+    copies = (store.sent_of(layer.path) - sent) / trace.size
+    return Result(max(seconds), statistics.mean(received) / MIB, complete_seconds, copies)
+
+
+def received_bytes(node: HostedNode) -> int:
+    """Return the bytes that a node's host has received. Unlike a node's metrics, this is current and costs it nothing."""
+    return int(Path(f"/proc/{node.program.pid}/net/dev").read_text().partition("eth0:")[2].split()[0])
+
+
+def contents(node: HostedNode) -> list[dict[str, Any]]:
+    """Return what a node has cached."""
+    return list(json.loads(node.ask("/api/v1/contents").body)["contents"])
+
+
+def seconds_until_complete(nodes: Sequence[HostedNode], began: float) -> float:
+    """Wait until each node has all of its only blob; returns the seconds since `began`, or infinity after the goal."""
+    for node in nodes:
+        while not any(content["whole"] for content in contents(node)):
+            if time.monotonic() - began > COMPLETE_SECONDS_MAX:
+                return math.inf
+            time.sleep(POLL_SECONDS)
+    return time.monotonic() - began
+
+
+def medians(rounds: Sequence[Round]) -> Round:
+    """Return the median of each column of each line."""
+    return {
+        line: Result(*map(statistics.median, zip(*(one[line] for one in rounds), strict=True))) for line in rounds[0]
+    }
+
+
+def report(goals: Mapping[str, float], rounds: Sequence[Round]) -> bool:
+    """Print the lines of a case; returns whether its goals are met."""
+    results, is_met = medians(rounds), True
+    for line, result in results.items():
+        multiple = result.seconds / results[DIRECT].seconds
+        verdicts = {f"goal {goals[line]}": multiple <= goals[line]} if line in goals else {}
+        if line == CROWD:
+            verdicts[f"{COPIES_MAX} copies"] = result.copies <= COPIES_MAX
+        if any(one[line].complete_seconds > COMPLETE_SECONDS_MAX for one in rounds):
+            verdicts["complete"] = False
+        is_met &= all(verdicts.values())
+        each = " ".join(f"{one[line].seconds:.2f}" for one in rounds)
+        said = "".join(f"  {goal}: {'met' if met else 'MISSED'}" for goal, met in verdicts.items())
+        print(f"{_cells(line, result)}{multiple:10.2f}  ({each} s){said}", flush=True)
+    return is_met
+
+
+def report_other(ours: Sequence[Round], other: Sequence[Round]) -> None:
+    """Print the lines of another version, and how long this version waited in comparison."""
+    print(" other version:")
+    report({}, other)
+    mine, its = medians(ours), medians(other)
+    ratios = (f"{line} {mine[line].seconds / its[line].seconds:.2f}" for line in mine if line != DIRECT)
+    print(f" peerd/it: {', '.join(ratios)}", flush=True)
+
+
+def _cells(line: str, result: Result) -> str:
+    complete = "" if line == DIRECT else f"{result.complete_seconds:.1f}"
+    return f"  {line:13}{result.seconds:9.2f}{result.received_mib:7.1f}{complete:>12}{result.copies:8.2f}"
 
 
 if __name__ == "__main__":
