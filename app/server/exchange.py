@@ -6,34 +6,70 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Any
 
 from app.cache.open_file import Slice
-from app.ending import ClientLeft
 from app.linux import read_without_waiting
 from app.server.listener import Listener
 from app.server.messages import SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
-PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 512 << 10, 8 << 20
+PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 1024 << 10, 8 << 20
 """A slow client keeps one piece of a file in memory. So pieces become smaller if a listener has many responses."""
 
 TURN_BYTES = 4 << 20
 """After this number of bytes the event loop serves other connections, however fast the client reads."""
 
 
+class Wire:
+    """A transport as uvicorn gets it. It can send a head together with the first bytes of the body.
+
+    uvicorn writes them separately, which wakes the client twice and adds a third to the cost of a small response.
+    """
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self.expects_head = False
+        self.is_closing = transport.is_closing
+        self._transport = transport
+        self._head = b""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
+
+    def write(self, data: bytes) -> None:
+        """Keep `data` until the next call if it is the expected head; otherwise send it."""
+        if self.expects_head:
+            self.expects_head, self._head = False, data
+        elif self.is_closing():
+            return
+        elif self._head:
+            head, self._head = self._head, b""
+            self._transport.writelines((head, data))
+        elif data:
+            self._transport.write(data)
+
+    def close(self) -> None:
+        """Close the connection after sending all written data."""
+        self.write(b"")
+        self._transport.close()
+
+
 class Exchange:
     """Unlike uvicorn's `send`, this one takes slices, and raises ClientLeft after a disconnect.
 
-    `ready` waits until `wire` has sent what was written, and raises ClientLeft if it is closed.
+    `ready` waits until `wire` has sent what was written, and raises ClientLeft if it is closed. `has_body` is False if
+    the request is known to have none.
     """
 
     def __init__(
         self,
-        wire: asyncio.Transport,
+        wire: Wire,
         ready: Callable[[], Awaitable[None]],
         listener: Listener,
         scope: Message,
         receive: Receive,
         send: Send,
+        *,
+        has_body: bool,
     ) -> None:
         self.is_discarding = False
         self._wire = wire
@@ -42,7 +78,7 @@ class Exchange:
         self._scope = scope
         self._receive = receive
         self._send = send
-        self._is_received = False
+        self._is_received = not has_body
         self._turn_bytes = 0
 
     @property
@@ -80,16 +116,20 @@ class Exchange:
             self._send = self._send_until_close
         else:
             closing = [(b"connection", b"close")] if self._listener.is_closing else []
-            await self._send({**message, "headers": [*headers, *closing]} if closing else message)
+            self._wire.expects_head = True
+            try:
+                await self._send({**message, "headers": [*headers, *closing]} if closing else message)
+            finally:
+                self._wire.expects_head = False
 
     async def _end(self) -> None:
+        self._wire.write(b"")  # The head, if there was no body.
         # Closing while the client sends would reset the connection, and it could lose the response (RFC 9112, section
         # 9.6). If the connection stays open, uvicorn would keep the unread part of the request in memory.
-        self.is_discarding = True
         while not self._is_received:
+            self.is_discarding = True
             await self.receive()
-        with suppress(ClientLeft):  # A client may leave as soon as it has the last byte.
-            await self._ready()
+        if not self._wire.is_closing():  # A client may leave as soon as it has the last byte.
             await self._send({"type": "http.response.body"})
 
     async def _send_slice(self, part: Slice, sent: Callable[[int], None]) -> None:

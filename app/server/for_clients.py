@@ -23,7 +23,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from app.ending import ClientLeft, ClientStalled
 from app.server import limits
-from app.server.exchange import Exchange
+from app.server.exchange import Exchange, Wire
 from app.server.listener import Listener
 from app.server.messages import App, BodyBrokenOff, Message, Receive, Refused, Send
 
@@ -35,10 +35,6 @@ part of it is free again, so a client that reads only a few KB/s may be disconne
 
 CHECK_SECONDS = 1.0
 """Interval of the checks of a connection's time limits. Timers for each request would cost more."""
-
-UNSENT_BYTES_MAX = 2 << 10
-"""A response waits while the socket has not taken more than this. uvloop holds back less until the next write or the
-end of the iteration, so a head leaves together with its body."""
 
 _BYTES_ACKED = 120
 """Offset of `tcpi_bytes_acked` in `struct tcp_info` (linux/tcp.h, since Linux 4.1)."""
@@ -104,9 +100,9 @@ class _Connection(HttpToolsProtocol):
     # Called by the event loop
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        super().connection_made(transport)
-        self._wire = transport
-        transport.set_write_buffer_limits(UNSENT_BYTES_MAX)
+        self._wire = Wire(transport)
+        super().connection_made(cast("asyncio.Transport", self._wire))
+        transport.set_write_buffer_limits(0)  # A response waits until the socket has taken all that was written.
         self._writable.set()
         self._next_check = self._clock.call_later(CHECK_SECONDS, self._check)
         if not self._listener.admits(self):
@@ -229,7 +225,9 @@ class _Connection(HttpToolsProtocol):
         """Let the application respond, and continue with the next request."""
         task = cast("asyncio.Task[None]", asyncio.current_task())
         self._listener.responses.add(task)
-        exchange = self._exchange = Exchange(self._wire, self._ready, self._listener, scope, receive, send)
+        has_body = self._is_in_request or self._body_bytes > 0
+        exchange = Exchange(self._wire, self._ready, self._listener, scope, receive, send, has_body=has_body)
+        self._exchange = exchange
         if not _has_valid_host(scope):
             app = PlainTextResponse("a request needs one Host header, with a host and an optional port\n", 400)
         try:
