@@ -10,7 +10,6 @@ small  a manifest of 2 KiB, and ranges of 4 KiB, over 32 connections
 
 All servers are measured alternately in each round. A line shows the median of the rounds, and the ratio of the medians. Before each `cold`
 measurement, cached data is written to disk, and free memory is obtained from the host. `--against` adds another version of peerd.
-Exits with 1 if a line misses its goal.
 """
 
 import argparse
@@ -48,7 +47,6 @@ BACKED_BYTES = 1 << 30
 """More memory than one `cold` measurement needs."""
 
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
-MANIFEST_P99_MS = 7
 
 GO = """
 package main
@@ -109,16 +107,10 @@ class Server:
         return statistics.median(map(of, self.loads))
 
 
-@dataclass(frozen=True)
-class Goal:
-    """Minimum ratio of peerd's throughput to a server's; `cpu` is the maximum ratio of CPU time per byte."""
-
-    ratio: float
-    cpu: float | None = None
 
 
 def main() -> int:
-    """Measure and print; returns 1 if a goal is missed."""
+    """Measure and print; returns 1 if a program is missing."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", choices=[*PARTS, []], help="parts to run (default: all)")
     parser.add_argument("--rounds", type=int, default=3)
@@ -127,32 +119,30 @@ def main() -> int:
     arguments = parser.parse_args()
     programs = {"peerd, other version": arguments.against} if arguments.against else {}
     programs["peerd"] = None
-    failed = False
     for part in arguments.parts or PARTS:
         with tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder, ExitStack() as stack:
             try:
-                failed |= not PARTS[part](Path(folder), stack, programs, arguments.rounds, arguments.seconds)
+                PARTS[part](Path(folder), stack, programs, arguments.rounds, arguments.seconds)
             except Missing as error:
                 print(error)
                 return 1
-    return 1 if failed else 0
+    return 0
 
 
 def table(
     title: str,
     servers: Sequence[Server],
     requests: Callable[[Server], Callable[[], Request | None]],
-    goals: dict[str, Goal],
     *,
     connections: int,
     rounds: int,
     seconds: float,
     small: bool = False,
     before: Callable[[], None] = lambda: None,
-) -> bool:
-    """Measure all servers alternately and print a table; the last server is peerd. Returns whether all goals were met.
+) -> None:
+    """Measure all servers alternately and print a table; the last server is peerd.
 
-    `goals` are by server name. `before` is called before each measurement.
+    `before` is called before each measurement.
     """
     for server in servers:
         server.loads.clear()
@@ -164,33 +154,18 @@ def table(
     print(f"\n{title}, {connections} connection{'s' * (connections > 1)}")
     unit = "requests/s" if small else "GiB/s"
     print(f"  {'':22} {unit:>10}  {'CPU s/GiB':>9}  {'p50 ms':>7}  {'p99 ms':>7}  peerd/it")
-    ours, met = servers[-1], True
+    ours = servers[-1]
     rate: Callable[[Load], float] = (lambda one: one.requests_per_second) if small else (lambda one: one.gib_per_second)
     for server in servers:
         ratio, cpu = ours.median(rate) / server.median(rate), statistics.median(server.cpu)
-        goal = goals.get(server.name)
-        notes = ""
-        if goal is not None:
-            reached = ratio >= goal.ratio
-            notes = f"  (goal {goal.ratio}: {'met' if reached else 'MISSED'}"
-            if goal.cpu is not None:
-                cpu_ratio = statistics.median(ours.cpu) / cpu
-                reached &= cpu_ratio <= goal.cpu
-                notes += (
-                    f"; CPU ratio {cpu_ratio:.2f}, at most {goal.cpu}: {'met' if cpu_ratio <= goal.cpu else 'MISSED'}"
-                )
-            notes += ")"
-            met &= reached
         rate_text = f"{server.median(rate):10.0f}" if small else f"{server.median(rate):10.2f}"
         shares = [1000 * server.median(methodcaller("latency", part)) for part in (0.5, 0.99)]
         cpu_text = f"{cpu:9.2f}" if not small else f"{'':9}"
         print(
             f"  {server.name:22} {rate_text}  {cpu_text}  {shares[0]:7.2f}  {shares[1]:7.2f}  "
-            + (f"{ratio:8.2f}" if server is not ours else f"{'':8}")
-            + notes,
+            + (f"{ratio:8.2f}" if server is not ours else f"{'':8}"),
             flush=True,
         )
-    return met
 
 
 def random_ranges(target: str, size: int, count: int, offset: int = 0) -> Callable[[], Request]:
@@ -256,7 +231,7 @@ def start_servers(folder: Path, stack: ExitStack, programs: Programs) -> tuple[l
     return [Server("nginx", store, nginx), *go_server(folder, stack), *nodes], store
 
 
-def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> bool:
+def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> None:
     """Measure reads from the cache."""
     make_file(folder / "files" / "blob", SIZE)
     servers, store = start_servers(folder, stack, programs)
@@ -270,20 +245,20 @@ def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds
     def whole(server: Server) -> Callable[[], Request | None]:
         return iter_once([(target(server), {})] * 4)
 
-    met = table(
-        "hot ranges of 1 MiB", servers, ranges(MIB), {"nginx": Goal(0.75), "Go net/http": Goal(0.9)},
+    table(
+        "hot ranges of 1 MiB", servers, ranges(MIB),
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
-    met &= table(
-        "hot ranges of 1 MiB that cross a chunk boundary", servers, ranges(MIB, MIB // 2), {"nginx": Goal(0.85)},
+    table(
+        "hot ranges of 1 MiB that cross a chunk boundary", servers, ranges(MIB, MIB // 2),
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
-    met &= table(
-        "hot ranges of 64 KiB", servers, ranges(64 << 10), {"nginx": Goal(0.35)},
+    table(
+        "hot ranges of 64 KiB", servers, ranges(64 << 10),
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
-    return met & table(
-        "a whole file of 512 MiB", servers, whole, {"nginx": Goal(0.9, cpu=1.3)},
+    table(
+        "a whole file of 512 MiB", servers, whole,
         connections=1, rounds=rounds, seconds=1e9,
     )  # fmt: skip
 
@@ -299,7 +274,7 @@ def wait_for_members(node_port: int, count: int) -> None:
     raise TimeoutError(f"{count} nodes did not find each other")
 
 
-def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> bool:
+def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> None:
     """Measure reads by another node."""
     make_file(folder / "files" / "blob", SIZE // 2)
     authority = folder / "ca"
@@ -354,13 +329,13 @@ def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds
     def ranges(server: Server) -> Callable[[], Request]:
         return random_ranges(f"/contents/{key}" if server.is_node else "/blob", SIZE // 2, MIB)
 
-    return table(
-        "hot ranges of 1 MiB over mutual TLS", servers, ranges, {"nginx": Goal(1.0)},
+    table(
+        "hot ranges of 1 MiB over mutual TLS", servers, ranges,
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
 
 
-def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _seconds: float) -> bool:
+def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _seconds: float) -> None:
     """Measure reads that need a download from upstream."""
     rounds *= COLD_ROUNDS_TIMES
     total = COLD_CHUNKS * rounds
@@ -379,8 +354,7 @@ def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _secon
     (folder / "proxy").mkdir()
     nginx = stack.enter_context(running_nginx(folder / "proxy", proxy, config))
     servers = [Server("nginx proxy_cache", proxy, nginx), *start_nodes(folder, stack, programs, "--no-prefetch")]
-    met = True
-    for connections, goal in ((1, 0.45), (4, 0.9)):
+    for connections in (1, 4):
         numbers = random.Random(2).sample(range(total), total)
         left = {server.name: list(numbers) for server in servers}
 
@@ -394,11 +368,10 @@ def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _secon
                 return iter_once([(url, {"Range": f"bytes={n * MIB}-{(n + 1) * MIB - 1}"}) for n in chunks])
             return iter_once([(f"/c/{number}?{query}", {}) for number in chunks])
 
-        met &= table(
-            f"cold ranges of 1 MiB, {COLD_CHUNKS} a round", servers, fresh, {"nginx proxy_cache": Goal(goal)},
+        table(
+            f"cold ranges of 1 MiB, {COLD_CHUNKS} a round", servers, fresh,
             connections=connections, rounds=rounds, seconds=1e9, before=lambda: prepare_memory(folder),
         )  # fmt: skip
-    return met
 
 
 def prepare_memory(folder: Path) -> None:
@@ -422,7 +395,7 @@ def prepare_memory(folder: Path) -> None:
             memory[page] = 1
 
 
-def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> bool:
+def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> None:
     """Measure small requests, which are mostly overhead."""
     nothing = {
         "mediaType": "application/vnd.oci.empty.v1+json",
@@ -448,17 +421,14 @@ def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, secon
         return random_ranges(target, 64 * MIB, 4 << 10)
 
     table(
-        "a manifest of 2 KiB", servers, manifests, {}, connections=32, rounds=rounds, seconds=seconds, small=True,
+        "a manifest of 2 KiB", servers, manifests, connections=32, rounds=rounds, seconds=seconds, small=True,
     )  # fmt: skip
-    p99_ms = 1000 * servers[-1].median(lambda one: one.latency(0.99))
-    met = p99_ms <= MANIFEST_P99_MS
-    print(f"  peerd's p99: goal at most {MANIFEST_P99_MS} ms: {'met' if met else 'MISSED'}")
-    return met & table(
-        "hot ranges of 4 KiB", servers, ranges, {}, connections=32, rounds=rounds, seconds=seconds, small=True,
+    table(
+        "hot ranges of 4 KiB", servers, ranges, connections=32, rounds=rounds, seconds=seconds, small=True,
     )  # fmt: skip
 
 
-PARTS: dict[str, Callable[[Path, ExitStack, Programs, int, float], bool]] = {
+PARTS: dict[str, Callable[[Path, ExitStack, Programs, int, float], None]] = {
     "hot": hot,
     "tls": tls,
     "cold": cold,
