@@ -8,10 +8,10 @@ The checksum of a chunk is kept after the chunk was dropped. If the whole entry 
 exactly that chunk. If not, and the chunk comes back different, nobody knows which version was correct. The entry counts
 such cases (`disagreements`), and code that hashes or reads the whole entry starts again if the count has changed.
 
-Bytes of the data file that clients were sent are never changed in place, because sockets may refer to them until the
-clients have read them (`folios`). This has three consequences: chunks are evicted in groups that consist of whole
-folios; a failed fetch is resumed where it ended (`begun`); and a chunk is written only where nothing was sent since the
-last hole was punched (`is_writable`).
+Bytes of the data file that were released to clients are never changed in place: a slow client's slice is copied only
+later, and sockets of a former version may refer to them (`folios`). This has three consequences: chunks are evicted in
+groups that consist of whole folios; a failed fetch is resumed where it ended (`begun`); and a chunk is written only where
+nothing was sent since the last hole was punched (`is_writable`).
 """
 
 import array

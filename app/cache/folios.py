@@ -1,8 +1,8 @@
-"""Finds the parts of a file that can be removed from the disk without changing what clients receive. It does no I/O.
+"""Finds the parts of a file that can be removed without changing what clients of a former process receive. No I/O.
 
-`sendfile` puts references to the page cache into a socket, not copies. Until the client has read them, every change to
-these bytes of the file also changes the response. The server cannot know when that is: a client on the same machine may
-leave the sender's pages unread for hours, even if all of them are acknowledged and the connection is closed.
+This version copies what it sends. Former ones used `sendfile`, which puts references to the page cache into a socket.
+Until the client has read them, every change to these bytes of the file also changes the response, even after that
+process has ended. This module is needed as long as a node can be upgraded from such a version with its cache.
 
 The page cache consists of folios. When a hole is punched into a file, the kernel drops every folio inside the hole
 without changing its bytes, but overwrites the covered part of other folios with zeros. So only whole folios are

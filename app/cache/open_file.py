@@ -95,7 +95,7 @@ class OpenFile:
         """Free the disk space of the whole pages in a range, which is read as zeros afterwards.
 
         The kernel drops the folios inside the hole without changing their bytes, but overwrites the covered part of
-        other folios with zeros. So a hole in data that clients were sent must consist of whole folios
+        other folios with zeros. So a hole in data that a former version may have sent must consist of whole folios
         (`app.cache.folios`).
 
         Returns False if the file system does not support this (fallocate(2), EOPNOTSUPP).

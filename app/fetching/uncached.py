@@ -13,7 +13,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
 
 from app import linux
-from app.cache.folios import whole_folios
 from app.cache.open_file import OpenFile, Slice, nameless
 from app.content.byte_range import ByteRange
 from app.content.source import Abandoned, SourceKind
@@ -123,7 +122,7 @@ class UncachedResponse:
 
     def _was_read(self, position: int) -> None:
         if self._in_order:
-            start, stop = whole_folios(self._given_back, position - self._start)
+            start, stop = self._given_back, (position - self._start) // SLICE_BYTES * SLICE_BYTES
             if start < stop:
                 with contextlib.suppress(OSError):  # At the latest, the space is freed with the file.
                     self._file.punch(start, stop - start)
