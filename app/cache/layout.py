@@ -13,7 +13,7 @@
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
         v2/trash/                   what is being deleted; emptied at start
 
-A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks needs one sendfile call.
+A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks is one slice.
 
 Nothing is synced to disk, and nothing needs to be. A record has the checksum of its chunk, and each chunk is hashed
 before its first use after a start. If data never reached the disk, a record is torn or a bit has flipped, the checksum

@@ -95,7 +95,7 @@ class _Connection(HttpToolsProtocol):
         self._exchange: Exchange | None = None
         self._writable = asyncio.Event()
         self._lost = asyncio.Event()
-        self._has_stalled = False
+        self._is_aborted = False
 
     # Called by the event loop
 
@@ -183,7 +183,6 @@ class _Connection(HttpToolsProtocol):
         if self._acknowledged != before or not self._wire.get_write_buffer_size():
             self._progress_at = now
         if now - self._progress_at > STALLED_SECONDS:
-            self._has_stalled = True
             self.abort()
         elif now - self._expected_since > limits.REQUEST_SECONDS:
             self._wire.close()
@@ -254,8 +253,8 @@ class _Connection(HttpToolsProtocol):
         """Wait until the socket has taken what was written. Raises ClientLeft."""
         if not self._writable.is_set():
             await self._writable.wait()
-        if self._has_stalled:
-            raise ClientStalled(f"the client took no byte for {STALLED_SECONDS:.0f} s")
+        if self._is_aborted:
+            raise ClientStalled("the client took no byte for too long, or the drain time is over")
         if self._wire.is_closing():
             raise ClientLeft("the connection is closed")
 
@@ -275,6 +274,7 @@ class _Connection(HttpToolsProtocol):
 
     def abort(self) -> None:
         """See `Connection`."""
+        self._is_aborted = True
         self._wire.abort()
 
 

@@ -42,8 +42,9 @@ HANDSHAKES_MAX = 1024
 REQUEST_BYTES_MAX = 2 << 20
 """Of a request with its body, which is read before the application runs. Orders have 1 MiB at most."""
 
-TAKE_SECONDS, TAKE_BYTES = 10.0, 1 << 20
-"""A node that does not receive this many bytes within this time is disconnected: it may be gone, and others wait for its place.
+TAKE_BYTES = 1 << 20
+TAKE_SECONDS = 10.0
+"""A node that does not receive TAKE_BYTES within this time is disconnected: it may be gone, and others wait for its place.
 
 Progress is only visible when buffers become free, so a node that receives twice as many bytes is never disconnected.
 """
