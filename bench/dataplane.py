@@ -107,8 +107,6 @@ class Server:
         return statistics.median(map(of, self.loads))
 
 
-
-
 def main() -> int:
     """Measure and print; returns 1 if a program is missing."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)

@@ -60,7 +60,7 @@ class RequestLog:
         began = time.perf_counter()
         status = 0
 
-        async def send_with_identity(message: Message) -> None:
+        def send_with_identity(message: Message) -> Awaitable[None]:
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
@@ -69,7 +69,7 @@ class RequestLog:
                     (NODE_HEADER, self._node),
                     (CORRELATION_HEADER, correlation_id),
                 ]
-            await send(message)
+            return send(message)
 
         ending = Ending.WHOLE
         try:

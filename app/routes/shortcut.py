@@ -23,6 +23,7 @@ from starlette.responses import Response
 
 from app.cache.entry import Entry
 from app.cache.open_file import OpenFile, Slice
+from app.ending import Ending
 from app.errors import PeerdError
 from app.observability.metrics import Metrics
 from app.observability.request import CORRELATION_ID
@@ -188,23 +189,26 @@ class Shortcut:
         headers = [*plan.headers, (b"content-length", b"%d" % count), (b"cache-status", _CACHE_STATUS[kind])]
         if status == 206:
             headers.append((b"content-range", b"bytes %d-%d/%d" % (first, last, entry.meta.size)))
+        transfer = self._transfers.begin(  # Not a `with` block, which would add a twentieth to the cost.
+            entry.meta.key.text,
+            kind=plan.kind,
+            door="files" if plan.kind == "file" else "mirror",
+            total=count,
+            correlation_id=scope[CORRELATION_ID],
+        )
+        ending = Ending.WHOLE
         try:
-            with self._transfers.transfer(
-                entry.meta.key.text,
-                kind=plan.kind,
-                door="files" if plan.kind == "file" else "mirror",
-                total=count,
-                correlation_id=scope[CORRELATION_ID],
-            ) as transfer:
-                await send({"type": "http.response.start", "status": status, "headers": headers})
-                sent = partial(self._transfers.sent, transfer, kind)
-                await send_slice(Slice(plan.file, first, count, kind), send, sent)
-                await send({"type": "http.response.body"})
-        except BodyBrokenOff:  # The disk may be unable to read the chunks.
-            entry.distrust(chunks.start, chunks.stop)
+            await send({"type": "http.response.start", "status": status, "headers": headers})
+            await send_slice(Slice(plan.file, first, count, kind), send, partial(self._transfers.sent, transfer, kind))
+            await send({"type": "http.response.body"})
+        except BaseException as error:
+            ending = Ending.by(error)
+            if isinstance(error, BodyBrokenOff):  # The disk may be unable to read the chunks.
+                entry.distrust(chunks.start, chunks.stop)
             raise
         finally:
             self._reader.release(entry, chunks)
+            self._transfers.end(transfer, ending)
         return status
 
 

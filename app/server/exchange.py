@@ -93,18 +93,11 @@ class Exchange:
         self._is_received = not message.get("more_body")
         return message
 
-    async def send(self, message: Message) -> None:
+    def send(self, message: Message) -> Awaitable[None]:
         """Handle a message of the application. Raises ClientLeft, BodyBrokenOff."""
         if message["type"] == SLICE:
-            await self._send_slice(message["slice"], message["sent"])
-        elif message["type"] == "http.response.start":
-            await self._start(message)
-        else:
-            if body := message.get("body"):
-                await self._ready()
-                await self._send({"type": "http.response.body", "body": body, "more_body": True})
-            if not message.get("more_body"):
-                await self._end()
+            return self._send_slice(message["slice"], message["sent"])
+        return self._start(message) if message["type"] == "http.response.start" else self._send_body(message)
 
     async def _start(self, message: Message) -> None:
         await self._ready()
@@ -122,7 +115,12 @@ class Exchange:
             finally:
                 self._wire.expects_head = False
 
-    async def _end(self) -> None:
+    async def _send_body(self, message: Message) -> None:
+        if body := message.get("body"):
+            await self._ready()
+            await self._send({"type": "http.response.body", "body": body, "more_body": True})
+        if message.get("more_body"):
+            return
         self._wire.write(b"")  # The head, if there was no body.
         # Closing while the client sends would reset the connection, and it could lose the response (RFC 9112, section
         # 9.6). If the connection stays open, uvicorn would keep the unread part of the request in memory.

@@ -288,7 +288,7 @@ def _acceptable(head: bytes) -> bytes:
     if not head.isascii():
         line, separator, rest = head.partition(b"\n")
         head = quote(line, safe=bytes(range(128))).encode() + separator + rest
-    return _UPGRADE.sub(b"", head)
+    return _UPGRADE.sub(b"", head) if b"upgrade:" in head.lower() else head
 
 
 def _has_valid_host(scope: Message) -> bool:

@@ -266,7 +266,7 @@ class _Connection:
         try:
             if self._request is not None and self._request.method == "HEAD":
                 await self._write(head)
-            elif message["type"] == SLICE:
+            elif message["type"] == SLICE and message["slice"].count:
                 await self._send_slice(head, message["slice"])
                 message["sent"](message["slice"].count)
             else:
@@ -316,20 +316,20 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
         if not socket.socket.recv(wire, 1, socket.MSG_PEEK):
             raise ConnectionAbortedError("the node has closed it")
     wire.settimeout(TAKE_SECONDS)
-    wire.setsockopt(socket.SOL_TCP, socket.TCP_CORK, 1)  # Otherwise each record of TLS is a packet.
+    offset, stop = part.offset, part.offset + part.count
     try:
-        wire.sendall(head)
-        offset, stop = part.offset, part.offset + part.count
         with borrowed() as buffer:
             while offset < stop:
+                buffer[: len(head)] = head
                 try:
-                    count = os.preadv(part.file.fileno(), [buffer[: min(TAKE_BYTES, stop - offset)]], offset)
+                    count = os.preadv(
+                        part.file.fileno(), [buffer[len(head) :][: min(TAKE_BYTES, stop - offset)]], offset
+                    )
                 except OSError as error:
                     raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
                 if not count:
                     raise BodyBrokenOff("the cache's file is too short")
-                wire.sendall(buffer[:count])
-                offset += count
+                wire.sendall(buffer[: len(head) + count])
+                head, offset = b"", offset + count
     finally:
         wire.setblocking(False)
-        wire.setsockopt(socket.SOL_TCP, socket.TCP_CORK, 0)

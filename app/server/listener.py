@@ -108,8 +108,9 @@ class Listener:
 
         Limits for each request are not enough: thousands of connections could each send the largest one.
         """
-        if connection in self.connections:
-            growth = max(0, count - limits.OWN_BYTES) - self.connections[connection]
+        before = self.connections.get(connection)
+        if before is not None and (before or count > limits.OWN_BYTES):
+            growth = max(0, count - limits.OWN_BYTES) - before
             if growth > 0 and self.shared_bytes + growth > limits.SHARED_BYTES_MAX:
                 self._is_full("large requests refused")
                 raise Refused(503, "too many large requests are in progress; retry later")

@@ -559,7 +559,7 @@ async def test_unreadable_file_breaks_the_body_off(served, tmp_path, caplog):
         raise raised.value
 
     async with served(app) as address:
-        assert (await served.exchange(address, CLOSE)).endswith(b"\r\n\r\n")
+        assert (await served.exchange(address, CLOSE)).partition(b"\r\n\r\n")[2] == b""
     assert errors
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
@@ -587,8 +587,6 @@ async def test_client_that_expects_100_continue_gets_it(served):
         writer.write(b"body")
         assert (await reader.readuntil(b"body")).startswith(b"HTTP/1.1 200 ")
         writer.close()
-
-
 
 
 async def test_large_body_is_read_as_the_application_takes_it(served):
