@@ -111,7 +111,8 @@ def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> List
     address = Address.parse(listener.address)
     try:
         with socket.create_connection((address.host, address.port), timeout=_ANSWER_SECONDS) as connection:
-            return replace(listener, distrust=distrust(connection, tls, listener.member) if tls is not None else None)
+            found = distrust(connection, tls, listener.member, _ANSWER_SECONDS) if tls is not None else None
+            return replace(listener, distrust=found)
     except OSError as error:
         return replace(listener, error=fault_text(error))
 

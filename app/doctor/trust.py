@@ -2,9 +2,9 @@
 
 import socket
 import ssl
-from http.client import HTTPException
+from contextlib import closing
 
-from app.http1 import ask
+from app.http1 import Connection, NotHttp, TlsHangUp, ask
 from app.server.certificates import Certificates
 from app.server.rejections import reason_of
 from app.settings import TlsFiles
@@ -29,26 +29,29 @@ def client_context(files: TlsFiles | None) -> ssl.SSLContext | None:
     return context
 
 
-def distrust(connection: socket.socket, tls: ssl.SSLContext, member: str) -> str | None:
+def distrust(connected: socket.socket, tls: ssl.SSLContext, member: str, seconds: float) -> str | None:
     """Why the two nodes do not trust each other, as a clause about the member; None if they do.
 
-    Raises OSError if the member does not answer.
+    Raises OSError if the member does not answer within `seconds`.
     """
-    try:
-        encrypted = tls.wrap_socket(connection, server_hostname=f"{member}.peerd")
-    except ssl.SSLCertVerificationError as error:
-        return f"its certificate {fault_of(error.verify_message)}"
-    except ssl.SSLError as error:
-        return f"it does not speak TLS as members do ({reason_of(error) or 'it hangs up'})"
-    # With TLS 1.3, the handshake ends here before the member has checked this node's certificate. Only a response shows
-    # that it was accepted.
-    with encrypted:
+    with closing(Connection(connected)) as connection:
         try:
-            if encrypted.selected_alpn_protocol() == _GOSSIP:
-                is_accepted = bool(encrypted.recv(1))  # An HTTP/2 server sends first.
+            connection.start_tls(tls, f"{member}.peerd")
+            connection.in_thread(connection.shake_hands, seconds)
+        except ssl.SSLCertVerificationError as error:
+            return f"its certificate {fault_of(error.verify_message)}"
+        except (ssl.SSLError, TlsHangUp) as error:
+            return f"it does not speak TLS as members do ({reason_of(error) or 'it hangs up'})"
+        # With TLS 1.3, the handshake ends here before the member has checked this node's certificate. Only a response
+        # shows that it was accepted.
+        try:
+            if connection.tls is not None and connection.tls.selected_alpn_protocol() == _GOSSIP:
+                is_accepted = bool(
+                    connection.in_thread(lambda: connection.receive(1), seconds)
+                )  # HTTP/2 servers begin.
             else:
-                is_accepted = ask(encrypted, "GET", LOAD_PATH, {"Host": member}, None).status != 403
-        except (ssl.SSLError, ConnectionError, HTTPException) as error:
-            reason = reason_of(error) if isinstance(error, OSError) else None
+                is_accepted = ask(connection, "GET", LOAD_PATH, {"Host": member}, silence_seconds=seconds).status != 403
+        except (ssl.SSLError, ConnectionError, NotHttp) as error:
+            reason = reason_of(error)
             return f"it refuses this node's certificate{f' ({reason})' if reason else ''}"
     return None if is_accepted else "it refuses this node's certificate"

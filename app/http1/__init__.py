@@ -1,20 +1,8 @@
-"""An HTTP/1.1 client for one request at a time over a connected socket. Blocking, for use in threads."""
+"""The receiver of bulk bytes, from peers and upstreams: HTTP/1.1 for threads, and the connections below it."""
 
-from app.http1.nested_tls import NestedTls, Wire, socket_of
-from app.http1.parsing import HEAD_BYTES_MAX, Headers, NotHttp, Parsed
-from app.http1.request import ask
-from app.http1.response import Response
-from app.http1.sockets import is_quiet
+from app.http1.connection import HANG_UPS, Connection, TlsHangUp
+from app.http1.parsing import Headers, NotHttp, Parsed
+from app.http1.pool import Pool
+from app.http1.response import Response, ask
 
-__all__ = [
-    "HEAD_BYTES_MAX",
-    "Headers",
-    "NestedTls",
-    "NotHttp",
-    "Parsed",
-    "Response",
-    "Wire",
-    "ask",
-    "is_quiet",
-    "socket_of",
-]
+__all__ = ["HANG_UPS", "Connection", "Headers", "NotHttp", "Parsed", "Pool", "Response", "TlsHangUp", "ask"]

@@ -1,7 +1,6 @@
-"""Parses response heads and chunked bodies with llhttp (httptools), as `app/server` parses requests. It does no I/O."""
+"""Parses response heads and chunked bodies with llhttp (httptools). It does no I/O."""
 
-from collections.abc import Iterator, Mapping
-from http.client import HTTPException
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import httptools
@@ -11,47 +10,30 @@ HEAD_BYTES_MAX = 64 << 10
 maximum number of consecutive bytes without content in a chunked body."""
 
 
-class NotHttp(HTTPException):
+class NotHttp(OSError):
     """The response, or the request to send, is not valid HTTP/1.1. The message contains no text from the server and no host name."""
 
 
 class Headers(Mapping[str, str]):
-    """Header fields by case-insensitive name. Repeated fields are joined with commas (RFC 9110, section 5.3)."""
+    """Header fields by case-insensitive name. Repeated fields are joined with commas (RFC 9110, section 5.3).
 
-    __slots__ = ("_values",)
+    `httpx.Headers` would search all lines for each name, and show secret values in its `repr`.
+    """
 
-    def __init__(self) -> None:
-        self._values: dict[bytes, bytes] = {}  # Decoded on access, because most are never read.
-
-    def add(self, line_name: bytes, line_value: bytes) -> None:
-        """Add a header line."""
-        name = line_name.lower().rstrip(b" ")  # As llhttp does.
-        known = self._values.get(name)
-        self._values[name] = line_value if known is None else known.strip(b" \t") + b", " + line_value
-
-    def clear(self) -> None:
-        """Remove all header lines."""
-        self._values.clear()
+    def __init__(self, lines: Iterable[tuple[bytes, bytes]]) -> None:
+        self._values: dict[str, str] = {}
+        for line_name, line_value in lines:
+            name, value = line_name.lower().rstrip(b" ").decode("latin-1"), line_value.strip(b" \t").decode("latin-1")
+            self._values[name] = f"{self._values[name]}, {value}" if name in self._values else value
 
     def __getitem__(self, name: str) -> str:
-        return self._values[name.lower().encode("latin-1")].decode("latin-1").strip(" \t")
-
-    def get(self, name: str, default: Any = None) -> Any:
-        """As `dict.get`. The implementation of `Mapping` would look the name up three times."""
-        value = self._values.get(name.lower().encode("latin-1"))
-        return default if value is None else value.decode("latin-1").strip(" \t")
-
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and name.lower().encode("latin-1") in self._values
+        return self._values[name.lower()]
 
     def __iter__(self) -> Iterator[str]:
-        return (name.decode("latin-1") for name in self._values)
+        return iter(self._values)
 
     def __len__(self) -> int:
         return len(self._values)
-
-    def __repr__(self) -> str:
-        return f"<Headers {', '.join(self)}>"  # Values may be secret.
 
 
 class Parsed:
@@ -59,28 +41,17 @@ class Parsed:
 
     Attributes:
         status: below 200 until the head of the final response is complete.
-        headers: of the final response's head; trailers after a chunked body are ignored.
+        headers: of the last complete head; trailers after a chunked body are ignored.
         is_chunked: whether the head announces a chunked body.
         is_last: whether the connection ends with this response.
         body: received bytes that the caller has not taken yet.
         is_whole: whether the last byte has arrived.
     """
 
-    __slots__ = (
-        "_has_chunks",
-        "_parser",
-        "_without_content",
-        "body",
-        "headers",
-        "is_chunked",
-        "is_last",
-        "is_whole",
-        "status",
-    )
-
     def __init__(self) -> None:
         self.status = 0
-        self.headers = Headers()
+        self.headers = Headers(())
+        self._lines: list[tuple[bytes, bytes]] = []
         self.is_chunked = self._has_chunks = False
         self.is_last = True
         self.body = bytearray()
@@ -113,6 +84,8 @@ class Parsed:
             if not self.is_whole:
                 raise NotHttp("the response is not HTTP/1.1") from error
             self.is_last = True  # Extra bytes after the response could be mistaken for the next one.
+        if self.is_whole:
+            self.end()
 
     def end(self) -> None:
         """Release the parser."""
@@ -124,16 +97,17 @@ class Parsed:
         """Handle the first byte of a response."""
         if self.is_whole:
             raise NotHttp("the server sends data after the response")
-        self.headers.clear()  # Drop the headers of an interim response.
+        self._lines.clear()  # Drop the headers of an interim response.
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """Handle a header or trailer."""
         if self.status < 200:
-            self.headers.add(name, value)
+            self._lines.append((name, value))
 
     def on_headers_complete(self) -> None:
         """Handle the end of a head."""
         self.status = self._parser.get_status_code()
+        self.headers = Headers(self._lines)
         self.is_last = not self._parser.should_keep_alive()
         self.is_chunked = "Transfer-Encoding" in self.headers
         if self.status >= 200:

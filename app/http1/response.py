@@ -1,4 +1,4 @@
-"""Receives a response, and decides whether its connection can be reused.
+"""Sends a request and receives its response, in a thread.
 
 On a slow link, a few thousand bytes arrive at a time, and waking a thread costs more than processing them. So the
 kernel collects a piece of the body while the thread sleeps. The thread then borrows a buffer, and reads the piece
@@ -6,86 +6,100 @@ without blocking. Only chunked bodies are read as they arrive, because nothing t
 """
 
 import math
-import ssl
+import re
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from app.concurrency.buffers import BUFFER_BYTES, borrowed
-from app.http1.nested_tls import Wire
+from app.http1.connection import NOT_YET, Connection
 from app.http1.parsing import NotHttp, Parsed
-from app.http1.sockets import unread_bytes, wait_for
 
 _RECEIVED_BYTES = 8 << 10
 """Read size for heads and chunked bodies. At most this much of a body is read together with its head."""
 
-_NOTHING_YET = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+# RFC 9110, sections 5.1 and 5.5; RFC 9112, section 3.2. Other characters could end the line and inject another one.
+_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
+_VALUE = re.compile(r"[\t \x21-\x7e\x80-\xff]*")
+_TARGET = re.compile(r"[\x21-\x7e]+")
+
+
+def ask(
+    connection: Connection,
+    method: str,
+    target: str,
+    headers: Mapping[str, str],
+    body: bytes | None = None,
+    *,
+    silence_seconds: float,
+    until: float = math.inf,
+) -> "Response":
+    """Send a request, with `target` unchanged and `Content-Length` added, and read the head of the response.
+
+    The whole response must arrive before `until`, by `time.monotonic`. Raises OSError, of which NotHttp is a kind.
+    """
+    if body is not None:
+        headers = {**headers, "Content-Length": str(len(body))}
+    if not _TARGET.fullmatch(target):
+        raise NotHttp("the request target has an invalid character")
+    for name, value in headers.items():
+        if not (_NAME.fullmatch(name) and _VALUE.fullmatch(value)):
+            raise NotHttp(f"the header {name!r} has an invalid character")
+    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+    connection.is_reusable = False
+    connection.send(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1") + (body or b""))
+    return Response(connection, silence_seconds, until)
 
 
 class Response:
-    """A response whose head has been read.
+    """A response whose head has been read. It tells its connection when that can be reused.
 
     Attributes:
         status: of the final response, not of an interim one.
-        headers: of the final response.
+        headers: of the final response; case-insensitive.
         length: how many bytes of the body are still to be read; None if chunks or the end of the connection determine the end.
         is_over: whether nothing more will be read. If `length` is not 0 then, the body is incomplete.
+        silence_seconds: the time-out between two bytes.
     """
 
-    __slots__ = ("_filled", "_parsed", "_until", "_wire", "headers", "is_over", "length", "status")
-
-    def __init__(self, wire: Wire, until: float = math.inf) -> None:
-        """Read the head. The whole response must arrive before `until`, by `time.monotonic`. Raises OSError, NotHttp."""
-        self._wire = wire
+    def __init__(self, connection: Connection, silence_seconds: float, until: float) -> None:
+        self.silence_seconds = silence_seconds
+        self._connection = connection
         self._until = until
         self._filled = 0
         parsed = self._parsed = Parsed()
         try:
             while parsed.status < 200:
                 self._check_deadline(now := time.monotonic())
-                if until - now < (wire.gettimeout() or math.inf):
-                    wire.settimeout(until - now)
-                self._parse_more("closed before a response")
-            codings = parsed.headers.get("Transfer-Encoding", "chunked")
-            if {coding.strip() for coding in codings.lower().split(",")} != {"chunked"}:
+                connection.in_thread(self._parse_more, min(silence_seconds, until - now))
+            codings = parsed.headers["Transfer-Encoding"].lower().split(",") if parsed.is_chunked else ()
+            if any(coding.strip() != "chunked" for coding in codings):
                 raise NotHttp("the response has an unsupported Transfer-Encoding")
         except BaseException:
             parsed.end()
             raise
         self.status, self.headers = parsed.status, parsed.headers
-        self.length = None if parsed.is_chunked else self._said_length()
+        self.length: int | None = None
         if not parsed.is_chunked:
             parsed.end()
+            # RFC 9112, section 6.3. llhttp has checked that it is a number.
+            length = "0" if self.status in (204, 304) else self.headers.get("Content-Length")
+            self.length = None if length is None else int(length)
         self._see_whether_over()
-
-    def _said_length(self) -> int | None:
-        """The length of the body in bytes, or None if the head does not contain it (RFC 9112, section 6.3)."""
-        if self.status in (204, 304):
-            return 0
-        length = self.headers.get("Content-Length")
-        return None if length is None else int(length)  # llhttp has checked that it is a number.
 
     def _see_whether_over(self) -> None:
         parsed = self._parsed
-        if parsed.is_whole:
-            parsed.end()
         self.is_over = not parsed.body and (parsed.is_whole if parsed.is_chunked else self.length == 0)
-
-    @property
-    def is_reusable(self) -> bool:
-        """Whether the connection can be used for another request: the body was read to its end, and the server keeps the connection open."""
-        return self.is_over and not self.length and not self._parsed.is_last
+        self._connection.is_reusable = self.is_over and not parsed.is_last
 
     def pending_bytes(self) -> int:
         """About how many bytes have arrived that `copy_to` has not passed on yet. Any thread may call this."""
-        return self._filled + unread_bytes(self._wire)
+        return self._filled + self._connection.unread_bytes()
 
     def read(self, size_max: int) -> bytes:
         """Return the body, or its first `size_max` bytes. Raises the errors of `copy_to`."""
         body = bytearray()
-        self.copy_to(
-            body.extend, size_max, seconds_max=0
-        )  # Documents are small: collecting would only delay time-outs.
+        self.copy_to(body.extend, size_max, seconds_max=0)  # Collecting a small document would only delay time-outs.
         return bytes(body)
 
     def copy_to(
@@ -102,32 +116,21 @@ class Response:
         `seconds_max` for more. Those that arrived before a connection error are passed on first.
 
         Raises:
-            TimeoutError: nothing arrived within the socket's time-out.
+            TimeoutError: nothing arrived within `silence_seconds`.
             OSError: the connection failed, or ended within a chunked body. For other bodies, see `length`.
             NotHttp: a chunked body is invalid.
         """
-        if self.is_over:
-            return
         left = sys.maxsize if size_max is None else size_max
-        timeout = self._wire.gettimeout()
-        self._wire.settimeout(0)
-        try:
-            while left and not self.is_over:
-                left -= self._copy_piece(
-                    write, min(left, self.length or left, BUFFER_BYTES), enough_bytes, seconds_max, timeout or math.inf
-                )
-        finally:
-            self._wire.settimeout(timeout)
+        while left and not self.is_over:
+            left -= self._copy_piece(write, min(left, self.length or left, BUFFER_BYTES), enough_bytes, seconds_max)
 
-    def _copy_piece(
-        self, write: Callable[[memoryview], None], size: int, enough: int, seconds_max: float, timeout: float
-    ) -> int:
+    def _copy_piece(self, write: Callable[[memoryview], None], size: int, enough: int, seconds_max: float) -> int:
         """Pass on up to `size` bytes, and return their number."""
         now, enough = time.monotonic(), min(enough, size)
         self._check_deadline(now)
-        due_at, silent_at = now + min(seconds_max, timeout), now + timeout
+        due_at, silent_at = now + min(seconds_max, self.silence_seconds), now + self.silence_seconds
         if not self._parsed.is_chunked and (missing := enough - len(self._parsed.body)) > 0:
-            wait_for(self._wire, missing, min(due_at, self._until) - now, is_drained=False)
+            self._connection.collect(missing, min(due_at, self._until) - now, is_drained=False)
         with borrowed() as buffer:
             try:
                 while not self._fill(buffer[:size]) and self._filled < enough:
@@ -139,7 +142,7 @@ class Response:
                         raise TimeoutError("timed out")
                     missing = 1 if self._parsed.is_chunked or now >= due_at else enough - self._filled
                     until = min(due_at if now < due_at else silent_at, self._until)
-                    wait_for(self._wire, missing, until - now, is_drained=True)
+                    self._connection.collect(missing, until - now, is_drained=True)
             except OSError:
                 self._pass_on(buffer, write)
                 raise
@@ -157,13 +160,14 @@ class Response:
                     self._filled += count
                     self._see_whether_over()
                 elif parsed.is_chunked:
-                    self._parse_more("closed in the middle of a chunked body")
+                    self._parse_more()
                     self._see_whether_over()
                 else:
-                    count = self._wire.recv_into(piece[self._filled :], size - self._filled)
-                    self._filled += count
-                    self.is_over = not count
-        except _NOTHING_YET:
+                    receive_into = self._connection.receive_into
+                    while self._filled < size and (count := receive_into(piece[self._filled :])):
+                        self._filled += count
+                    self.is_over = self._filled < size
+        except NOT_YET:
             return False
         return True
 
@@ -171,15 +175,16 @@ class Response:
         count, self._filled = self._filled, 0
         if self.length is not None:
             self.length -= count
-            self.is_over |= not self.length
+            if not self.length:
+                self._see_whether_over()
         if count:
             write(buffer[:count])
         return count
 
-    def _parse_more(self, if_closed: str) -> None:
-        data = self._wire.recv(_RECEIVED_BYTES)
+    def _parse_more(self) -> None:
+        data = self._connection.receive(_RECEIVED_BYTES)
         if not data:
-            raise ConnectionResetError(if_closed)
+            raise ConnectionResetError("closed before the end of the response")
         self._parsed.feed(data)
 
     def _check_deadline(self, now: float) -> None:

@@ -13,7 +13,7 @@ from app.content.validator import Validator
 from app.errors import ContentChanged, PeerdError, RangesUnsupported, SourceLied, SourceUnavailable
 from app.http1 import Response
 from app.upstream.exchange import Answer, failure
-from app.upstream.pinned import CONNECTION_ERRORS, reason
+from app.upstream.pinned import reason
 
 # Less than a chunk, so that clients get its beginning while the rest arrives.
 _ENOUGH_BYTES = 512 << 10
@@ -165,7 +165,7 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
             enough_bytes=_ENOUGH_BYTES,
             seconds_max=_READ_SECONDS_MAX,
         )
-    except CONNECTION_ERRORS as error:
+    except OSError as error:
         raise _truncated(count, size, reason(error)) from error
     if count < (size or 0) or (response.is_over and response.length):
         raise _truncated(count, size, "closed")

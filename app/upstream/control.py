@@ -1,20 +1,17 @@
 """Requests on the event loop, through httpx: tokens, manifests, sizes of files, and responses of model hubs."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
-from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Self
 from urllib.parse import urlencode
 
-import httpcore
 import httpx
 
 from app.errors import UpstreamDown, UpstreamUnavailable
-from app.http1 import NotHttp
 from app.upstream.exchange import Answer, Hop
-from app.upstream.httpx_transport import HEADERS, ROUTE, GuardedTransport
-from app.upstream.pinned import CONNECTION_ERRORS, Dialler, Route, reason
+from app.upstream.httpx_transport import HEADERS, ON_CONNECTED, ROUTE
+from app.upstream.pinned import Dialler, Route, reason
 
 _UNNEEDED_BODY_SECONDS_MAX = 1.0
 
@@ -40,21 +37,10 @@ class ControlClient:
     The time-out for a response is long, because a registry that is a cache may have to fetch the content first.
     """
 
-    def __init__(self, dialler: Dialler, *, answer_timeout_seconds: float) -> None:
+    def __init__(self, dialler: Dialler, client: httpx.AsyncClient, *, answer_timeout_seconds: float) -> None:
         self._dialler = dialler
+        self._client = client
         self._answer_timeout_seconds = answer_timeout_seconds
-        self._client = httpx.AsyncClient(
-            transport=GuardedTransport(dialler, tunnel_seconds=answer_timeout_seconds),
-            trust_env=False,
-            # Shorter than for the response, so that a full pool is not mistaken for a silent server.
-            timeout=httpx.Timeout(None, pool=answer_timeout_seconds / 2),
-        )
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *exc_info: object) -> None:
-        await self._client.aclose()
 
     async def send(
         self,
@@ -109,77 +95,42 @@ class ControlClient:
             UpstreamUnavailable: TLS failed, the proxy refused, or the response is not HTTP.
         """
         route = await self._dialler.route(hop.url)
-        request = _request(method, hop, route, headers, content, on_connected)
-        try:
-            async with asyncio.timeout(self._answer_timeout_seconds):
-                with _converting_errors(route.failed):
+        target, fields = route.request(hop, headers)
+        if content is not None:
+            fields["Content-Length"] = str(len(content))
+        request = httpx.Request(
+            method,
+            str(route.origin),  # Without the target, which httpx would normalize and log.
+            headers=httpx.Headers(fields, encoding="latin-1"),  # As they came from the client.
+            content=content,
+            extensions={"target": target.encode("ascii"), ROUTE: route, ON_CONNECTED: on_connected},
+        )
+        async with AsyncExitStack() as stack:
+            limit = asyncio.timeout(self._answer_timeout_seconds)
+            try:
+                async with limit:
                     response = await self._client.send(request, stream=True)
-        except TimeoutError as error:
-            raise UpstreamDown(self._too_late(hop)) from error
-        async with aclosing(response), aclosing(self._pieces(response, route)) as body:
-            with _converting_errors(route.failed):
+                stack.push_async_callback(response.aclose)
                 route.check_status(response.status_code)
+            except OSError as error:
+                raise UpstreamDown(self._too_late(hop)) if limit.expired() else route.failed(error) from error
+            body = await stack.enter_async_context(aclosing(self._pieces(response, route)))
             yield StreamedAnswer(response.status_code, response.extensions[HEADERS], body)
 
     async def _pieces(self, response: httpx.Response, route: Route) -> AsyncGenerator[bytes]:
-        def broken(error: BaseException) -> UpstreamUnavailable:
-            return UpstreamUnavailable(f"{route.origin} did not finish its response: {reason(error)}")
-
         pieces = response.aiter_raw()
         while True:
-            with _converting_errors(broken):
+            try:
                 async with asyncio.timeout(self._answer_timeout_seconds):
                     piece = await anext(pieces, None)
+            except OSError as error:
+                raise UpstreamUnavailable(f"{route.origin} did not finish its response: {reason(error)}") from error
             if piece is None:
                 return
             yield piece
 
     def _too_late(self, hop: Hop) -> str:
         return f"{hop.url.origin} sent no complete response within {self._answer_timeout_seconds:g} s"
-
-
-def _request(
-    method: str,
-    hop: Hop,
-    route: Route,
-    headers: Mapping[str, str],
-    content: bytes | None,
-    on_connected: Callable[[], None] | None,
-) -> httpx.Request:
-    all_headers = {"Host": hop.url.netloc, "Accept-Encoding": "identity", "User-Agent": "peerd", **headers}
-    all_headers |= route.proxy_headers()
-    if hop.authorization is not None:
-        all_headers["Authorization"] = hop.authorization.strip()
-    if content is not None:
-        all_headers["Content-Length"] = str(len(content))
-
-    async def trace(event: str, _details: object) -> None:
-        if event == "http11.send_request_headers.started" and on_connected is not None:
-            on_connected()
-
-    return httpx.Request(
-        method,
-        str(route.origin),  # Without the target, which httpx would normalize and log.
-        # As they came from the client.
-        headers=[(name.encode("latin-1"), value.encode("latin-1")) for name, value in all_headers.items()],
-        content=content,
-        extensions={"target": route.target(hop.url).encode("ascii"), "trace": trace, ROUTE: route},
-    )
-
-
-@contextmanager
-def _converting_errors(convert: Callable[[BaseException], UpstreamUnavailable]) -> Iterator[None]:
-    """Convert the errors of the transport. httpcore's are dropped, because their messages quote headers."""
-    try:
-        yield
-    except CONNECTION_ERRORS as error:
-        raise convert(error) from error
-    except httpcore.RemoteProtocolError:
-        raise convert(NotHttp("the response is incomplete, or not HTTP/1.1")) from None
-    except httpcore.LocalProtocolError:
-        raise convert(NotHttp("a header of the request has an invalid character")) from None
-    except httpcore.PoolTimeout:
-        raise UpstreamUnavailable("all connections of this node to upstreams are in use") from None
 
 
 async def _short_body(method: str, answer: StreamedAnswer, bytes_max: int) -> bytes | None:

@@ -8,24 +8,21 @@ import errno
 import os
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from http.client import HTTPException
 
 from aiohappyeyeballs import start_connection
 
 from app import linux
 from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
-from app.http1 import NotHttp
+from app.http1 import HANG_UPS, Connection, NotHttp, TlsHangUp
+from app.upstream.exchange import Hop
 from app.upstream.guard import Guard
 from app.upstream.proxies import Proxy
-from app.upstream.sockets import HANG_UPS, Connection, Rejected, Unreachable
 from app.upstream.trust import ClientTls, Trust
-from app.upstream.tunnels import open_tunnel, proxy_refusal
+from app.upstream.tunnels import Rejected, Unreachable, open_tunnel, proxy_refusal
 from app.upstream.url import Address, Origin, UpstreamUrl
 
-# Errors of a connection and its responses. Callers convert them.
-CONNECTION_ERRORS = (OSError, HTTPException)
 # How long an address is tried alone before the next one is tried too (RFC 8305, section 5), as in Go.
 _NEXT_ADDRESS_SECONDS = 0.3
 # What OpenSSL reports if a server answers a handshake in plain text; the second from 3.2 on.
@@ -60,29 +57,30 @@ class Route:
         """The proxy, if it gets the requests themselves instead of providing a tunnel."""
         return self.proxy if self.origin.scheme == "http" and self.proxy and not self.proxy.is_socks else None
 
-    def target(self, url: UpstreamUrl) -> str:
-        """The request target, byte for byte; an absolute URL for a forwarding proxy (RFC 9112, section 3.2.2)."""
-        return str(url) if self.forwarding_proxy else url.target
-
-    def proxy_headers(self) -> dict[str, str]:
-        """The login for a forwarding proxy, which it needs in each request. A tunnel needs it only once."""
-        proxy = self.forwarding_proxy
-        return {"Proxy-Authorization": proxy.authorization} if proxy and proxy.authorization else {}
+    def request(self, hop: Hop, headers: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+        """The request target, byte for byte, and all headers."""
+        fields = {"Host": hop.url.netloc, "Accept-Encoding": "identity", "User-Agent": "peerd", **headers}
+        if hop.authorization is not None:
+            fields["Authorization"] = hop.authorization.strip()
+        if (proxy := self.forwarding_proxy) is None:
+            return hop.url.target, fields
+        # It needs an absolute URL (RFC 9112, section 3.2.2), and its login in each request.
+        return str(hop.url), fields | ({"Proxy-Authorization": proxy.authorization} if proxy.authorization else {})
 
     def check_status(self, status: int) -> None:
         """Raise Rejected if a response can only be the proxy's refusal of this node."""
         if status == 407 and self.forwarding_proxy:
             raise proxy_refusal(status)
 
-    def failed(self, error: BaseException) -> UpstreamUnavailable:
-        """Convert one of CONNECTION_ERRORS. If the client certificate may be its cause, the next route has another."""
+    def failed(self, error: OSError) -> UpstreamUnavailable:
+        """Convert a connection error. If the client certificate may be its cause, the next route has another."""
         through = f" through the proxy {self.proxy.origin}" if self.proxy else ""
         message = f"{self.origin} cannot be reached{through}: {reason(error)}"
         if isinstance(error, ssl.SSLCertVerificationError):
             return UpstreamUntrusted(message)
         if _is_outage(error):
             return UpstreamDown(message)
-        if isinstance(error, ssl.SSLError | Rejected):
+        if isinstance(error, ssl.SSLError | Rejected | TlsHangUp):
             self.tls.rejected(self.origin, self.context)
         return UpstreamUnavailable(message)
 
@@ -114,10 +112,7 @@ class Dialler:
         return Route(origin, proxy, url.referrer, tls, tls.context_for(origin), may_be_plain)
 
     async def dial(self, route: Route, *, tunnel_seconds: float) -> Connection:
-        """Connect. A proxy has `tunnel_seconds` to reach the server.
-
-        Raises CONNECTION_ERRORS, and the errors of `Guard.addresses`.
-        """
+        """Connect. A proxy has `tunnel_seconds` to reach the server. Raises OSError, and as `Guard.addresses`."""
         try:
             return await self._dial(route, tunnel_seconds, has_tls=route.origin.scheme == "https")
         except (ssl.SSLError, TimeoutError) as error:
@@ -135,61 +130,53 @@ class Dialler:
             addresses, port = await self.guard.proxy_addresses(proxy), proxy.origin.port
         connection = Connection(await self._connect(addresses, port))
         try:
-            with connection.noticing_rejection():
-                if proxy is not None and proxy.origin.scheme == "https":
-                    async with asyncio.timeout(self.connect_timeout_seconds):
-                        await connection.start_tls(route.context, proxy.origin.host)
-                if proxy is not None and route.forwarding_proxy is None:
-                    async with asyncio.timeout(tunnel_seconds):
-                        await open_tunnel(connection, proxy, origin)
-                if has_tls:
-                    async with asyncio.timeout(self.connect_timeout_seconds):
-                        await connection.start_tls(route.context, origin.host)
+            if proxy is not None and proxy.origin.scheme == "https":
+                await self._encrypt(connection, route.context, proxy.origin.host)
+            if proxy is not None and route.forwarding_proxy is None:
+                async with asyncio.timeout(tunnel_seconds):
+                    await open_tunnel(connection, proxy, origin)
+            if has_tls:
+                await self._encrypt(connection, route.context, origin.host)
         except BaseException:
             connection.close()
             raise
         return connection
 
+    async def _encrypt(self, connection: Connection, context: ssl.SSLContext, host: str) -> None:
+        connection.start_tls(context, host)
+        async with asyncio.timeout(self.connect_timeout_seconds):
+            await connection.on_loop(connection.shake_hands)
+
     async def _connect(self, addresses: Sequence[Address], port: int) -> socket.socket:
         """Try the addresses side by side, IPv4 and IPv6 in turns, and use the first one that answers (RFC 8305)."""
+        families = {4: socket.AF_INET, 6: socket.AF_INET6}
+        candidates = [(families[one.version], socket.SOCK_STREAM, 0, "", (str(one), port)) for one in addresses]
         try:
             async with asyncio.timeout(self.connect_timeout_seconds):
-                connected = await start_connection(
-                    [
-                        (
-                            socket.AF_INET if one.version == 4 else socket.AF_INET6,
-                            socket.SOCK_STREAM,
-                            0,
-                            "",
-                            (str(one), port),
-                        )
-                        for one in addresses
-                    ],
-                    happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS,
-                )
+                connected = await start_connection(candidates, happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS)
         except (OSError, RuntimeError) as error:  # uvloop raises both.
             if isinstance(error, TimeoutError) or getattr(error, "errno", None):
                 raise
             raise Unreachable("none of its addresses accepts a connection") from error
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connected.setsockopt(socket.IPPROTO_TCP, linux.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
         return connected
 
 
-def _is_outage(error: BaseException) -> bool:
+def _is_outage(error: OSError) -> bool:
     """Whether there was no connection or no response. Otherwise other clients may well get one."""
     if isinstance(error, HANG_UPS):
-        return True
-    is_answer = isinstance(error, ssl.SSLError | Rejected)
-    return isinstance(error, OSError) and not is_answer and error.errno not in _EXHAUSTED
+        return not isinstance(error, TlsHangUp)
+    return not isinstance(error, ssl.SSLError | Rejected | NotHttp) and error.errno not in _EXHAUSTED
 
 
-def reason(error: BaseException) -> str:
+def reason(error: OSError) -> str:
     """A description of a connection error. Not `str(error)` of a library, which may contain a secret."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not trusted: {error.verify_message}; to trust another CA, use --upstream-ca FILE"
     if isinstance(error, TimeoutError):
         return "timed out"
+    if isinstance(error, TlsHangUp):
+        return f"{error}; it may require a client certificate"
     if isinstance(error, NotHttp | Rejected | Unreachable):
         return str(error)
     if isinstance(error, ssl.SSLError) and not isinstance(error, HANG_UPS):
@@ -197,7 +184,7 @@ def reason(error: BaseException) -> str:
             return "the server does not use TLS; for a registry without TLS, use --registry NAME=http://HOST:PORT"
         return f"TLS fails: {_tls_reason(error)}"
     # Not `error.strerror`: asyncio puts the address into it, which the message already has.
-    if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and (error.errno or 0) > 0:
+    if not isinstance(error, ssl.SSLError) and (error.errno or 0) > 0:
         return os.strerror(error.errno or 0)
     return "closed by the other side" if isinstance(error, HANG_UPS) else type(error).__name__
 

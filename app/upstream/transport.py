@@ -5,12 +5,18 @@ from collections.abc import AsyncIterator
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 
+import httpx
+
+from app.http1 import Pool
 from app.upstream.config import UpstreamConfig
-from app.upstream.connections import ByteConnections, IdleConnections
+from app.upstream.connections import ByteConnections
 from app.upstream.control import ControlClient
 from app.upstream.guard import Guard
+from app.upstream.httpx_transport import GuardedTransport
 from app.upstream.pinned import Dialler
 from app.upstream.trust import Trust
+
+_IDLE_MAX = 64
 
 
 @asynccontextmanager
@@ -30,6 +36,10 @@ async def open_clients(
         stack.callback(tls_files.shutdown, wait=False, cancel_futures=True)
         trust = await asyncio.to_thread(Trust, config.ca, config.registry_tls, tls_files)
         dialler = Dialler(guard, trust, connect_timeout_seconds, acknowledged_seconds=read_timeout_seconds)
-        client = await stack.enter_async_context(ControlClient(dialler, answer_timeout_seconds=answer_timeout_seconds))
-        idle = stack.enter_context(closing(IdleConnections()))
-        yield client, ByteConnections(dialler, executor, idle, read_timeout_seconds=read_timeout_seconds)
+        pool = stack.enter_context(closing(Pool(idle_max=_IDLE_MAX)))
+        transport = GuardedTransport(dialler, pool, answer_timeout_seconds=answer_timeout_seconds)
+        client = await stack.enter_async_context(httpx.AsyncClient(transport=transport, trust_env=False))
+        yield (
+            ControlClient(dialler, client, answer_timeout_seconds=answer_timeout_seconds),
+            ByteConnections(dialler, executor, pool, read_timeout_seconds=read_timeout_seconds),
+        )

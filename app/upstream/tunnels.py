@@ -1,10 +1,9 @@
 """Asks a proxy for a tunnel to a server, by HTTP's `CONNECT` or by SOCKS5. The proxy resolves the server's name."""
 
-from http.client import responses
+import httpx
 
-from app.http1 import Parsed
+from app.http1 import Connection, Parsed
 from app.upstream.proxies import Proxy
-from app.upstream.sockets import Connection, Rejected, Unreachable
 from app.upstream.url import Origin, literal
 
 _HEAD_READ_BYTES = 8 << 10
@@ -23,14 +22,16 @@ _UNREACHABLE = {
 _REJECTED = {2: "connection not allowed by ruleset", 7: "command not supported", 8: "address type not supported"}
 
 
-async def open_tunnel(connection: Connection, proxy: Proxy, server: Origin) -> None:
-    """Turn a connection to `proxy` into one to `server`.
+class Rejected(OSError):
+    """The proxy is there, but does not serve this node. The message says how."""
 
-    Raises:
-        Unreachable: the proxy cannot reach the server.
-        Rejected: the proxy refuses the login or the server.
-        OSError, NotHttp: the connection failed.
-    """
+
+class Unreachable(OSError):
+    """The server is not there, by other evidence than one error of the system. The message says which."""
+
+
+async def open_tunnel(connection: Connection, proxy: Proxy, server: Origin) -> None:
+    """Turn a connection to `proxy` into one to `server`. Raises OSError, such as Rejected and Unreachable."""
     if proxy.is_socks:
         await _socks_login(connection, proxy.login)
         await _socks_connect(connection, server)
@@ -41,7 +42,7 @@ async def open_tunnel(connection: Connection, proxy: Proxy, server: Origin) -> N
 def proxy_refusal(status: int) -> OSError:
     """The error for a status that an HTTP proxy has sent itself."""
     kind = Unreachable if 500 <= status <= 504 and status != 501 else Rejected
-    return kind(f"it answers {status} {responses.get(status, '')}".rstrip())
+    return kind(f"it answers {status} {httpx.codes.get_reason_phrase(status)}".rstrip())
 
 
 async def _http_connect(connection: Connection, proxy: Proxy, server: Origin) -> None:
@@ -49,7 +50,7 @@ async def _http_connect(connection: Connection, proxy: Proxy, server: Origin) ->
     lines = [f"CONNECT {server.authority} HTTP/1.1", f"Host: {server.authority}", "User-Agent: peerd"]
     if proxy.authorization is not None:
         lines.append(f"Proxy-Authorization: {proxy.authorization}")
-    await connection.send("\r\n".join([*lines, "", ""]).encode())
+    connection.send("\r\n".join([*lines, "", ""]).encode())
     head = Parsed()
     try:
         while head.status < 200:
@@ -62,7 +63,7 @@ async def _http_connect(connection: Connection, proxy: Proxy, server: Origin) ->
 
 async def _socks_login(connection: Connection, login: tuple[bytes, bytes] | None) -> None:
     methods = [_NO_LOGIN] if login is None else [_NO_LOGIN, _PASSWORD]
-    await connection.send(bytes([_SOCKS5, len(methods), *methods]))
+    connection.send(bytes([_SOCKS5, len(methods), *methods]))
     version, method = await _receive_exactly(connection, 2)
     if version != _SOCKS5:
         raise Rejected("it is not a SOCKS5 proxy")
@@ -70,7 +71,7 @@ async def _socks_login(connection: Connection, login: tuple[bytes, bytes] | None
         raise Rejected("it requires a login" if login is None else "it accepts no login by password")
     if login is not None and method == _PASSWORD:
         user, password = login
-        await connection.send(bytes([_LOGIN_VERSION, len(user), *user, len(password), *password]))
+        connection.send(bytes([_LOGIN_VERSION, len(user), *user, len(password), *password]))
         _, status = await _receive_exactly(connection, 2)
         if status:
             raise Rejected("it refuses the user name or the password")
@@ -81,7 +82,7 @@ async def _socks_connect(connection: Connection, server: Origin) -> None:
         host = bytes([_NAME, len(server.host)]) + server.host.encode()
     else:
         host = bytes([_IPV4 if address.version == 4 else _IPV6]) + address.packed
-    await connection.send(bytes([_SOCKS5, _CONNECT, 0]) + host + server.port.to_bytes(2))
+    connection.send(bytes([_SOCKS5, _CONNECT, 0]) + host + server.port.to_bytes(2))
     _, reply = await _receive_exactly(connection, 2)
     if reply in _UNREACHABLE:
         raise Unreachable(f'it answers "{_UNREACHABLE[reply]}"')
@@ -101,6 +102,6 @@ async def _receive_exactly(connection: Connection, size: int) -> bytes:
 
 
 async def _receive(connection: Connection, size_max: int) -> bytes:
-    if data := await connection.receive(size_max):
+    if data := await connection.on_loop(lambda: connection.receive(size_max)):
         return data
     raise ConnectionResetError("closed before a response")

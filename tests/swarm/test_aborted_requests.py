@@ -18,7 +18,7 @@ from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import peer_client, protocol
-from app.swarm.connections import CONNECT_SECONDS, HANDSHAKE_SECONDS, MemberConnection
+from app.swarm.connections import CONNECT_SECONDS, HANDSHAKE_SECONDS, NotThere
 from app.swarm.knowledge import Knowledge
 from app.swarm.peer_client import PeerClient
 from app.swarm.peers import PeerOffer, Peers
@@ -98,17 +98,6 @@ def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch
             client.close()
 
 
-def test_a_request_aborted_during_connect_is_not_sent() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as door:
-        address = f"127.0.0.1:{door.getsockname()[1]}"
-        member = Member("b", 1, address, address, "")
-        connection = MemberConnection(member, (member.peer_addr, 0), None)
-        connection.interrupt()
-        with pytest.raises(ConnectionAbortedError):
-            connection.connected()
-        connection.close()
-
-
 def test_a_request_that_starts_after_close_ends_at_once() -> None:
     """When the node stops, threads may still take requests that were waiting for them."""
     client, span = PeerClient("me", None), ByteRange(0, len(DATA))
@@ -139,14 +128,13 @@ def test_abort_ends_a_tls_handshake_at_once(tmp_path: Path) -> None:
     certificates = Certificates(written(tmp_path, new_authority(days=10, now=dt.datetime.now(dt.UTC)), NAME))
     with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(1) as thread:
         address = join_address(*silent.getsockname())
-        connection = MemberConnection(Member("b", 1, address, address), (address, 0), certificates.client())
-        connecting = thread.submit(connection.connected, HANDSHAKE_SECONDS)
+        client, span, sink = PeerClient("me", certificates), ByteRange(0, len(DATA)), Lane(BufferSink())
+        connecting = thread.submit(client.get_chunk, Member("b", 1, address, address), KEY, span, span, sink)
         accepted, _ = silent.accept()
         with accepted:
             accepted.recv(1)  # The handshake has begun.
             began = time.monotonic()
-            connection.interrupt()
-            with pytest.raises(OSError, match=r"EOF|closed|abort"):
+            client.abort(sink)
+            with pytest.raises(NotThere, match=r"EOF|closed|abort"):
                 connecting.result()
             assert time.monotonic() - began < HANDSHAKE_SECONDS / 2
-        connection.close()

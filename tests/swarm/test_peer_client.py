@@ -18,8 +18,9 @@ from app.cli.authority import new_authority
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.errors import SourceUnavailable
+from app.http1 import pool
 from app.server.certificates import Certificates
-from app.swarm import connections, protocol
+from app.swarm import protocol
 from app.swarm.peer_client import PeerClient
 from app.swarm.race import BufferSink, Lane
 from peerd_gossip import Member
@@ -182,7 +183,7 @@ def test_no_thread_outlives_the_client() -> None:
 
 def test_connections_to_nodes_that_have_left_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise their number would grow with every node that leaves."""
-    monkeypatch.setattr(connections, "KEPT_SECONDS", 0.0)
+    monkeypatch.setattr(pool, "IDLE_SECONDS_MAX", 0.0)
     client, span = PeerClient("node-0", None), ByteRange(0, KIB)
     closed = threading.Event()
 
@@ -204,7 +205,7 @@ def test_connections_that_were_idle_for_long_are_not_used_again(monkeypatch: pyt
     client, span = PeerClient("node-0", None), ByteRange(0, KIB)
     with speaking(lambda connection, size: connection.sendall(DATA[:size])) as speaker:
         for kept_seconds, connected in ((60.0, 1), (60.0, 1), (0.0, 2)):
-            monkeypatch.setattr(connections, "KEPT_SECONDS", kept_seconds)
+            monkeypatch.setattr(pool, "IDLE_SECONDS_MAX", kept_seconds)
             client.get_chunk(speaker.member, KEY, span, span, Lane(BufferSink()))
             assert speaker.connections == connected
         client.close()

@@ -47,7 +47,7 @@ class FakeDns:
 
 
 async def stat_and_fetch(source, url: str) -> None:
-    """Send a short request and a transfer, which use different HTTP clients."""
+    """Send a short request and a transfer, which use different HTTP clients and one connection."""
     stat = await source.stat(file(url))
     assert await fetch(source, content(file(url), stat.size, ETAG), 5, 600_000) == DATA[5:600_000]
 
@@ -67,7 +67,7 @@ async def test_checked_address_is_used_and_host_header_has_the_name(open_source)
         source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns)
         await stat_and_fetch(source, f"http://store.test:{store.port}/x")
         assert {asked.headers["host"] for asked in store.asked} == {f"store.test:{store.port}"}
-    assert dns.asked == ["store.test"] * 2
+    assert dns.asked == ["store.test"]
 
 
 async def test_name_with_only_loopback_addresses_is_forbidden(open_source) -> None:
@@ -259,10 +259,10 @@ async def test_http_through_a_proxy(open_source) -> None:
     async with upstream(honest) as store, proxy(store.port) as proxy_server:
         source = await open_source(UpstreamConfig(proxies=proxies_at(proxy_server.port)), resolve=no_dns)
         await stat_and_fetch(source, "http://store.example//x%2b?sig=%2f")
-        assert [head.split("\r\n")[0] for head in proxy_server.heads] == [
-            "GET http://store.example//x%2b?sig=%2f HTTP/1.1"
+        # This proxy passes requests on unchanged.
+        assert [(asked.target, asked.headers["proxy-authorization"]) for asked in store.asked] == [
+            ("http://store.example//x%2b?sig=%2f", "Basic bWU6c2VjcmV0")
         ] * 2
-        assert all("proxy-authorization: basic bwu6c2vjcmv0" in head.lower() for head in proxy_server.heads)
         assert {asked.headers["host"] for asked in store.asked} == {"store.example"}
 
 
@@ -277,7 +277,7 @@ async def test_https_through_a_proxy(open_source, authority: Authority, scheme: 
         proxies = Proxies.from_environment({"HTTPS_PROXY": url})
         source = await open_source(UpstreamConfig(proxies=proxies, ca=authority.ca), resolve=no_dns)
         await stat_and_fetch(source, "https://store.example//x%2b?sig=%2f")
-        assert [head.split(" ")[:2] for head in proxy_server.heads] == [["CONNECT", "store.example:443"]] * 2
+        assert [head.split(" ")[:2] for head in proxy_server.heads] == [["CONNECT", "store.example:443"]]
         assert all("proxy-authorization: basic bwu6c2vjcmv0" in head.lower() for head in proxy_server.heads)
         assert {asked.target for asked in store.asked} == {"//x%2b?sig=%2f"}
         assert all("proxy-authorization" not in asked.headers for asked in store.asked)
@@ -385,7 +385,7 @@ async def test_through_a_socks_proxy(
         dns = FakeDns(["127.0.0.9", "127.0.0.1"])
         source = await open_source(UpstreamConfig(proxies=proxies, ca=authority.ca), resolve=dns)
         await stat_and_fetch(source, f"{origin}//x%2b")
-        assert received == expected * 2
+        assert received == expected
         assert set(dns.asked) == {"proxy.test"}
         assert [(asked.target, "proxy-authorization" in asked.headers) for asked in store.asked] == [
             ("//x%2b", False)

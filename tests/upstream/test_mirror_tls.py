@@ -112,7 +112,7 @@ async def test_changed_files_apply(source_for, write, authority: Authority, tmp_
         client.write_bytes(authority.issue("node").read_bytes())
         await pull(source)
         await pull(source)
-        assert registry.connections == 2, "unchanged files keep their connections"
+        assert registry.connections == 1, "unchanged files keep their connections"
         write(f'client = "{client}"')
         with pytest.raises(UpstreamUntrusted):
             await pull(source)

@@ -124,7 +124,7 @@ async def test_stat_and_fetch_after_503(source: UpstreamSource, time: VirtualTim
         stat = await source.stat(location)
         assert await fetch(source, content(location, stat.size, etag('"e"')), 5, 9) == DATA[5:9]
         assert time.pauses == [4.0, 4.0]
-        assert store.connections == 2, "one for short requests and one for transfers; a 503 closes neither"
+        assert store.connections == 1, "a 503 closes no connection"
 
 
 async def test_endless_503_is_reported_with_retry_after(source: UpstreamSource) -> None:

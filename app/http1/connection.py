@@ -1,0 +1,201 @@
+"""A TCP connection with or without TLS, which the event loop can set up and a thread can use.
+
+asyncio's transports cannot give their connection away, because they keep the state of TLS and read ahead. So the socket
+never blocks: an operation raises one of `NOT_YET`, and `in_thread` or `on_loop` repeats it when the socket is ready.
+"""
+
+import asyncio
+import fcntl
+import select
+import socket
+import ssl
+import sys
+import termios
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+Result = TypeVar("Result")
+
+NOT_YET = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+HANG_UPS = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
+"""Errors that only say that the other side has closed the connection."""
+
+_RECORD_BYTES = (16 << 10) + 512
+"""The largest TLS record with its header, rounded up (RFC 8446, section 5.2)."""
+
+
+class TlsHangUp(ConnectionResetError):
+    """The server began TLS, and closed the connection before its first response.
+
+    Not all servers send an alert when they miss a client certificate, and with TLS 1.3 they check it only after the
+    handshake has ended for the client.
+    """
+
+
+class Connection:
+    """A connected socket, for one task or thread at a time. Its methods raise OSError.
+
+    Attributes:
+        tls: the innermost TLS. It is an `SSLObject` within the TLS of an `https` proxy, which `SSLSocket` cannot wrap.
+        is_reusable: whether the last response has ended, and the server expects another request.
+        receive_into: continues after `receive`: fills the beginning of a buffer, and returns the number of bytes, 0 at
+            the end. It is called for each TLS record, so it leads to the socket without a method in between.
+    """
+
+    def __init__(self, connected: socket.socket) -> None:
+        connected.setblocking(False)
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.tls: ssl.SSLSocket | ssl.SSLObject | None = None
+        self.is_reusable = False
+        self.receive_into: Callable[[memoryview], int] = connected.recv_into
+        self._socket = connected
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # Of TLS within TLS.
+        self._unsent = bytearray()
+        self._has_answered = False
+
+    def start_tls(self, context: ssl.SSLContext, host: str) -> None:
+        """Encrypt all that follows, with a server whose certificate must be for `host`. Call `shake_hands` next."""
+        self._has_answered = False
+        if self.tls is None:
+            self._socket = context.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False)
+            self.tls = self._socket
+            self.receive_into = partial(self._socket.read, _RECORD_BYTES)  # type: ignore[assignment]  # A count.
+        else:
+            self.tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+            self.receive_into = partial(self._receive_within_tls, self.tls)
+
+    def shake_hands(self) -> None:
+        """Continue the TLS handshake, if one is incomplete."""
+        if isinstance(self.tls, ssl.SSLObject):
+            self._within_tls(self.tls.do_handshake)
+            self.send(b"")  # Queues its last message.
+            self._flush()
+        elif self.tls is not None:
+            self.tls.do_handshake()
+
+    def send(self, data: bytes) -> None:
+        """Queue `data`. The next `receive` sends it."""
+        if isinstance(self.tls, ssl.SSLObject):
+            for start in range(0, len(data), 16 << 10):  # A call encrypts one record.
+                self.tls.write(data[start : start + (16 << 10)])
+            data = self._outgoing.read()
+        self._unsent += data
+
+    def receive(self, size_max: int) -> bytes:
+        """The next bytes; none at the end of the connection, unless the server has sent nothing at all."""
+        self._flush()
+        buffer = memoryview(bytearray(size_max))
+        count = self.receive_into(buffer)
+        if not (count or self._has_answered):
+            raise ConnectionResetError("closed before a response")
+        self._has_answered = True
+        return bytes(buffer[:count])
+
+    def _receive_within_tls(self, inner: ssl.SSLObject, buffer: memoryview) -> int:
+        try:
+            data = self._within_tls(lambda: inner.read(min(len(buffer), _RECORD_BYTES)))
+        except ssl.SSLEOFError:  # Many servers close without an alert. `SSLSocket` accepts that too.
+            return 0
+        buffer[: len(data)] = data
+        return len(data)
+
+    def _flush(self) -> None:
+        while self._unsent:
+            try:
+                del self._unsent[: self._socket.send(self._unsent)]
+            except HANG_UPS:  # The server may have said why.
+                self._unsent.clear()
+
+    def _within_tls(self, operation: Callable[[], Result]) -> Result:
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                return operation()
+            self._unsent += self._outgoing.read()
+            self._flush()
+            if data := self._socket.recv(_RECORD_BYTES):
+                self._incoming.write(data)
+            else:
+                self._incoming.write_eof()
+
+    def in_thread(self, operation: Callable[[], Result], seconds: float) -> Result:
+        """Block until `operation` of this connection succeeds. Raises TimeoutError after `seconds`."""
+        until = time.monotonic() + seconds
+        while True:
+            try:
+                return operation()
+            except OSError as error:
+                if not (events := self._events_awaited(error)):
+                    raise
+            if (left := until - time.monotonic()) <= 0 or not self._poll(events, left):
+                raise TimeoutError("timed out")
+
+    async def on_loop(self, operation: Callable[[], Result]) -> Result:
+        """As `in_thread`, for a task, and without a time-out."""
+        await asyncio.sleep(0)  # A fast server must not keep other tasks from running.
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                return operation()
+            except OSError as error:
+                if not (events := self._events_awaited(error)):
+                    raise
+            descriptor, ready, needs_room = self._socket.fileno(), asyncio.Event(), events == select.POLLOUT
+            (loop.add_writer if needs_room else loop.add_reader)(descriptor, ready.set)
+            try:
+                await ready.wait()
+            finally:
+                (loop.remove_writer if needs_room else loop.remove_reader)(descriptor)
+
+    def _events_awaited(self, error: OSError) -> int:
+        """The events of poll(2) after which an operation can be repeated, or 0. Raises TlsHangUp."""
+        if isinstance(error, NOT_YET):
+            is_sending = isinstance(error, BlockingIOError) and self._unsent
+            return select.POLLOUT if is_sending or isinstance(error, ssl.SSLWantWriteError) else select.POLLIN
+        if isinstance(error, HANG_UPS) and self.tls is not None and not self._has_answered and self.tls.cipher():
+            raise TlsHangUp("it begins TLS and then hangs up") from error
+        return 0
+
+    def collect(self, count: int, seconds: float, *, is_drained: bool) -> None:
+        """Sleep until about `count` bytes can be read, the connection has ended, or `seconds` have passed.
+
+        `count` must not exceed the bytes that are still to come. `is_drained`: whether the last read found nothing, so
+        that TLS holds no complete record.
+        """
+        if self.tls is not None:
+            # TLS may have taken a record from the socket already. Within TLS, each end of the inner buffer adds one.
+            count -= _RECORD_BYTES if self.tls is self._socket else 4 * _RECORD_BYTES
+            if count <= 0 and not is_drained:
+                return
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, count))  # See socket(7).
+        self._poll(select.POLLIN, seconds)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+
+    def _poll(self, events: int, seconds: float) -> bool:
+        poll = select.poll()
+        poll.register(self._socket, events)
+        return bool(poll.poll(max(0.0, seconds * 1000)))
+
+    def unread_bytes(self) -> int:
+        """How many bytes wait in the socket; 0 if it is closed. Any thread may call this."""
+        with suppress(OSError, ValueError):
+            return int.from_bytes(fcntl.ioctl(self._socket, termios.FIONREAD, bytes(4)), sys.byteorder)
+        return 0
+
+    def is_quiet(self) -> bool:
+        """Whether the connection is still open, and has no unread data, not even within TLS."""
+        in_outer = isinstance(self._socket, ssl.SSLSocket) and self._socket.pending()
+        in_inner = isinstance(self.tls, ssl.SSLObject) and (self.tls.pending() or self._incoming.pending)
+        return not (in_outer or in_inner or self._poll(select.POLLIN, 0))
+
+    def interrupt(self) -> None:
+        """Wake the thread or task that uses the connection; it sees the end of the data. Any thread may call this."""
+        # Not `SSLSocket.shutdown`: it drops the TLS state, and the thread would take ciphertext for the body.
+        with suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close the connection. No thread or task may be using it."""
+        self._socket.close()

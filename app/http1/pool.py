@@ -1,0 +1,102 @@
+"""Keeps connections between requests, and aborts the requests that use them."""
+
+import threading
+import time
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from app.http1.connection import Connection
+
+IDLE_SECONDS_MAX = 50.0
+"""Shorter than the idle time-outs of other nodes, nginx (75 s) and most load balancers (60 s), so that requests seldom
+meet a closing connection. Older ones are closed at the next request, because their server may be gone for good."""
+
+IDLE_PER_KEY_MAX = 8
+
+
+@dataclass(eq=False, slots=True)
+class _Use:
+    asker: object
+    connection: Connection | None = None
+    is_aborted: bool = False
+
+    def abort(self) -> None:
+        self.is_aborted = True
+        if self.connection is not None:
+            self.connection.interrupt()
+
+
+class Pool:
+    """Connections by a key, which has all that they depend on. It is thread-safe, and never blocks for long."""
+
+    def __init__(self, *, idle_max: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self._idle_max = idle_max
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._idle: dict[Connection, tuple[Hashable, float]] = {}  # With the key and since when; oldest first.
+        self._uses: set[_Use] = set()
+        self._is_closed = False
+
+    def take(self, key: Hashable) -> Connection | None:
+        """The newest idle connection for `key`, if any. Pass it to `using`."""
+        with self._lock:
+            since_min = self._clock() - IDLE_SECONDS_MAX
+            self._drop([one for one, (_, since) in self._idle.items() if since < since_min])
+            for connection in reversed(self._idle_for(key)):
+                # A 408 that the server has sent meanwhile would be mistaken for the next response.
+                if connection.is_quiet():
+                    del self._idle[connection]
+                    return connection
+                self._drop([connection])
+        return None
+
+    @contextmanager
+    def using(self, key: Hashable, connect: Callable[[], Connection], asker: object) -> Iterator[Connection]:
+        """Yield the result of `connect`, and then keep it if it `is_reusable`. `asker` identifies the use for `abort`."""
+        use = _Use(asker)
+        with self._lock:
+            self._uses.add(use)
+        try:
+            connection = connect()
+            with self._lock:
+                use.connection = connection
+                if use.is_aborted or self._is_closed:
+                    use.abort()
+            yield connection
+        finally:
+            self._end(use, key)
+
+    def abort(self, asker: object) -> None:
+        """Wake the threads of `asker`. A server that sends a byte now and then could otherwise hold them for hours."""
+        with self._lock:
+            for use in self._uses:
+                if use.asker is asker:
+                    use.abort()
+
+    def close(self) -> None:
+        """Close the idle connections and abort all uses, also later ones, so that no thread keeps running."""
+        with self._lock:
+            self._is_closed = True
+            self._drop(list(self._idle))
+            for use in self._uses:
+                use.abort()
+
+    def _end(self, use: _Use, key: Hashable) -> None:
+        with self._lock:
+            self._uses.remove(use)
+            if use.connection is None:
+                return
+            if use.is_aborted or not use.connection.is_reusable:
+                use.connection.close()
+                return
+            self._idle[use.connection] = key, self._clock()
+            self._drop(self._idle_for(key)[:-IDLE_PER_KEY_MAX] or list(self._idle)[: -self._idle_max])
+
+    def _idle_for(self, key: Hashable) -> list[Connection]:
+        return [one for one, (its_key, _) in self._idle.items() if its_key == key]
+
+    def _drop(self, connections: list[Connection]) -> None:
+        for connection in connections:
+            del self._idle[connection]
+            connection.close()
