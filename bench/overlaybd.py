@@ -148,6 +148,8 @@ def behind(router: Host, far: Host, hosts: Sequence[Host], round_trip_seconds: f
     """Let `hosts` reach `far` only through `router` and a long link; yields `far` with its address on that link."""
     with far.unplugged(), long_link(router, far, round_trip_seconds) as distant:
         router.inside(lambda: Path("/proc/sys/net/ipv4/ip_forward").write_text("1"))
+        # Where BBR is the default, its pacing would add a third to the direct time. Every kernel has Reno.
+        far.inside(lambda: Path("/proc/sys/net/ipv4/tcp_congestion_control").write_text("reno"))
         for host, gateway in [(distant, ["dev", "long0"]), *((host, ["via", router.address]) for host in hosts)]:
             subprocess.run(host.command("ip", "route", "add", "default", *gateway), check=True, timeout=10)
         yield distant
