@@ -148,7 +148,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The cache on {{ $labels.instance }} is too small"
-          description: "It evicts {{ $value | humanize }} bytes per second, more than it sends. Chunks are evicted before they are used."
+          description: "It evicts {{ $value | humanize }} bytes per second, more than it sends. Chunks are evicted before they are used. If peerd_cache_limit_bytes is below --cache-size, the disk is the limit: free some space."
           runbook_url: docs/operations.md#peerdcachethrashing
 
       - alert: PeerdFiltersRefused

@@ -214,7 +214,7 @@ tests:
           - exp_labels: { severity: warning, job: peerd, instance: ill, zone: x }
             exp_annotations:
               summary: The cache on ill is too small
-              description: "It evicts 10M bytes per second, more than it sends. Chunks are evicted before they are used."
+              description: "It evicts 10M bytes per second, more than it sends. Chunks are evicted before they are used. If peerd_cache_limit_bytes is below --cache-size, the disk is the limit: free some space."
               runbook_url: docs/operations.md#peerdcachethrashing
 
   - name: filters that are refused
