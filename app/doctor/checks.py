@@ -14,6 +14,7 @@ from app.doctor.facts import (
 )
 from app.doctor.finding import Finding, failed, ok, warning
 from app.doctor.mirroring import examine_mirroring
+from app.doctor.overlaybd import check_overlaybd
 
 _CERTIFICATE_DAYS_MIN = 14
 # With less free space, a disk that other programs also write to is practically full.
@@ -25,6 +26,7 @@ def examine(facts: Facts) -> list[Finding]:
     return [
         *(finding for findings in examine_mirroring(facts).values() for finding in findings),
         *([check_endpoint(facts.endpoint)] if facts.endpoint else []),
+        *([check_overlaybd(facts.overlaybd)] if facts.overlaybd else []),
         check_node(facts.node),
         *check_listeners(facts.listeners),
         *([check_certificate(facts.certificate, facts.clock.now)] if facts.certificate else []),

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.containerd.config_toml import ContainerdConfig
+from app.settings import Address
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,17 @@ class EndpointFacts:
     url: str
     error: str | None = None
     other_program: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class OverlaybdFacts:
+    """overlaybd's configuration file, the node's `--http-addr`, and the names and addresses of this machine."""
+
+    file: Path
+    listener: Address
+    content: bytes = b""
+    own_hosts: tuple[str, ...] = ()
+    error: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,3 +172,4 @@ class Facts(MirroringFacts):
     certificate: CertificateFacts | None
     clock: ClockFacts
     disk: DiskFacts
+    overlaybd: OverlaybdFacts | None = None

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -28,8 +29,10 @@ from app.doctor.facts import (
     Facts,
     ListenerFacts,
     NodeFacts,
+    OverlaybdFacts,
 )
 from app.doctor.observe_mirroring import nearest_existing, observe_mirroring
+from app.doctor.overlaybd import USUAL_CONFIG
 from app.doctor.pem import PemUnreadable, read_certificates, read_key
 from app.doctor.trust import client_context, distrust
 from app.errors import PeerdError
@@ -42,10 +45,10 @@ _MEMBERS_MAX = 32
 _TIME_ERROR = 5
 
 
-def observe(settings: Settings, node: Node) -> Facts:
+def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFIG) -> Facts:
     """Collect all facts. Takes seconds if something does not answer. Errors become facts, too."""
     node_facts, status = observe_node(node)
-    url = mirror_url(settings)
+    url, listener = mirror_url(settings), settings.http_addr
     if status is not None:
         # The node may run with other options than these.
         listener = Address.parse(status.node.doors.http)
@@ -62,7 +65,17 @@ def observe(settings: Settings, node: Node) -> Facts:
         certificate=observe_certificate(settings.tls, settings.node_name) if settings.tls else None,
         clock=observe_clock(),
         disk=observe_disk(settings, status),
+        overlaybd=observe_overlaybd(overlaybd_config, listener, settings.advertise_host),
     )
+
+
+def observe_overlaybd(file: Path, listener: Address, advertise_host: str) -> OverlaybdFacts | None:
+    """The configuration of overlaybd. None if the usual file does not exist, as on a machine without overlaybd."""
+    try:
+        return OverlaybdFacts(file, listener, file.read_bytes(), (socket.gethostname(), advertise_host))
+    except OSError as error:
+        is_absent = isinstance(error, FileNotFoundError) and file == USUAL_CONFIG
+        return None if is_absent else OverlaybdFacts(file, listener, error=error.strerror)
 
 
 def observe_endpoint(url: str) -> EndpointFacts:

@@ -14,7 +14,7 @@ from app.settings import Settings, load_settings
 from tests.docs.markdown import Page
 
 CONTAINERD = Page.named("docs/containerd.md")
-HOSTS_TOML, CONFIG_TOML = CONTAINERD.blocks("toml")
+HOSTS_TOML, CONFIG_TOML, STARGZ_PLUGIN_TOML, STARGZ_DAEMON_TOML = CONTAINERD.blocks("toml")
 REGISTRIES_CONF, BUILDKITD_TOML = Page.named("docs/clients.md").blocks("toml")
 # The plugin sections of containerd 1 and 2.
 SECTION_1, SECTION_2 = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
@@ -48,6 +48,14 @@ def test_overlaybd_uses_the_http_address() -> None:
     (block,) = CONTAINERD.blocks("json")
     p2p = json.loads(f"{{{block}}}")["p2pConfig"]
     assert p2p == {"enable": True, "address": f"http://{Settings.model_fields['http_addr'].default}/blobs"}
+
+
+def test_stargz_uses_the_same_folder_and_host_as_containerd() -> None:
+    (ours,), (its,) = (tomllib.loads(text)["plugins"].values() for text in (CONFIG_TOML, STARGZ_PLUGIN_TOML))
+    assert its == ours
+    (mirror,) = tomllib.loads(STARGZ_DAEMON_TOML)["resolver"]["host"]["docker.io"]["mirrors"]
+    host = tomllib.loads(HOSTS_TOML)["host"][f"http://{mirror['host']}"]
+    assert mirror["header"] == {"OCI-Namespace": host["header"]["OCI-Namespace"]}
 
 
 def test_systemd_unit_and_its_configuration(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 import json
 import sys
 from dataclasses import asdict
+from pathlib import Path
 
 import click
 
@@ -13,6 +14,7 @@ from app.client.node import Node
 from app.doctor import Verdict
 from app.doctor.checks import examine
 from app.doctor.observe import observe
+from app.doctor.overlaybd import USUAL_CONFIG
 from app.settings import Settings
 
 _COLOURS = {Verdict.OK: "green", Verdict.WARNING: "yellow", Verdict.FAILED: "red"}
@@ -40,13 +42,20 @@ _COLOURS = {Verdict.OK: "green", Verdict.WARNING: "yellow", Verdict.FAILED: "red
     "cache_dir",
     "cache_size",
 )
+@click.option(
+    "--overlaybd-config",
+    type=click.Path(readable=False, path_type=Path),
+    default=USUAL_CONFIG,
+    show_default=True,
+    help="overlaybd's configuration file; read, never written.",
+)
 @json_option
-def command(*, settings: Settings, node: Node | None, as_json: bool) -> None:
-    """Check containerd and its mirror files, the node, the ports of its peers, its certificate, the clock and the disk.
+def command(*, settings: Settings, node: Node | None, overlaybd_config: Path, as_json: bool) -> None:
+    """Check containerd and its mirror files, overlaybd, the node, its peers' ports, its certificate, the clock and the disk.
 
     Prints a line for each check: ok, warning or failed, with a suggested fix. Exits with 1 if a check failed.
     """
-    findings = examine(observe(settings, node or node_at(settings.http_addr)))
+    findings = examine(observe(settings, node or node_at(settings.http_addr), overlaybd_config))
     if as_json:
         click.echo(json.dumps([asdict(finding) for finding in findings], indent=2))
     else:

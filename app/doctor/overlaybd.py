@@ -1,0 +1,76 @@
+"""Whether overlaybd sends its reads to this node. Pure: `observe` reads the file.
+
+The rules are those of overlaybd's `src/config.h`, `src/image_service.cpp` and `registryfs_v2.cpp`.
+"""
+
+import json
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from app.containerd.hosts_toml import node_url
+from app.doctor.facts import OverlaybdFacts
+from app.doctor.finding import Finding, Verdict, failed, ok
+from app.settings import Address
+
+USUAL_CONFIG = Path("/etc/overlaybd/overlaybd.json")
+
+_SUBJECT = "overlaybd"
+_ADDRESS = re.compile(r"(?:http://)?(?P<host>[^/:]+)(?::(?P<port>[0-9]{1,5}))?/blobs")
+_LOOPBACK = ("127.0.0.1", "::1")
+
+
+def check_overlaybd(facts: OverlaybdFacts) -> Finding:
+    """Whether overlaybd can read its configuration, and has this node as its proxy."""
+    file = facts.file
+    if facts.error is not None:
+        return Finding(
+            _SUBJECT,
+            Verdict.WARNING,
+            f"{file} cannot be read: {facts.error}",
+            "check --overlaybd-config, or run as root",
+        )
+    try:
+        config = _parse(facts.content)
+    except ValueError as error:
+        advice = "save it as plain JSON in UTF-8, without byte-order mark, comments or trailing commas"
+        return failed(_SUBJECT, f"overlaybd cannot start with {file}: {error}", advice)
+    proxy = config.get("p2pConfig")
+    address = proxy.get("address") if isinstance(proxy, dict) else None
+    if not isinstance(proxy, dict) or proxy.get("enable") is not True:
+        verdict, seen = Verdict.WARNING, "p2pConfig is not enabled, so overlaybd does not use peerd"
+    elif not isinstance(address, str) or not _is_this_node(address, facts.listener, facts.own_hosts):
+        verdict, seen = Verdict.FAILED, f"the address {json.dumps(address)} is not this node's"
+    elif not address.startswith("http://") and config.get("registryFsVersion", "v2") == "v2":
+        # overlaybd appends the blob's URL, and takes the host from behind the first `://`: the registry's.
+        verdict = Verdict.FAILED
+        seen = f'the address "{address}" lacks http://, so overlaybd uses neither peerd nor its own cache'
+    else:
+        return ok(_SUBJECT, f"{file} has the proxy {address}")
+    expected = {"enable": True, "address": f"{node_url(facts.listener.host, facts.listener.port)}/blobs"}
+    advice = "replace p2pConfig with this, and restart overlaybd-tcmu:"
+    return Finding(_SUBJECT, verdict, f"in {file}, {seen}", advice, (f'"p2pConfig": {json.dumps(expected)}',))
+
+
+def _parse(content: bytes) -> dict[str, object]:
+    """Parse like RapidJSON with its defaults: strict JSON, any bytes in strings, and the first of repeated keys counts."""
+    text = content.decode(errors="replace")
+    if text.startswith("\ufeff"):
+        raise ValueError("it begins with a byte-order mark")
+    if not text.strip():
+        raise ValueError("it is empty")
+    try:
+        config = json.loads(text, object_pairs_hook=lambda pairs: dict(reversed(pairs)))
+    except json.JSONDecodeError as error:
+        raise ValueError(f"invalid JSON in line {error.lineno}, column {error.colno}") from error
+    return config if isinstance(config, dict) else {}
+
+
+def _is_this_node(address: str, listener: Address, own_hosts: Iterable[str]) -> bool:
+    match = _ADDRESS.fullmatch(address)
+    if match is None or int(match["port"] or 80) != listener.port:
+        return False
+    hosts = {*_LOOPBACK, *own_hosts} if listener.is_wildcard else {listener.host}
+    if hosts & {*_LOOPBACK}:
+        hosts.add("localhost")
+    return match["host"].lower() in {host.lower() for host in hosts}
