@@ -96,10 +96,15 @@ Round = Mapping[str, Result]
 
 @dataclass(frozen=True)
 class Layer:
-    """A blob in the registry, at the request path `path`."""
+    """A blob in the registry."""
 
     data: bytes
-    path: str
+    digest: str
+
+    @property
+    def path(self) -> str:
+        """Its request path."""
+        return f"/v2/bench/blobs/{self.digest}"
 
 
 def main() -> int:
@@ -158,7 +163,7 @@ def behind(router: Host, far: Host, hosts: Sequence[Host], round_trip_seconds: f
 def measure(case: Case, store: BlobStore, nodes: Sequence[HostedNode], seed: str) -> Round:
     """Run one round with a new layer, and delete the layer everywhere."""
     data = made.content(seed, case.trace.size)
-    layer = Layer(data, f"/v2/bench/blobs/{made.digest_of(data)}")
+    layer = Layer(data, made.digest_of(data))
     file = store.files / layer.path.lstrip("/")
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_bytes(data)
@@ -189,7 +194,7 @@ def start(trace: Trace, layer: Layer, store: BlobStore, nodes: Sequence[HostedNo
         players = [stack.enter_context(replay.connected(trace, node.machine, server, target)) for node in nodes]
         sent, began = store.sent_of(layer.path), time.monotonic()
         seconds, received = zip(*threads.map(play, nodes, players), strict=True)
-        complete_seconds = math.nan if is_direct else seconds_until_complete(nodes, began)
+        complete_seconds = math.nan if is_direct else seconds_until_complete(nodes, layer, began)
         for player in players:
             player.compare(layer.data)
     copies = (store.sent_of(layer.path) - sent) / trace.size
@@ -206,10 +211,10 @@ def contents(node: HostedNode) -> list[dict[str, Any]]:
     return list(json.loads(node.ask("/api/v1/contents").body)["contents"])
 
 
-def seconds_until_complete(nodes: Sequence[HostedNode], began: float) -> float:
-    """Wait until each node has all of its only blob; returns the seconds since `began`, or infinity after the goal."""
+def seconds_until_complete(nodes: Sequence[HostedNode], layer: Layer, began: float) -> float:
+    """Wait until each node has the whole layer; returns the seconds since `began`, or infinity after the goal."""
     for node in nodes:
-        while not any(content["whole"] for content in contents(node)):
+        while not any(content["digest"] == layer.digest and content["whole"] for content in contents(node)):
             if time.monotonic() - began > COMPLETE_SECONDS_MAX:
                 return math.inf
             time.sleep(POLL_SECONDS)
