@@ -29,6 +29,7 @@ from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
 from app.fetching.runs import InRuns
+from app.fetching.scattered import Scattered
 from app.hub.hub import Hub, open_hubs
 from app.observability.copies import NAMES, Copies
 from app.observability.metrics import Metrics
@@ -59,6 +60,7 @@ from app.settings import Settings
 from app.swarm.admission import Admission
 from app.swarm.advertiser import Advertiser
 from app.swarm.delegate import NameDelegate, NameRoutes
+from app.swarm.guides import find_guide
 from app.swarm.joining import joined
 from app.swarm.knowledge import Knowledge
 from app.swarm.leases import Leases
@@ -307,8 +309,19 @@ def _core(
         limits=limits,
     )
     proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
-    prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=settings.prefetch)
-    reader = Reader(cache, flights, proofs, prefetcher, replaced)
+    scattered = Scattered(
+        flights,
+        asker,
+        find_guide=None if peers is None else partial(find_guide, peers),
+        tasks=tasks,
+        tally=metrics,
+        limits=limits,
+        on_miss=lambda is_far: prefetcher.missed(is_far),  # noqa: PLW0108 -- each needs the other
+    )
+    prefetcher: Prefetcher = Prefetcher(
+        cache, flights, asker, tasks=tasks, enabled=settings.prefetch, on_end=scattered.end
+    )
+    reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
     parts = (cache, reader, resolver, catalogues, PacedUpstream(upstream, limits))
     sizes, through = KnownSizes(), settings.pull_through
     mode = Mode(settings.consent)

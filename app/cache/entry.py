@@ -20,6 +20,7 @@ import os
 import time
 import weakref
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from app import linux
@@ -39,7 +40,9 @@ from app.cache.layout import (
     write_whole,
 )
 from app.cache.open_file import DataFile, OpenFile, nameless
+from app.cache.parts import Parts
 from app.cache.pins import Pins
+from app.cache.read_order import ReadOrder
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import SourceKind
 
@@ -64,6 +67,7 @@ class Entry(Pins):
     `bits` has bit i set for each cached chunk i.
     `dropped_bytes` counts all bytes that were cached and then dropped.
     `sources` has the sources of chunks that no client has read yet.
+    `parts` has what scattered reads have fetched of missing chunks.
     `begun` has the chunks of which a failed fetch left the beginning.
     `is_shared`: another process reads the data file too, so no holes are punched into it.
     `may_grow`: whether more chunks can be cached. Not after chunks were dropped on a file system without holes.
@@ -97,6 +101,7 @@ class Entry(Pins):
         self.used_at = array.array("d", bytes(8 * meta.chunks))
         self.checked_at = array.array("d", b"\0" * (8 * meta.chunks))
         self.sources: dict[int, SourceKind] = {}
+        self.parts: Parts | None = None
         self.present = self.states.count(PRESENT)
         self.bits = int(self.states[::-1].translate(_AS_BIT) or b"0", 2)
         self.held_bytes = self.present * meta.chunk_size - self._shortfall()
@@ -125,6 +130,11 @@ class Entry(Pins):
         if last < 0 or self.states[last] != PRESENT:
             return 0
         return (last + 1) * self.meta.chunk_size - self.meta.size
+
+    @cached_property
+    def read_order(self) -> ReadOrder:
+        """How clients have read it, also before the last start."""
+        return ReadOrder.load(self.folder, self.meta.size)
 
     @property
     def whole(self) -> bool:

@@ -184,6 +184,7 @@ class Want:
         asked_for: whether another node has asked for the chunk, and relies on this fetch.
         ticks: grows while the fetch waits for a limit, which counts as progress.
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
+        block: if only this range of the chunk is wanted.
     """
 
     awaited: bool
@@ -191,6 +192,7 @@ class Want:
     asked_for: bool = False
     ticks: int = 0
     until: int = 0
+    block: ByteRange | None = None
 
     @property
     def is_urgent(self) -> bool:
@@ -216,6 +218,17 @@ class Asker(Protocol):
 
         `wanted` has bit i set for each such chunk i, and is not 0. `first` is the chunk that the client is reading.
         """
+
+
+class Guide(Protocol):
+    """Another node on which a program has read a blob."""
+
+    @property
+    def order(self) -> Sequence[int]:
+        """The parts of the blob (`app.cache.parts`), in the order in which they were first read."""
+
+    async def fetch(self, parts: Sequence[int]) -> Sequence[memoryview]:
+        """The bytes of each of these parts, checked against the node's checksum. Raises SourceError."""
 
 
 @dataclass(frozen=True, slots=True)

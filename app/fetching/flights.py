@@ -14,6 +14,7 @@ import time
 import weakref
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import closing
 from typing import Protocol
 
 from app.cache.chunk_cache import ChunkCache
@@ -31,6 +32,7 @@ from app.errors import (
     RangesUnsupported,
     SourceError,
     SourceLied,
+    SourceUnavailable,
     Unobtainable,
     UpstreamError,
     anew,
@@ -314,8 +316,10 @@ class Flights:
             await stream.reach(fill)
             return
         try:
+            if is_upstream:
+                await self._fetch_around_parts(offer, content, fill)
             if fill.missing_bytes:
-                await self._fetch_run(offer, content, fill)
+                await self._fetch_run(offer, content, fill, fill.remaining())
             if not fill.done:
                 self._land(content, fill, fill.sink(offer))
         except RangesUnsupported:
@@ -325,21 +329,33 @@ class Flights:
             log.warning("%s: %s: %s", offer.name, content.key, error)
             raise
 
-    async def _fetch_run(self, offer: Offer, content: Content, first: Fill) -> None:
-        start, began = first.position, self._cache.clock()
+    async def _fetch_around_parts(self, offer: Offer, content: Content, fill: Fill) -> None:
+        """Fill a chunk up to the last part of it that this node has, so that upstream does not send those again."""
+        parts = fill.entry.parts
+        for part in parts.within(fill.remaining()) if parts is not None and fill.missing_bytes else ():
+            if fill.position < part.offset:
+                await self._fetch_run(offer, content, fill, ByteRange(fill.position, part.offset))
+            if fill.position != part.offset:
+                raise SourceUnavailable(f"ended before byte {part.offset}")
+            with closing(fill.sink(offer)) as sink:
+                await asyncio.to_thread(sink.write, part.read())
+
+    async def _fetch_run(self, offer: Offer, content: Content, first: Fill, span: ByteRange) -> None:
+        began = self._cache.clock()
         run = runs.Run(
             first,
             offer,
+            span,
             claim=lambda: self._claim_run(content, first),
             land=lambda fill, sink: self._land(content, fill, sink),
             give_back=self._give_back,
         )
         try:
-            await offer.fetch(first.remaining(), run)
+            await offer.fetch(span, run)
             self._tally.source_answered(offer.kind, run.received, self._cache.clock() - began)
         finally:
             run.stop()
-            self._came_in(content, offer.kind, start, run.received)
+            self.count_received(content, offer.kind, span.start, run.received)
             if run.is_corrupt:
                 self._tally.was_corrupt(offer.kind)
             if offer.kind is SourceKind.UPSTREAM:  # `Peers` charges what nodes send: only it sees hedged requests.
@@ -355,7 +371,8 @@ class Flights:
         added: list[Fill] = []
         for index in range(first.index + 1, stop):
             is_known = entry.has(index) or (entry, index) in self._fills or (entry, index) in self._aside
-            if is_known or index in entry.begun or _is_lost(entry, index):
+            is_begun = index in entry.begun or (entry.parts is not None and any(entry.parts.within(entry.span(index))))
+            if is_known or is_begun or _is_lost(entry, index):
                 break
             added.append(self._begin(content, entry, index, Want(awaited=False)))
         return added
@@ -380,7 +397,7 @@ class Flights:
             max(1, self._cache.chunks_ahead(runs.AT_ONCE * runs.CHUNKS_MAX) // runs.AT_ONCE),
         )
 
-    def _came_in(self, content: Content, kind: SourceKind, start: int, count: int) -> None:
+    def count_received(self, content: Content, kind: SourceKind, start: int, count: int) -> None:
         """Count the bytes that one source sent, from `start` on."""
         self._tally.came_in(kind, count)
         if kind is SourceKind.UPSTREAM and count:
@@ -435,7 +452,7 @@ class Flights:
             ahead=self._cache.chunks_ahead(AHEAD_CHUNKS),
             claim=lambda stream, index: self._claim(content, stream, index),
             land=lambda fill, sink: self._land_from_stream(content, fill, sink),
-            received=lambda kind, start, count: self._came_in(content, kind, start, count),
+            received=lambda kind, start, count: self.count_received(content, kind, start, count),
         )
         stream.want(fill.index)
         streams.append(stream)

@@ -8,11 +8,16 @@ chunk cannot be obtained, or when nobody has read the file for a while.
 If a client reads the whole file and no other node fetches it, it is fetched in runs, in the client's order. Otherwise
 the `Asker` chooses single chunks: nodes need different ones to exchange, and a client that reads here and there must
 not wait for the end of a run.
+
+Scattered reads own the link: after each of their misses, prefetching pauses for all files (`Pause`).
 """
 
 import asyncio
 import logging
+import math
 import weakref
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 
 from app.cache.chunk_cache import ChunkCache
@@ -52,6 +57,48 @@ def busy_seconds(put_back: int) -> float:
     return min(BUSY_SECONDS * (1 << min(put_back, 10)), BUSY_SECONDS_MAX)
 
 
+QUIET_SECONDS = 0.25
+"""After a miss, one more chunk may be prefetched at a time for each such time without another miss."""
+
+TRICKLE_SECONDS = 1.0
+"""If misses never end, one chunk is prefetched in this time."""
+
+FAR_CHUNKS = 3
+"""How many chunks are prefetched at a time despite misses, if these wait for a distant source and not for the link."""
+
+LOOK_SECONDS = 0.05
+
+
+class Pause:
+    """Decides when prefetching may use the link again after a miss. It does no I/O; times are of one clock."""
+
+    def __init__(self) -> None:
+        self._missed_at = self._began_at = -math.inf
+        self._spare = self._running = 0
+
+    def missed(self, now: float, *, is_far: bool) -> None:
+        """A scattered read needs the link."""
+        if now - self._missed_at > TRICKLE_SECONDS:
+            self._began_at = now
+        self._missed_at, self._spare = now, FAR_CHUNKS if is_far else 0
+
+    def may_begin(self, now: float) -> bool:
+        """Whether another chunk may be prefetched now."""
+        if not self._running and now - self._began_at >= TRICKLE_SECONDS:
+            return True
+        return self._running + 1 <= self._spare + (now - self._missed_at) / QUIET_SECONDS
+
+    @contextmanager
+    def running(self, now: float) -> Iterator[None]:
+        """Prefetch a chunk within this block."""
+        self._began_at = now
+        self._running += 1
+        try:
+            yield
+        finally:
+            self._running -= 1
+
+
 @dataclass(slots=True)
 class _Plan:
     """The prefetching of one file.
@@ -59,18 +106,31 @@ class _Plan:
     Attributes:
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
+        scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
         in_runs: a bit set of the chunks that runs in flight are meant to have. A run takes them only when it has a source.
     """
 
     first: int
     whole: bool
+    scanned: int
     in_runs: int = 0
 
 
 class Prefetcher:
-    """Runs a limited number of fetches in the background."""
+    """Runs a limited number of fetches in the background. `on_end` is called when those of a file have ended."""
 
-    def __init__(self, cache: ChunkCache, flights: Flights, asker: Asker, *, tasks: Tasks, enabled: bool) -> None:
+    def __init__(
+        self,
+        cache: ChunkCache,
+        flights: Flights,
+        asker: Asker,
+        *,
+        tasks: Tasks,
+        enabled: bool,
+        on_end: Callable[[Entry], None] = lambda _entry: None,
+    ) -> None:
+        self._on_end = on_end
+        self._pause = Pause()
         self._cache = cache
         self._flights = flights
         self._asker = asker
@@ -81,13 +141,23 @@ class Prefetcher:
         self._under_way: dict[Entry, _Plan] = {}
         self._stopped_at: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
 
-    def read(self, content: Content, entry: Entry, first: int, *, whole: bool) -> bool:
-        """A client reads `entry` from chunk `first` on, up to its end if `whole`.
+    def missed(self, is_far: bool) -> None:
+        """See `Pause.missed`."""
+        self._pause.missed(asyncio.get_running_loop().time(), is_far=is_far)
+
+    def is_running(self, entry: Entry) -> bool:
+        """Whether the entry is being prefetched for clients that read only some of it."""
+        plan = self._under_way.get(entry)
+        return plan is not None and not plan.whole
+
+    def read(self, content: Content, entry: Entry, first: int, *, whole: bool, streak: int = 0) -> bool:
+        """A client reads `entry` from chunk `first` on, up to its end if `whole`. See `ReadOrder.note` for `streak`.
 
         Returns whether the entry is being prefetched.
         """
+        scanned = streak // entry.meta.chunk_size
         if (plan := self._under_way.get(entry)) is not None:
-            plan.first, plan.whole = first, plan.whole or whole
+            plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
             return True
         if not (self._enabled or whole) or not self._fits(entry) or entry.whole or entry.folder is None:
             return False
@@ -96,7 +166,7 @@ class Prefetcher:
         stopped_at = self._stopped_at.get(entry)
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
             return False
-        self._under_way[entry] = _Plan(first, whole)
+        self._under_way[entry] = _Plan(first, whole, scanned)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -104,23 +174,34 @@ class Prefetcher:
         self._begun += 1
         try:
             async with asyncio.TaskGroup() as workers:
-                for _ in range(CHUNKS_AT_ONCE):
-                    workers.create_task(self._work(content, entry, self._begun))
+                for worker in range(CHUNKS_AT_ONCE):
+                    workers.create_task(self._work(content, entry, self._begun, worker))
         finally:
             del self._under_way[entry]
+            self._on_end(entry)
 
-    async def _work(self, content: Content, entry: Entry, begun: int) -> None:
+    async def _turn(self, entry: Entry, worker: int) -> AbstractContextManager[None]:
+        """Wait until this worker may fetch a chunk, within the returned block, or until there is nothing left to do."""
+        plan, clock = self._under_way[entry], asyncio.get_running_loop().time
+        while not (plan.whole or worker < plan.scanned or entry.whole) and self._is_wanted(entry):
+            if self._pause.may_begin(clock()):
+                return self._pause.running(clock())
+            await asyncio.sleep(LOOK_SECONDS)
+        return nullcontext()
+
+    async def _work(self, content: Content, entry: Entry, begun: int, worker: int) -> None:
         every = (1 << entry.meta.chunks) - 1
         put_back, dropped = 0, entry.dropped_bytes
         while True:
-            async with self._slots.one(begun):
-                wanted = every & ~(entry.bits | self._flights.pending(entry))
-                if not wanted or not self._is_wanted(entry):
-                    return
-                if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.
-                    self._stopped_at[entry] = self._cache.clock()
-                    return
-                fill = await self._fetch_next(content, entry, wanted)
+            with await self._turn(entry, worker):
+                async with self._slots.one(begun):
+                    wanted = every & ~(entry.bits | self._flights.pending(entry))
+                    if not wanted or not self._is_wanted(entry):
+                        return
+                    if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.
+                        self._stopped_at[entry] = self._cache.clock()
+                        return
+                    fill = await self._fetch_next(content, entry, wanted)
             if isinstance(fill.error, NotNow) and not isinstance(fill.error, Unwatched):
                 await asyncio.sleep(busy_seconds(put_back))
                 put_back += 1

@@ -40,7 +40,7 @@ def next_length(chunks: int, seconds: float) -> int:
 class Run(RunSink):
     """Divides the bytes of one offer among the fills of consecutive chunks, and checks each chunk at its last byte.
 
-    `claim` begins the fills after `first` that may be added. `land` caches a chunk that was checked. `give_back` ends
+    `span` is what is wanted of the first chunk. `claim` begins the fills after `first` that may be added. `land` caches a chunk that was checked. `give_back` ends
     an added fill that was not completed. All three are called on the event loop.
 
     Attributes:
@@ -54,6 +54,7 @@ class Run(RunSink):
         self,
         first: Fill,
         offer: Offer,
+        span: ByteRange,
         *,
         claim: Callable[[], list[Fill]],
         land: Callable[[Fill, FillSink], None],
@@ -67,8 +68,8 @@ class Run(RunSink):
         self._land = land
         self._give_back = give_back
         self._loop = asyncio.get_running_loop()
-        self._start = first.position
-        self._parts = [(first, first.sink(offer))]
+        self._span = span
+        self._fills = [(first, first.sink(offer))]
         self._checksums = self._landed = 0
         self._lock = threading.Lock()
         self._is_closed = False
@@ -78,20 +79,21 @@ class Run(RunSink):
     def extend(self) -> range:
         """See `RunSink`."""
         self.extended_at = time.monotonic()
-        self._parts += [(fill, fill.sink(self._offer)) for fill in self._claim()]
-        return range(self._parts[0][0].index + 1, self._parts[-1][0].index + 1)
+        if self._span.stop == self._fills[0][0].span.stop:
+            self._fills += [(fill, fill.sink(self._offer)) for fill in self._claim()]
+        return range(self._fills[0][0].index + 1, self._fills[-1][0].index + 1)
 
     def shorten(self, added: int) -> None:
         """See `RunSink`."""
         self.extended_at = time.monotonic()
-        self._parts, surplus = self._parts[: 1 + added], self._parts[1 + added :]
+        self._fills, surplus = self._fills[: 1 + added], self._fills[1 + added :]
         for fill, _ in surplus:
             self._give_back(fill)
 
     @property
     def span(self) -> ByteRange:
         """See `RunSink`."""
-        return ByteRange(self._start, self._parts[-1][0].span.stop)
+        return ByteRange(self._span.start, self._fills[-1][0].span.stop) if len(self._fills) > 1 else self._span
 
     def stop(self) -> None:
         """Accept no more bytes."""
@@ -101,7 +103,7 @@ class Run(RunSink):
     def settle(self) -> None:
         """After `stop`: cache the complete chunks, and give the others back, except the first."""
         self._land_completed()
-        for place, (fill, sink) in enumerate(self._parts):
+        for place, (fill, sink) in enumerate(self._fills):
             sink.close()
             if place and not fill.done:
                 self._give_back(fill)
@@ -110,13 +112,15 @@ class Run(RunSink):
         while self._landed < self.completed:
             self._landed += 1
             with contextlib.suppress(SourceLied):  # The blob was verified since the check, with another chunk here.
-                self._land(*self._parts[self._landed - 1])
+                self._land(*self._fills[self._landed - 1])
 
     # Called by the thread of the offer
 
     def expect_checksum(self, checksum: bytes) -> None:
-        """Set the checksum of the next chunk that has none."""
-        self._parts[self._checksums][1].expect_checksum(checksum)
+        """Set the checksum of the next chunk that has none. Raises SourceLied if all have one."""
+        if self._checksums == len(self._fills):
+            raise SourceLied("named more checksums than chunks were requested")
+        self._fills[self._checksums][1].expect_checksum(checksum)
         self._checksums += 1
 
     def write(self, data: bytes | memoryview) -> None:
@@ -128,14 +132,14 @@ class Run(RunSink):
             if self.is_corrupt:
                 raise SourceUnavailable("an earlier chunk of the run was wrong")
             while rest:
-                rest = self._write_part(rest)
+                rest = self._write_chunk(rest)
 
-    def _write_part(self, data: memoryview) -> memoryview:
+    def _write_chunk(self, data: memoryview) -> memoryview:
         """Write to the current chunk, and return the bytes that belong to later ones."""
-        if self.completed == len(self._parts):
+        if self.completed == len(self._fills):
             raise SourceLied("sent more than the requested bytes")
-        fill, sink = self._parts[self.completed]
-        is_last = self.completed == len(self._parts) - 1
+        fill, sink = self._fills[self.completed]
+        is_last = self.completed == len(self._fills) - 1
         count = len(data) if is_last else min(len(data), fill.missing_bytes)  # The last fill refuses too many.
         sink.write(data[:count])
         self.received += count

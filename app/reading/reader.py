@@ -7,7 +7,9 @@ incomplete response never ends as if it were complete: for content with a digest
 whole has been verified.
 """
 
+import asyncio
 import logging
+import weakref
 from collections.abc import AsyncGenerator
 from typing import Self
 
@@ -15,6 +17,7 @@ from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import PRESENT, Meta
 from app.cache.open_file import Slice
+from app.cache.read_order import SCATTERED_BYTES_MAX
 from app.content.byte_range import ByteRange
 from app.content.source import Content
 from app.errors import DigestMismatch
@@ -22,11 +25,15 @@ from app.fetching.flights import Flights
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
+from app.fetching.scattered import CHUNKS_WITHOUT_PARTS, Scattered
 
 log = logging.getLogger(__name__)
 
 AHEAD_CHUNKS = 4
 """How many chunks or runs are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
+
+SAVE_SECONDS = 5.0
+"""How long after it has changed the order of a blob's reads is stored."""
 
 RUN_CHUNKS = 64
 """How many chunks one slice has at most. A slow client keeps all of them from being evicted."""
@@ -66,18 +73,22 @@ class Reading:
         chunk_size = entry.meta.chunk_size
         stop_chunk = wanted.chunks(chunk_size).stop
         held_back, disagreements = self._held_back(wanted), entry.disagreements
+        streak = reader.note_read(entry, wanted.start, wanted.stop)
         filling = reader.prefetcher.read(
-            content, entry, wanted.start // chunk_size, whole=_wants_the_rest(wanted, entry.meta)
+            content, entry, wanted.start // chunk_size, whole=_wants_the_rest(wanted, entry.meta), streak=streak
         )
+        is_scattered = streak <= SCATTERED_BYTES_MAX and held_back is None
         ahead = 1 if filling else reader.cache.chunks_ahead(AHEAD_CHUNKS)
         position = wanted.start
         while position < wanted.stop:
             index = position // chunk_size
             if held_back is not None and index >= held_back:
-                await reader.proofs.prove(content, entry)
-                if entry.disagreements != disagreements:
-                    raise DigestMismatch(f"a chunk of {content.key} changed while a client was reading")
+                await self._prove(disagreements)
                 held_back = None
+            if is_scattered and (part := await self._part(index, ByteRange(position, wanted.stop))) is not None:
+                yield part
+                position += part.count
+                continue
             self._look_ahead(index, ahead, stop_chunk)
             if await reader.cache.check(entry, index):
                 # At least the chunk that was just checked, even if its check expires before `run` looks at it.
@@ -105,6 +116,19 @@ class Reading:
                     else:
                         fill = reader.flights.again(content, fill)
                 entry.touch(index, index + 1, reader.cache.clock())
+
+    async def _prove(self, disagreements: int) -> None:
+        """Verify the whole, and that no chunk was replaced since the entry had this number of `disagreements`."""
+        await self._reader.proofs.prove(self.content, self.entry)
+        if self.entry.disagreements != disagreements:
+            raise DigestMismatch(f"a chunk of {self.content.key} changed while a client was reading")
+
+    async def _part(self, index: int, rest: ByteRange) -> Slice | None:
+        """What a scattered read needs of chunk `index`, if that is missing and its parts come sooner."""
+        if self.entry.has(index) or not self._reader.prefetcher.is_running(self.entry):
+            return None
+        span = ByteRange(rest.start, min(rest.stop, self.entry.span(index).stop))
+        return await self._reader.scattered.read(self.content, self.entry, span)
 
     def _held_back(self, wanted: ByteRange) -> int | None:
         """The first chunk to hold back until the whole is verified, or None.
@@ -136,24 +160,41 @@ class Reader:
     """Opens blobs and files for reading."""
 
     def __init__(
-        self, cache: ChunkCache, flights: Flights, proofs: Proofs, prefetcher: Prefetcher, replaced: Replaced
+        self,
+        cache: ChunkCache,
+        flights: Flights,
+        proofs: Proofs,
+        prefetcher: Prefetcher,
+        scattered: Scattered,
+        replaced: Replaced,
     ) -> None:
         self.cache = cache
         self.flights = flights
         self.proofs = proofs
         self.prefetcher = prefetcher
+        self.scattered = scattered
         self.replaced = replaced
 
     def reading(self, content: Content, entry: Entry) -> Reading:
         """Read content within a `with` block, which keeps its entry from being removed."""
         return Reading(self, content, entry)
 
+    def note_read(self, entry: Entry, start: int, stop: int) -> int:
+        """Record a client's read in the blob's order, and return its streak (`ReadOrder.note`)."""
+        if entry.meta.chunks <= CHUNKS_WITHOUT_PARTS:
+            return entry.meta.size + SCATTERED_BYTES_MAX
+        order = entry.read_order
+        was_saved, streak = order.is_saved, order.note(start, stop)
+        if was_saved and not order.is_saved:
+            asyncio.get_running_loop().call_later(SAVE_SECONDS, _save_order, weakref.ref(entry))
+        return streak
+
     def was_left(self, entry: Entry) -> None:
         """A client has finished reading."""
         entry.readers -= 1
         entry.last_read = self.cache.clock()
         # Clients can receive a chunk before it is cached, so an entry with a fetch in progress is not empty.
-        is_empty = not entry.present and entry.meta.size and not self.flights.pending(entry)
+        is_empty = entry.meta.size and not (entry.present or entry.parts or self.flights.pending(entry))
         if not entry.readers and (is_empty or not (entry.may_grow or entry.whole)):
             self.cache.forget(entry)
         self.cache.make_room(0)  # Chunks that were pinned by the client can be evicted now.
@@ -166,8 +207,8 @@ class Reader:
         """Whether the cache has this entry under its key, and upstream is not known to have replaced this version."""
         return self.cache.get(entry.meta.key) is entry and entry.meta.key not in self.replaced
 
-    def hold(self, content: Content | None, entry: Entry, start: int, stop: int) -> range | None:
-        """Pin the chunks that contain these bytes, and return them, until `release`.
+    def hold(self, content: Content | None, entry: Entry, start: int, stop: int) -> Slice | None:
+        """Return these bytes, and pin their chunks until `release`.
 
         None if something must be fetched, checked or verified first, or the chunks came from different sources. `entry`
         must be current (`is_current`). `content` is used to prefetch the rest for the client; None if nothing may be
@@ -177,16 +218,25 @@ class Reader:
         first, end = start // meta.chunk_size, (stop - 1) // meta.chunk_size + 1
         if stop == meta.size and meta.digest is not None and not meta.verified:
             return None  # `Reading` holds the end back until the whole is verified.
-        if self.run(entry, first, end) != end:
+        if self.run(entry, first, end) == end:
+            held: Slice | None = Slice(entry.file(), start, stop - start, entry.origin(first))
+        else:
+            held = None if entry.parts is None else entry.parts.read(ByteRange(start, stop))
+        if held is None:
             return None
+        streak = self.note_read(entry, start, stop)
         if content is not None and entry.present != len(entry.states):
-            self.prefetcher.read(content, entry, first, whole=_wants_the_rest(ByteRange(start, stop), meta))
+            whole = _wants_the_rest(ByteRange(start, stop), meta)
+            self.prefetcher.read(content, entry, first, whole=whole, streak=streak)
         entry.pin(first, end)
         entry.readers += 1
-        return range(first, end)
+        return held
 
-    def release(self, entry: Entry, chunks: range) -> None:
+    def release(self, entry: Entry, held: Slice, *, is_unreadable: bool = False) -> None:
         """Allow eviction again, after the bytes were sent or the response was aborted."""
+        chunks = ByteRange(held.offset, held.offset + held.count).chunks(entry.meta.chunk_size)
+        if is_unreadable:
+            entry.distrust(chunks.start, chunks.stop)
         entry.unpin(chunks.start, chunks.stop)
         entry.touch(chunks.start, chunks.stop, self.cache.clock())
         self.was_left(entry)
@@ -205,6 +255,15 @@ class Reader:
         ):
             index += 1
         return index
+
+
+def _save_order(reference: "weakref.ref[Entry]") -> None:
+    entry = reference()
+    if entry is not None and entry.folder is not None:
+        try:
+            entry.read_order.save(entry.folder)
+        except OSError as error:
+            log.debug("the order of the reads of %s was not stored: %s", entry.meta.key, error)
 
 
 def _wants_the_rest(wanted: ByteRange, meta: Meta) -> bool:

@@ -22,7 +22,7 @@ from fastapi import Request
 from starlette.responses import Response
 
 from app.cache.entry import Entry
-from app.cache.open_file import OpenFile, Slice
+from app.cache.open_file import OpenFile
 from app.ending import Ending
 from app.errors import PeerdError
 from app.observability.metrics import Metrics
@@ -182,10 +182,10 @@ class Shortcut:
     async def _send_cached(self, plan: _Plan, first: int, last: int, status: int, scope: Any, send: Send) -> int | None:
         """Send these bytes and return `status` if they are cached. Raises ClientLeft, BodyBrokenOff."""
         entry, count = plan.entry, last + 1 - first
-        chunks = self._reader.hold(None if plan.content is None else plan.content.found.content, entry, first, last + 1)
-        if chunks is None:
+        held = self._reader.hold(None if plan.content is None else plan.content.found.content, entry, first, last + 1)
+        if held is None:
             return None
-        kind = entry.origin(chunks.start)
+        kind, is_unreadable = held.kind, False
         headers = [*plan.headers, (b"content-length", b"%d" % count), (b"cache-status", _CACHE_STATUS[kind])]
         if status == 206:
             headers.append((b"content-range", b"bytes %d-%d/%d" % (first, last, entry.meta.size)))
@@ -199,15 +199,14 @@ class Shortcut:
         ending = Ending.WHOLE
         try:
             await send({"type": "http.response.start", "status": status, "headers": headers})
-            await send_slice(Slice(plan.file, first, count, kind), send, partial(self._transfers.sent, transfer, kind))
+            await send_slice(held, send, partial(self._transfers.sent, transfer, kind))
             await send({"type": "http.response.body"})
         except BaseException as error:
             ending = Ending.by(error)
-            if isinstance(error, BodyBrokenOff):  # The disk may be unable to read the chunks.
-                entry.distrust(chunks.start, chunks.stop)
+            is_unreadable = isinstance(error, BodyBrokenOff)
             raise
         finally:
-            self._reader.release(entry, chunks)
+            self._reader.release(entry, held, is_unreadable=is_unreadable)
             self._transfers.end(transfer, ending)
         return status
 

@@ -171,6 +171,7 @@ class Question:
     """Finds the sources for one chunk. `next` returns the next step; `answered` takes the answer to it.
 
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not asked either.
+    Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more than a second copy.
     """
 
     view: ClusterView
@@ -179,6 +180,7 @@ class Question:
     rng: random.Random
     awaited: Callable[[], bool]
     upstream_allowed: bool = True
+    is_thorough: bool = True
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
@@ -311,6 +313,8 @@ class Question:
                     return step
         if turn is not None:
             return None if turn.member in self._asked else self._ask(turn.member, turn.role)
+        if not self.is_thorough:
+            return None
         return self._next_holder(self._former_homes, _Stage.LAST) or self._next_holder(view.near_holders, _Stage.LAST)
 
     def _turn(self) -> "_Turn | None":

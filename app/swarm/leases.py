@@ -7,6 +7,8 @@ reports this and gets the next lease.
 The home over all zones is also the home of its own zone. It grants two leases: one for all zones, whose holder asks upstream, and one for
 its own zone. If the holder of the first is in another zone, the holder of the second downloads the chunk from there. So a chunk is also
 transferred into this zone only once.
+
+A block of a chunk, which a scattered read needs, has a lease of its own at the same home, unless a node has the chunk's lease.
 """
 
 from collections import OrderedDict
@@ -69,7 +71,21 @@ class Leases:
         lease.of_all = asker
         return Granted()
 
+    def ask_for_block(
+        self, content: str, chunk_start: int, start: int, asker: str, *, same_zone: bool, without: Collection[str] = ()
+    ) -> Granted | HeldBy:
+        """Like `ask`, for the block at `start` of the chunk at `chunk_start`."""
+        lease_holder = self.lease_holder(content, chunk_start)
+        if lease_holder is not None and lease_holder != asker and lease_holder not in without:
+            return HeldBy(lease_holder)
+        return self.ask(of_blocks(content), start, asker, same_zone=same_zone, without=without)
+
     def lease_holder(self, content: str, start: int) -> str | None:
         """Return the lease holder, preferably the one in this node's zone."""
         lease = self._leases.get((content, start))
         return None if lease is None else lease.of_zone or lease.of_all
+
+
+def of_blocks(content: str) -> str:
+    """Return the name under which the leases for a blob's blocks are kept."""
+    return f"{content} blocks"

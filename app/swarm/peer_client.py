@@ -130,9 +130,9 @@ class PeerClient:
         chunk: ByteRange,
         span: ByteRange,
         sink: ChunkSink,
-        lease_without: frozenset[str] | None = None,
+        lease: Mapping[str, object] | None = None,
     ) -> NodeStatus:
-        """Write `span` to `sink`. With `lease_without`, ask the node as the chunk's home.
+        """Write `span` to `sink`. With a `lease` document, ask the node as the chunk's home.
 
         `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its checksum covers the
         whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
@@ -143,9 +143,8 @@ class PeerClient:
         if span.stop > chunk.stop:
             headers[protocol.RUN_HEADER] = str(span.stop)
         path, body = protocol.content_path(key), None
-        if lease_without is not None:
-            path = protocol.lease_path(key)
-            body = json.dumps({"without": sorted(lease_without)}).encode()
+        if lease is not None:
+            path, body = protocol.lease_path(key), json.dumps(lease).encode()
         with self._answer(member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
             run = sent.span if response.status == 206 and sent is not None else None

@@ -9,6 +9,7 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from starlette.requests import Request
@@ -17,7 +18,7 @@ from starlette.routing import Route, Router
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
-from app.cache.hashing import hash_of
+from app.cache.hashing import checksum_of, hash_of
 from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
@@ -34,6 +35,7 @@ from app.server.messages import BodyBrokenOff, send_slice
 from app.swarm import protocol
 from app.swarm.admission import Admission
 from app.swarm.asking import COMING_SECONDS
+from app.swarm.guides import GuideRoutes
 from app.swarm.knowledge import write_bits
 from app.swarm.leases import Granted, HeldBy, Leases
 
@@ -104,6 +106,7 @@ class PeerListener:
             routes=[
                 Route("/contents/{key}/stat", self._get_stat),
                 Route("/names/{identity}", self._get_name),
+                *GuideRoutes(cache, self._entry, admission, threads, self._count).routes,
                 *more,
             ]
         )
@@ -159,9 +162,29 @@ class PeerListener:
             return Response(status_code=404)
         if span.stop > entry.meta.size:
             return Response(status_code=416)
-        if not _has(entry, span) and self._is_fetching(entry, span):
-            return self._decline(202, entry, span.start)
-        return await self._answer(asker, entry, span, until)
+        return await self._if_here(asker, entry, span, until) or self._decline(404, entry, span.start)
+
+    async def _if_here(self, asker: str, entry: Entry, span: ByteRange, until: int) -> "Response | _ChunkAnswer | None":
+        """Answer if this node has the bytes or is fetching them."""
+        if _has(entry, span):
+            return await self._answer(asker, entry, span, until)
+        parts = entry.parts
+        if parts is not None and parts.is_coming(span):
+            # A block takes so little time that the other node would lose most of it in its pause before asking again.
+            await parts.arrival(span, COMING_SECONDS)
+            if (block := parts.slice(span)) is not None:
+                return self._answer_with_block(asker, entry, block)
+            if parts.is_coming(span):
+                return self._decline(202, entry, span.start)
+        return self._decline(202, entry, span.start) if self._is_fetching(entry, span) else None
+
+    def _answer_with_block(self, asker: str, entry: Entry, block: Slice) -> "Response | _ChunkAnswer":
+        name, span = common_name(entry.meta.key.text), ByteRange(block.offset, block.offset + block.count)
+        chunks, checksum = span.chunks(entry.meta.chunk_size), checksum_of(block.read())
+        if not self._admission.admit(name, chunks.start, block.count):
+            return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
+        entry.pin(chunks.start, chunks.stop)
+        return _ChunkAnswer(self, entry, chunks, block, self._headers(entry, span, [checksum]), asker)
 
     async def _entry_with(self, key: str, span: ByteRange) -> Entry | None:
         """Return the cached entry, or containerd's blob if the entry lacks `span`. Raises TimeoutError while that blob is being hashed."""
@@ -178,24 +201,28 @@ class PeerListener:
         """Handle a request to this node as the chunk's home: send the chunk, grant a lease, or name the lease holder."""
         span = _one_range(range_)
         try:
-            without = parsed(await protocol.read_body(body))["without"]
+            document = parsed(await protocol.read_body(body))
+            without, chunk_start = document["without"], document.get("chunk")
         except (ValueError, KeyError, TypeError) as error:
             return Response(f"invalid lease request: {error!r}", 400)
         if span is None:
             return Response(status_code=416)
-        if not isinstance(without, list):
+        if not isinstance(without, list) or not isinstance(chunk_start, int | None):
             return Response(status_code=400)
         try:
             entry = await self._entry_with(key, span)
         except TimeoutError:
             return self._decline(503, None, span.start, hashed=key)
-        if entry is not None and span.stop <= entry.meta.size:
-            if _has(entry, span):
-                return await self._answer(asker, entry, span, until)
-            if self._is_fetching(entry, span):
-                return self._decline(202, entry, span.start)
-        match self._leases.ask(
-            common_name(key),
+        is_inside = entry is not None and span.stop <= entry.meta.size
+        if entry is not None and is_inside and (answer := await self._if_here(asker, entry, span, until)) is not None:
+            return answer
+        name = common_name(key)
+        ask = (
+            partial(self._leases.ask, name)
+            if chunk_start is None
+            else partial(self._leases.ask_for_block, name, chunk_start)
+        )
+        match ask(
             span.start,
             asker,
             same_zone=self._zone_of(asker) == self._zone,
@@ -251,16 +278,19 @@ class PeerListener:
             return self._decline(404, entry, span.start)
         if len(checksums) > 1:
             span = ByteRange(span.start, entry.span(chunks.start + len(checksums) - 1).stop)
+        part = Slice(file, span.start, len(span), SourceKind.CACHE)
+        return _ChunkAnswer(self, entry, pinned, part, self._headers(entry, span, checksums), asker)
+
+    def _headers(self, entry: Entry, span: ByteRange, checksums: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
         headers = {
             "Content-Type": "application/octet-stream",
             "Content-Length": str(len(span)),
             "Content-Range": str(ContentRange(span, entry.meta.size)),
             protocol.CHECKSUM_HEADER: ",".join(checksum.hex() for checksum in checksums),
-            protocol.CHUNKS_HEADER: write_bits(entry.bits, entry.meta.chunks, chunks.start),
+            protocol.CHUNKS_HEADER: write_bits(entry.bits, entry.meta.chunks, span.start // entry.meta.chunk_size),
             protocol.UPLOADS_HEADER: str(self._admission.under_way),
         }
-        lines = [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
-        return _ChunkAnswer(self, entry, pinned, Slice(file, span.start, len(span), SourceKind.CACHE), lines, asker)
+        return [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
 
     async def _admit_more(self, entry: Entry, chunks: range) -> list[bytes]:
         """Return the checksums of as many further chunks of a run as are correct and may be sent now."""
@@ -312,9 +342,12 @@ class PeerListener:
             self._admission.ended(name, chunks.start)
         for index in ByteRange(part.offset, part.offset + part.count).chunks(entry.meta.chunk_size):
             self._admission.uploaded(name, index, answer.asker)
-        self._metrics.uploaded.inc(part.count)
-        if self._zone_of(answer.asker) != self._zone:
-            self._metrics.cross_zone_bytes.labels("sent").inc(part.count)
+        self._count(answer.asker, part.count)
+
+    def _count(self, asker: str, sent: int) -> None:
+        self._metrics.uploaded.inc(sent)
+        if self._zone_of(asker) != self._zone:
+            self._metrics.cross_zone_bytes.labels("sent").inc(sent)
 
 
 @dataclass(frozen=True, slots=True)

@@ -101,12 +101,24 @@ class Peers:
                 self._client.abort(lane)
                 raise
             finally:
-                self._received(lane.received)
-                if member.zone != self.gossip.me.zone:
-                    self._metrics.cross_zone_bytes.labels("received").inc(lane.received)
+                self._count(member, lane.received)
         if request.lease_without is None:  # The duration of a home's response may include the time of other nodes.
             self.conduct.sent(member, lane.received, time.perf_counter() - lane.began)
         self._learn(request, status)
+
+    async def post(self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
+        """Request bytes of a blob with a document. `decode` checks the response. Raises SourceError."""
+        with self._judging(member, path):
+            body = await asyncio.get_running_loop().run_in_executor(
+                self._executor, self._client.post_question, member, path, document
+            )
+            self._count(member, len(body))
+            return decode(body)
+
+    def _count(self, member: Member, received: int) -> None:
+        self._received(received)
+        if member.zone != self.gossip.me.zone:
+            self._metrics.cross_zone_bytes.labels("received").inc(received)
 
     async def has_granted(self, request: ChunkRequest) -> bool:
         """Ask a home for a lease; returns whether no other node has one for the chunk, in any zone."""
@@ -127,7 +139,9 @@ class Peers:
     def _get_chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> NodeStatus:
         """Runs in a thread. The duration is measured from here, because the wait for a free thread is not the node's fault."""
         lane.begin()
-        return self._client.get_chunk(request.member, request.key, request.chunk, span, lane, request.lease_without)
+        without = request.lease_without
+        lease = None if without is None else {"without": sorted(without), "chunk": request.block_of}
+        return self._client.get_chunk(request.member, request.key, request.chunk, span, lane, lease)
 
     def usual_seconds(self, size: int) -> float | None:
         """Return how long nodes usually take to send `size` bytes, or None."""
@@ -184,7 +198,7 @@ class Peers:
 
     async def _ask(self, texts: Sequence[str], path: str) -> bytes | None:
         """Get a document from a node that advertises any of `texts`."""
-        return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self._document(member, path))
+        return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self.document(member, path))
 
     def holders(self, texts: Sequence[str], path: str) -> list[Member]:
         """Return the nodes that advertise any of `texts`, in the order in which to ask them for `path`."""
@@ -211,7 +225,8 @@ class Peers:
                 task.cancel()
         return None
 
-    async def _document(self, member: Member, path: str) -> bytes | None:
+    async def document(self, member: Member, path: str) -> bytes | None:
+        """Return a node's document, or None if it sends none."""
         try:
             with self._judging(member, path):
                 return await asyncio.get_running_loop().run_in_executor(

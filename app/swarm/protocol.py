@@ -1,8 +1,11 @@
 """The protocol between nodes on the peer listener: paths, headers and documents.
 
-    GET  /contents/<key>         with `Range: bytes=a-b`: a chunk that the node has
-    POST /contents/<key>/lease   the same, from the chunk's home; JSON: `without`, the nodes that failed for the asker
+    GET  /contents/<key>         with `Range: bytes=a-b`: a chunk that the node has, or a block of one
+    POST /contents/<key>/lease   the same, from the chunk's home; JSON: `without`, the nodes that failed for the asker, and,
+                                 if the range is only a block of the chunk, `chunk`: where that begins
     GET  /contents/<key>/stat    JSON: size in bytes, and media type
+    GET  /contents/<key>/order   JSON: the parts of the blob in the order in which clients have read them (`guides`)
+    POST /contents/<key>/parts   for a JSON list of such parts: one checksum for all, and their bytes
     GET  /names/<identity>       JSON: the remembered resolution of a tag or URL
     POST /resolve                JSON: the current resolution of a tag or URL; POST /manifest: a manifest (`delegate`)
     POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
@@ -97,6 +100,16 @@ def lease_path(key: ContentKey) -> str:
 def stat_path(key: ContentKey) -> str:
     """Return the path for a blob's metadata."""
     return f"{content_path(key)}/stat"
+
+
+def order_path(key: ContentKey) -> str:
+    """Return the path for the order of a blob's reads."""
+    return f"{content_path(key)}/order"
+
+
+def parts_path(key: ContentKey) -> str:
+    """Return the path for scattered parts of a blob."""
+    return f"{content_path(key)}/parts"
 
 
 def name_path(name: Name) -> str:

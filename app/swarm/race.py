@@ -27,7 +27,7 @@ from peerd_gossip import Member
 class ChunkRequest:
     """A request for a chunk to a node that may have it, or to the chunk's home; then `lease_without` has the failed nodes.
 
-    `answer_seconds` is the time-out for the beginning of the response.
+    `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where its chunk begins.
     """
 
     member: Member
@@ -36,6 +36,7 @@ class ChunkRequest:
     chunk: ByteRange
     lease_without: frozenset[str] | None = None
     answer_seconds: float = ANSWER_SECONDS
+    block_of: int | None = None
 
 
 class Lane:

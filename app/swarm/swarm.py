@@ -18,7 +18,7 @@ from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm.asking import Ask, Postpone, Question, Role
 from app.swarm.home import Roster, chunk_hash, homes, roster_of
-from app.swarm.leases import Leases
+from app.swarm.leases import Leases, of_blocks
 from app.swarm.peers import PeerOffer, Peers
 from app.swarm.race import ChunkRequest
 from app.swarm.turns import Turns
@@ -66,7 +66,7 @@ class Swarm:
         """See `Asker.offers`."""
         for source in self._local:
             yield from source.offers(content, chunk)
-        view = _ClusterView(self, self._peers, content, self._chunk_size)
+        view = _ClusterView(self, self._peers, content, self._chunk_size, want.block)
         question = Question(
             view,
             chunk,
@@ -74,6 +74,7 @@ class Swarm:
             self._rng,
             awaited=lambda: want.awaited,
             upstream_allowed=content.location is not None,
+            is_thorough=want.block is None,
         )
         while True:
             began = time.perf_counter()
@@ -176,9 +177,10 @@ class Swarm:
             member,
             view.key_of(name),
             common_name(content.key.text),
-            span,
+            view.block or span,
             without,
             answer_seconds=self._peers.conduct.answer_seconds(),
+            block_of=None if view.block is None else span.start,
         )
 
     def choose(self, content: Content, wanted: int, first: int) -> int:  # noqa: ARG002 -- random, as nodes must differ
@@ -244,7 +246,10 @@ class _InTurn(WrappedOffer):
 class _ClusterView:
     """The cluster from the perspective of one `Question`. See `ClusterView`."""
 
-    def __init__(self, swarm: Swarm, peers: Peers, content: Content, chunk_size: int) -> None:
+    def __init__(
+        self, swarm: Swarm, peers: Peers, content: Content, chunk_size: int, block: ByteRange | None = None
+    ) -> None:
+        self.block = block
         self._swarm = swarm
         self._peers = peers
         self._content = content
@@ -262,14 +267,17 @@ class _ClusterView:
         return self._peers.knowledge.holders(self._name, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
-        return self._holders(chunk, [(key, advertised.whole(key)) for key in _keys(self._content)])
+        return self._holders(chunk, [(key, advertised.whole(key)) for key in keys_of(self._content)])
 
     def near_holders(self, chunk: int) -> Iterator[str]:
         offset = chunk * self._chunk_size
-        return self._holders(chunk, [(key, advertised.stretch(key, offset)) for key in _keys(self._content)])
+        return self._holders(chunk, [(key, advertised.stretch(key, offset)) for key in keys_of(self._content)])
 
     def lease_holder(self, chunk: int) -> str | None:
-        return self._swarm.lease_holder(self._name, chunk * self._chunk_size)
+        of_chunk = self._swarm.lease_holder(self._name, chunk * self._chunk_size)
+        if of_chunk is not None or self.block is None:
+            return of_chunk
+        return self._swarm.lease_holder(of_blocks(self._name), self.block.start)
 
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
         gossip = self._peers.gossip
@@ -296,7 +304,7 @@ class _ClusterView:
                     yield member.name
 
 
-def _keys(content: Content) -> Iterator[ContentKey]:
+def keys_of(content: Content) -> Iterator[ContentKey]:
     """Yield the keys under which nodes may have this blob, the verified one first."""
     if content.digest is not None and content.key.names_digest:
         yield ContentKey.of_digest(content.digest)

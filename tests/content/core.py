@@ -5,7 +5,7 @@ import gc
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -22,15 +22,16 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location
-from app.content.source import Asker, Content, Offer, Sink, Source, SourceKind, Stat
+from app.content.source import Asker, Content, Guide, Offer, Sink, Source, SourceKind, Stat
 from app.errors import RangesUnsupported, SourceUnavailable
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
-from app.fetching.limit import Limits
+from app.fetching.limit import Limits, no_limits
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
+from app.fetching.scattered import Scattered
 from app.reading.reader import Reader, Reading
 from app.settings.values import Reserve
 
@@ -123,6 +124,7 @@ class Heart:
         assert not self.flights._drives
         for entry in self.cache:
             assert entry.readers == 0
+            assert entry.parts is None
             assert not entry._pins, entry
         assert self.cache._reserved_bytes == 0
         assert self.cache.used_bytes == sum(entry.held_bytes for entry in self.cache)
@@ -146,6 +148,7 @@ async def heart(
     clock: Clock | None = None,
     listener: HeldListener = NO_LISTENER,
     on_committed: Callable[[Content, Fill], None] | None = None,
+    find_guide: Callable[[Content], Awaitable[Guide | None]] | None = None,
 ) -> AsyncIterator[Heart]:
     clock = clock or Clock()
     asker: Asker = InOrder(sources) if isinstance(sources, Sequence) else sources
@@ -168,8 +171,17 @@ async def heart(
             limits=limits,
         )
         proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
-        prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch)
-        reader = Reader(cache, flights, proofs, prefetcher, Replaced(clock, ignore))
+        scattered = Scattered(
+            flights,
+            asker,
+            find_guide=find_guide,
+            tasks=tasks,
+            tally=counts,
+            limits=limits or no_limits(tasks),
+            on_miss=lambda is_far: prefetcher.missed(is_far),  # noqa: PLW0108
+        )
+        prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch, on_end=scattered.end)
+        reader = Reader(cache, flights, proofs, prefetcher, scattered, Replaced(clock, ignore))
         yield Heart(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
 
 

@@ -118,7 +118,7 @@ async def run_client(core: Heart, content: Content, entry, client: Client, data:
             held = core.reader.hold(content, entry, wanted.start, wanted.stop)
         if held is not None:
             await asyncio.sleep(0.002 if client.slowly else 0)
-            assert os.pread(entry.file().fileno(), len(wanted), wanted.start) == data[wanted.start : wanted.stop]
+            assert held.read() == data[wanted.start : wanted.stop]
             core.reader.release(entry, held)
             return "cached"
         await asyncio.sleep(0.001)

@@ -1,0 +1,280 @@
+"""Fetches what scattered reads need, such as those of a program that starts from a lazily loaded image.
+
+Such a program waits for each read, and needs a tenth of its layer. So a miss fetches only the *block* around the read,
+and the parts that the program read on another node are fetched ahead of it, in that order. They stay in memory
+(`app.cache.parts`) while the prefetcher completes the chunks.
+
+Parts only shorten the wait. If anything fails here, the reader fetches the chunk, and reports its errors.
+"""
+
+import asyncio
+import itertools
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+
+from app.cache.entry import Entry
+from app.cache.hashing import checksum_of
+from app.cache.open_file import Slice
+from app.cache.parts import PART_BYTES, Parts
+from app.concurrency.tasks import Tasks
+from app.content.byte_range import ByteRange, chunk_range
+from app.content.source import Asker, Content, Guide, Offer, SourceKind, Want
+from app.errors import PeerdError, SourceError, SourceLied, SourceUnavailable
+from app.fetching.flights import Flights, Tally
+from app.fetching.limit import Limits
+
+log = logging.getLogger(__name__)
+
+BLOCK_BYTES = 128 << 10
+"""The same for all nodes, so that those that start at the same time share each block."""
+
+CHUNKS_WITHOUT_PARTS = 2
+"""Blobs of up to this many chunks are always fetched in chunks: reading both ends of one fetches all of it anyway."""
+
+PARTS_MAX = 4096
+"""How many parts a node holds of all blobs together: 128 MiB. Further misses fetch chunks."""
+
+BATCH_PARTS, BATCHES_AT_ONCE = 16, 2
+"""Another node's order is followed with requests for this many parts. One is sent while the other is answered."""
+
+NEAR_SECONDS = 0.012
+"""A source that sends a block in this time is not worth trying with chunks."""
+
+BLOCKS_PER_CHUNK = 3.5
+"""A program misses about this many blocks in each chunk that it touches. So chunks pay off if they take less time than that."""
+
+
+@dataclass(slots=True)
+class Distance:
+    """Decides from its response times whether upstream is so far away that misses should fetch whole chunks.
+
+    Only the best times count, because the first requests on a connection are slowed by handshakes and TCP's slow start.
+    """
+
+    blocks: int = 0
+    chunks: int = 0
+    block_seconds: float = math.inf
+    chunk_seconds: float = math.inf
+
+    def sent_block(self, seconds: float) -> None:
+        """Upstream has sent a block in this time."""
+        self.blocks, self.block_seconds = self.blocks + 1, min(self.block_seconds, seconds)
+
+    def sent_chunk(self, seconds: float) -> None:
+        """Upstream has sent a chunk in this time."""
+        self.chunks, self.chunk_seconds = self.chunks + 1, min(self.chunk_seconds, seconds)
+
+    @property
+    def is_far(self) -> bool:
+        """Slow blocks may be due to delay or to a slow link. A chunk or three show which."""
+        if self.blocks < 2 or self.block_seconds < NEAR_SECONDS:
+            return False
+        tolerance = 1.5 if self.chunks < 3 else 1.0
+        return not self.chunks or self.chunk_seconds < tolerance * BLOCKS_PER_CHUNK * self.block_seconds
+
+
+@dataclass(slots=True, eq=False)
+class _Blob:
+    """The scattered reads of one blob.
+
+    Attributes:
+        source: of the latest miss.
+        has_failed: whether upstream did not send a block. It may not support ranges.
+    """
+
+    content: Content
+    entry: Entry
+    parts: Parts
+    distance: Distance = field(default_factory=Distance)
+    source: SourceKind = SourceKind.UPSTREAM
+    has_failed: bool = False
+
+    @property
+    def is_far(self) -> bool:
+        return self.source is SourceKind.UPSTREAM and self.distance.is_far
+
+    def chunk_of(self, position: int) -> int:
+        return position // self.entry.meta.chunk_size
+
+
+class Scattered:
+    """Reads for clients that would wait too long for chunks.
+
+    `on_miss` is called whenever they need the link, with whether the source is far away.
+    """
+
+    def __init__(
+        self,
+        flights: Flights,
+        asker: Asker,
+        *,
+        find_guide: Callable[[Content], Awaitable[Guide | None]] | None,
+        tasks: Tasks,
+        tally: Tally,
+        limits: Limits,
+        on_miss: Callable[[bool], None],
+    ) -> None:
+        self._flights = flights
+        self._asker = asker
+        self._find_guide = find_guide
+        self._tasks = tasks
+        self._tally = tally
+        self._limits = limits
+        self._on_miss = on_miss
+        self._blobs: dict[Entry, _Blob] = {}
+
+    def end(self, entry: Entry) -> None:
+        """Free the parts of a blob whose prefetching has ended."""
+        self._blobs.pop(entry, None)
+        entry.parts = None
+
+    async def read(self, content: Content, entry: Entry, span: ByteRange) -> Slice | None:
+        """The bytes of `span`, which lies in a chunk that is not cached; None if the caller must fetch that chunk.
+
+        The blob must be being prefetched, and `end` must follow.
+        """
+        blob = self._blobs.get(entry) or self._begin(content, entry)
+        if blob is not None and (found := blob.parts.read(span)) is not None:
+            return found
+        self._on_miss(blob is not None and blob.is_far)
+        if blob is None:
+            return None
+        if not blob.parts.is_coming(span):
+            if not self._may_fetch(blob, span.start):
+                return None
+            if blob.is_far:
+                await self._fetch_chunk(blob, content, blob.chunk_of(span.start))
+                return None
+            self._start_blocks(blob, content, span)
+        await blob.parts.arrival(span)
+        return blob.parts.read(span)
+
+    def _begin(self, content: Content, entry: Entry) -> _Blob | None:
+        if entry.meta.chunk_size % (2 * BLOCK_BYTES) or not content.stat.ranged:
+            return None
+        try:
+            entry.parts = Parts()
+        except OSError:
+            return None
+        blob = self._blobs[entry] = _Blob(content, entry, entry.parts)
+        if self._find_guide is not None:
+            self._tasks.create_task(self._follow(blob), name=f"follow the order of {content.key}")
+        return blob
+
+    def _may_fetch(self, blob: _Blob, position: int) -> bool:
+        """Whether to fetch parts at this position. If the chunk's checksum is known, only the whole chunk is accepted."""
+        entry, index = blob.entry, blob.chunk_of(position)
+        if blob.has_failed or entry.parts is not blob.parts or self._flights.is_suspect(blob.content.key):
+            return False
+        if entry.verified or entry.checksum(index) is not None or self._flights.pending(entry) >> index & 1:
+            return False
+        return sum(len(other.parts) for other in self._blobs.values()) < PARTS_MAX
+
+    # Misses
+
+    async def _fetch_chunk(self, blob: _Blob, content: Content, index: int) -> None:
+        began, fill = time.monotonic(), self._flights.join(content, blob.entry, index)
+        await fill.wait_beyond(fill.span.stop)
+        blob.source = fill.kind
+        if fill.error is not None:
+            self._flights.again(content, fill)
+        elif fill.kind is SourceKind.UPSTREAM:
+            blob.distance.sent_chunk(time.monotonic() - began)
+
+    def _start_blocks(self, blob: _Blob, content: Content, span: ByteRange) -> None:
+        for number in span.chunks(BLOCK_BYTES):
+            block = chunk_range(number, content.size, BLOCK_BYTES)
+            if not blob.parts.is_coming(ByteRange(max(block.start, span.start), min(block.stop, span.stop))):
+                fetch = self._tasks.create_task(self._fetch_block(blob, content, block), name=f"block of {content.key}")
+                blob.parts.expect(block.chunks(PART_BYTES), fetch)
+
+    async def _fetch_block(self, blob: _Blob, content: Content, block: ByteRange) -> None:
+        want = Want(awaited=True, block=block)
+        try:
+            await self._limits.download.hold(len(block), want)
+            for offer in self._asker.offers(content, blob.chunk_of(block.start), want):
+                try:
+                    if offer.kind is not SourceKind.CONTAINERD:  # From there, a chunk is as quick.
+                        await self._attempt(offer, blob, content, block, want)
+                except (PeerdError, OSError) as error:
+                    log.debug("a block of %s from %s: %s", content.key, offer.name, error)
+                    if offer.kind is SourceKind.PEER:
+                        continue
+                    blob.has_failed = True
+                return
+        finally:
+            self._limits.release(want)
+
+    async def _attempt(self, offer: Offer, blob: _Blob, content: Content, block: ByteRange, want: Want) -> None:
+        is_upstream = offer.kind is SourceKind.UPSTREAM
+        if is_upstream:
+            await self._limits.upstream.hold(len(block), want)
+        sink, began = _BlockSink(len(block), trusted=offer.trusted), time.monotonic()
+        try:
+            await offer.fetch(block, sink)
+        finally:
+            self._flights.count_received(content, offer.kind, block.start, len(sink.data))
+            if is_upstream:
+                self._limits.charge_upstream(len(sink.data))
+            if sink.is_corrupt:
+                self._tally.was_corrupt(offer.kind)
+        if len(sink.data) < len(block):
+            raise SourceUnavailable("ended early")
+        blob.source = offer.kind
+        if is_upstream and len(block) == BLOCK_BYTES:
+            blob.distance.sent_block(time.monotonic() - began)
+        for place, part in enumerate(block.chunks(PART_BYTES)):
+            blob.parts.add(part, memoryview(sink.data)[place * PART_BYTES :][:PART_BYTES], offer.kind)
+
+    # The order of another node
+
+    async def _follow(self, blob: _Blob) -> None:
+        guide = None if self._find_guide is None else await self._find_guide(blob.content)
+        if guide is None:
+            return
+        # Evaluated as late as possible: the program may have asked for a part meanwhile.
+        wanted = (part for part in guide.order if part not in blob.parts and self._may_fetch(blob, part * PART_BYTES))
+        await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
+
+    async def _fetch_batches(self, blob: _Blob, guide: Guide, wanted: Iterator[int]) -> None:
+        want = Want(awaited=True)
+        while batch := list(itertools.islice(wanted, BATCH_PARTS)):
+            self._on_miss(False)
+            arrived = asyncio.get_running_loop().create_future()
+            blob.parts.expect(batch, arrived)
+            try:
+                await self._limits.download.hold(len(batch) * PART_BYTES, want)
+                for part, data in zip(batch, await guide.fetch(batch), strict=True):
+                    self._tally.came_in(SourceKind.PEER, len(data))
+                    blob.parts.add(part, data, SourceKind.PEER)
+            except (SourceError, OSError) as error:
+                log.debug("stopped following another node's order of %s: %s", blob.content.key, error)
+                return
+            finally:
+                self._limits.release(want)
+                arrived.set_result(None)
+
+
+class _BlockSink:
+    """Collects a block, and checks it at its last byte."""
+
+    def __init__(self, size: int, *, trusted: bool) -> None:
+        self.data = bytearray()
+        self.is_corrupt = False
+        self._size = size
+        self._trusted = trusted
+        self._checksum: bytes | None = None
+
+    def expect_checksum(self, checksum: bytes) -> None:
+        self._checksum = checksum
+
+    def write(self, data: bytes | memoryview) -> None:
+        if len(self.data) + len(data) > self._size:
+            raise SourceLied(f"sent more than the {self._size} bytes of a block")
+        self.data += data
+        if len(self.data) == self._size and not self._trusted and checksum_of(self.data) != self._checksum:
+            self.is_corrupt = True
+            raise SourceLied("sent a block with a wrong checksum")

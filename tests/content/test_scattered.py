@@ -1,0 +1,259 @@
+"""Scattered reads get blocks instead of chunks, own the link, and follow the order of another node."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from app.cache.hashing import checksum_of
+from app.cache.parts import PART_BYTES
+from app.cache.read_order import PARTS_MAX, SCATTERED_BYTES_MAX, ReadOrder, parse_parts
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.source import Content, Sink, SourceKind
+from app.errors import SourceUnavailable
+from app.fetching.prefetch import FAR_CHUNKS, QUIET_SECONDS, TRICKLE_SECONDS, Pause
+from app.fetching.scattered import BLOCK_BYTES, Distance
+from tests.content.core import Conduct, FakeSource, Heart, heart, ignores_ranges, pattern
+
+CHUNK = 1 << 20
+DATA = pattern(6 * CHUNK + 100)
+
+
+def sends(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+    sink.write(data[span.start : span.stop])
+
+
+def honest(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+    sink.expect_checksum(checksum_of(data[span.start : span.stop]))
+    sends(conduct, data, span, sink)
+
+
+def rotten(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+    sink.expect_checksum(checksum_of(data[span.start : span.stop]))
+    sink.write(bytes(len(span)))
+
+
+@dataclass
+class Link:
+    """Replaces the clock of `Pause`: prefetching waits after a miss until `is_quiet` is set."""
+
+    is_quiet: bool = False
+
+
+@pytest.fixture(autouse=True)
+def link(monkeypatch: pytest.MonkeyPatch) -> Link:
+    link = Link()
+    monkeypatch.setattr(Pause, "may_begin", lambda _self, _now: link.is_quiet)
+    monkeypatch.setattr("app.fetching.scattered.NEAR_SECONDS", 1e6)
+    return link
+
+
+def node(folder: Path, *sources: FakeSource, **more):
+    return heart(folder, sources, **{"quota": 64 * CHUNK, "chunk_size": CHUNK, "prefetch": True} | more)
+
+
+async def read(core: Heart, content: Content, start: int, count: int) -> None:
+    entry = core.cache.get(content.key)
+    assert await core.read(content, entry, ByteRange(start, start + count)) == DATA[start : start + count]
+
+
+def spans(source: FakeSource) -> list[tuple[int, int]]:
+    return [(span.start, len(span)) for _, span in source.fetched]
+
+
+async def test_miss_fetches_its_blocks_and_upstream_sends_no_byte_twice(tmp_path: Path, link: Link) -> None:
+    upstream = FakeSource(DATA, [Conduct(sends)])
+    async with node(tmp_path, upstream) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        await read(core, content, BLOCK_BYTES + 5, 10)
+        await read(core, content, BLOCK_BYTES + 5000, 10)
+        await read(core, content, 3 * CHUNK - 5, 10)
+        await read(core, content, len(DATA) - 10, 10)
+        blocks = [BLOCK_BYTES, 3 * CHUNK - BLOCK_BYTES, 3 * CHUNK]
+        assert spans(upstream) == [*((start, BLOCK_BYTES) for start in blocks), (6 * CHUNK, 100)]
+        link.is_quiet = True
+        await core.assert_nothing_is_left_behind()
+        assert entry.verified
+    assert sum(count for _, count in spans(upstream)) == core.counts.received[SourceKind.UPSTREAM] == len(DATA)
+
+
+async def test_concurrent_misses_share_a_block(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA, [Conduct(sends)])
+    async with node(tmp_path, upstream) as core:
+        content, _ = core.content(DATA)
+        await asyncio.gather(*(read(core, content, start, 10) for start in range(0, 5000, 1000)))
+    assert spans(upstream) == [(0, BLOCK_BYTES)]
+
+
+async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
+    peers = FakeSource(DATA, [Conduct(rotten), Conduct(sends), Conduct(honest)], kind=SourceKind.PEER)
+    async with node(tmp_path, peers) as core:
+        await read(core, core.content(DATA)[0], 5, 10)
+    assert spans(peers) == [(0, BLOCK_BYTES)] * 3
+    assert core.counts.corrupt[SourceKind.PEER] == 2
+
+
+async def test_upstream_without_ranges_is_asked_for_one_block_only(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA, [Conduct(ignores_ranges)])
+    async with node(tmp_path, upstream) as core:
+        content, _ = core.content(DATA)
+        await read(core, content, CHUNK, 10)
+        await read(core, content, 5 * CHUNK, 10)
+    assert [count for _, count in spans(upstream)].count(BLOCK_BYTES) == 1
+
+
+@pytest.mark.parametrize("options", [{"prefetch": False}, {"quota": 8 * CHUNK}], ids=str)
+async def test_blob_that_is_not_prefetched_is_cached_in_chunks(tmp_path: Path, options: dict) -> None:
+    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)]), **options) as core:
+        content, entry = core.content(DATA)
+        await read(core, content, CHUNK, 10)
+        await core.settled()
+        assert entry.bits == 0b10
+
+
+async def test_scan_gets_chunks_and_is_prefetched_without_a_pause(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA, [Conduct(sends)])
+    async with node(tmp_path, upstream) as core:
+        content, entry = core.content(DATA)
+        for start in range(0, 2 * CHUNK, BLOCK_BYTES):
+            await read(core, content, start, BLOCK_BYTES)
+        await core.settled()
+        assert entry.whole
+        assert len(entry.read_order.parts) == SCATTERED_BYTES_MAX // PART_BYTES
+    assert len(upstream.fetched) <= SCATTERED_BYTES_MAX // BLOCK_BYTES + entry.meta.chunks
+
+
+async def test_whole_file_is_fetched_while_another_is_paused(tmp_path: Path) -> None:
+    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)])) as core:
+        content, paused = core.content(DATA)
+        await read(core, content, 5, 10)
+        assert await core.read(*core.content(DATA, digest=Digest.of(DATA))) == DATA
+        assert not paused.present
+
+
+@dataclass
+class Guide:
+    order: Sequence[int]
+    is_broken: bool = False
+    sent: list[int] = field(default_factory=list)
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def find(self, _content: Content) -> "Guide":
+        return self
+
+    async def fetch(self, parts: Sequence[int]) -> list[memoryview]:
+        await asyncio.sleep(0)
+        if self.is_broken or self.order[-1] in parts:
+            self.ended.set()
+        if self.is_broken:
+            raise SourceUnavailable("gone")
+        self.sent += parts
+        return [memoryview(DATA)[part * PART_BYTES :][:PART_BYTES] for part in parts]
+
+
+async def test_parts_are_fetched_ahead_in_the_order_of_another_node(tmp_path: Path, link: Link) -> None:
+    upstream, guide = FakeSource(DATA, [Conduct(sends)]), Guide([0, 192, *range(150, 40, -3)])
+    async with node(tmp_path, upstream, find_guide=guide.find) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        await read(core, content, 0, 10)
+        await asyncio.wait_for(guide.ended.wait(), 20)
+        for part in guide.order:
+            await read(core, content, part * PART_BYTES + 1, 50)
+        assert guide.sent == guide.order[1:], "the first part came with the first block"
+        assert spans(upstream) == [(0, BLOCK_BYTES)]
+        assert list(entry.read_order.parts) == guide.order
+        link.is_quiet = True
+        await core.assert_nothing_is_left_behind()
+        assert entry.verified
+
+
+async def test_reads_do_not_depend_on_the_other_node(tmp_path: Path) -> None:
+    guide = Guide([100, 50], is_broken=True)
+    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)]), find_guide=guide.find) as core:
+        content, _ = core.content(DATA)
+        await asyncio.gather(*(read(core, content, part * PART_BYTES, 10) for part in (0, 100)))
+        await asyncio.wait_for(guide.ended.wait(), 20)
+        await read(core, content, 50 * PART_BYTES, 10)
+
+
+async def test_order_of_cached_reads_survives_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.reading.reader.SAVE_SECONDS", 0)
+    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)])) as core:
+        content, entry = core.content(DATA)
+        await core.read(content, entry)
+        await core.settled()
+        for part in (70, 3, 70):
+            core.reader.release(entry, core.reader.hold(content, entry, part * PART_BYTES, (part + 1) * PART_BYTES + 1))
+        await asyncio.sleep(0.01)
+    async with node(tmp_path) as core:
+        assert list(core.cache.get(content.key).read_order.parts) == [70, 71, 3, 4]
+
+
+def test_order_is_bounded_and_a_damaged_one_is_ignored(tmp_path: Path) -> None:
+    order = ReadOrder([])
+    for part in range(2 * PARTS_MAX):
+        order.note(part * PART_BYTES, part * PART_BYTES + 1)
+    assert list(order.parts) == list(range(PARTS_MAX))
+    order.save(tmp_path)
+    assert ReadOrder.load(tmp_path, 1 << 40).parts == order.parts
+    (tmp_path / "order").write_bytes((tmp_path / "order").read_bytes().replace(b"17", b"71"))
+    assert not ReadOrder.load(tmp_path, 1 << 40).parts
+
+
+@pytest.mark.parametrize("document", [b"", b"{}", b"[-1]", b"[2]", b"[0.0]", b"[true]", b"[0%s]" % (b",0" * PARTS_MAX)])
+def test_invalid_order_is_refused(document: bytes) -> None:
+    with pytest.raises(ValueError):
+        parse_parts(document, 2 * PART_BYTES)
+
+
+@pytest.mark.parametrize(
+    ("delay", "mbit_per_s", "is_far", "trials"),
+    [
+        (0.001, 1000, False, 0),
+        (0.001, 200, False, 0),
+        (0.001, 10, False, 1),
+        (0.03, 20, False, 1),
+        (0.03, 1000, True, 20),
+    ],
+)
+def test_only_a_distant_source_on_a_fast_link_is_asked_for_chunks(
+    monkeypatch: pytest.MonkeyPatch, delay: float, mbit_per_s: int, is_far: bool, trials: int
+) -> None:
+    monkeypatch.undo()
+    distance, seconds_per_byte = Distance(), 8e-6 / mbit_per_s
+    distance.sent_block(1.0)  # With handshakes.
+    for _ in range(21):
+        if distance.is_far:
+            distance.sent_chunk(delay + CHUNK * seconds_per_byte)
+        else:
+            distance.sent_block(delay + BLOCK_BYTES * seconds_per_byte)
+    assert (distance.is_far, distance.chunks) == (is_far, trials)
+
+
+def chunks_at_once(pause: Pause, now: float) -> int:
+    if not pause.may_begin(now):
+        return 0
+    with pause.running(now):
+        return 1 + chunks_at_once(pause, now)
+
+
+def test_prefetching_resumes_gradually_after_a_miss(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    pause = Pause()
+    assert pause.may_begin(0.0)
+    pause.missed(0.0, is_far=False)
+    assert [chunks_at_once(pause, times * QUIET_SECONDS) for times in (0.5, 1.5, 3.5)] == [0, 1, 3]
+    pause.missed(1.0, is_far=True)
+    assert chunks_at_once(pause, 1.0) == FAR_CHUNKS
+
+
+def test_prefetching_goes_on_slowly_if_misses_never_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    pause, chunks = Pause(), 0
+    for tick in range(16 * 10 + 1):
+        pause.missed(now := tick * TRICKLE_SECONDS / 16, is_far=False)
+        chunks += chunks_at_once(pause, now)
+    assert chunks == 10
