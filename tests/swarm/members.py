@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from peerd_gossip import Member
+from peerd_gossip import Member, MemberState
 
 
 def member(name: str, zone: str = "") -> Member:
@@ -19,3 +19,19 @@ class Clock:
 
     def __call__(self) -> float:
         return self.now
+
+
+class Gossip:
+    """All nodes are alive, and all except this one have everything."""
+
+    def __init__(self, nodes: list[Member]) -> None:
+        self.me, *self._others = nodes
+
+    def members(self) -> list[tuple[Member, MemberState]]:
+        return [(one, MemberState.ALIVE) for one in (self.me, *self._others)]
+
+    def holders(self, _key: int) -> list[Member]:
+        return self._others
+
+    def member(self, name: str) -> Member | None:
+        return next((one for one in (self.me, *self._others) if one.name == name), None)

@@ -28,9 +28,8 @@ from peerd_gossip import Member
 from peerd_gossip.member import join_address, split_address
 from tests.support.certificates import written
 from tests.support.slow_line import slow_line
-from tests.swarm.members import members
+from tests.swarm.members import Gossip, members
 from tests.swarm.test_peer_client import DATA, KEY, NAME, Speaker, speaking
-from tests.swarm.test_wrong_chunks import Gossip
 
 THREADS = 4
 END_BYTES = 60_000

@@ -15,8 +15,7 @@ from app.swarm.knowledge import Knowledge
 from app.swarm.peers import ASKED_MAX, Peers
 from app.swarm.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Conduct
 from peerd_gossip import Member
-from tests.swarm.members import Clock, members
-from tests.swarm.test_wrong_chunks import Gossip
+from tests.swarm.members import Clock, Gossip, members
 
 
 def test_consecutive_silent_nodes_get_shorter_time_outs() -> None:

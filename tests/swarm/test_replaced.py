@@ -12,8 +12,7 @@ from app.swarm.home import roster_of
 from app.swarm.peer_client import PeerClient
 from app.swarm.replaced import ReplacedNotifier
 from tests.support.virtual_time import in_virtual_time
-from tests.swarm.members import members
-from tests.swarm.test_wrong_chunks import Gossip
+from tests.swarm.members import Gossip, members
 
 
 @in_virtual_time
