@@ -23,7 +23,6 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from app import linux
 from app.cache.folios import group_of, hole
 from app.cache.hashing import ChunkHash
 from app.cache.layout import (
@@ -39,7 +38,7 @@ from app.cache.layout import (
     record,
     write_whole,
 )
-from app.cache.open_file import DataFile, OpenFile, nameless
+from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
 from app.cache.parts import Parts
 from app.cache.pins import Pins
 from app.cache.read_order import ReadOrder
@@ -197,7 +196,7 @@ class Entry(Pins):
             elif self.scratch_in is not None:
                 held = nameless(self.scratch_in)
             else:
-                held = OpenFile(linux.memfd_create("content"))
+                held = MemoryFile("content")
             self._hold(held)
             if self.folder is None:
                 self._kept_open = held

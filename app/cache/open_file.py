@@ -61,6 +61,10 @@ class OpenFile:
         finally:
             os.close(read_only)
 
+    def read_without_waiting(self, buffer: memoryview, offset: int) -> int:
+        """Read bytes for which the disk is not needed, and return their number. Raises OSError if there are none."""
+        return linux.read_without_waiting(self._fd, buffer, offset)
+
     def next_data(self, offset: int) -> int | None:
         """Where the next data begins after a hole at `offset`; `offset` if there is none, or the file system cannot tell.
 
@@ -115,6 +119,19 @@ class OpenFile:
         while _libc.fallocate(self._fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)):
             if (code := ctypes.get_errno()) != errno.EINTR:
                 raise OSError(code, os.strerror(code))
+
+
+class MemoryFile(OpenFile):
+    """A new file that needs no disk. `name` is only shown in /proc. Raises OSError."""
+
+    __slots__ = ()
+
+    def __init__(self, name: str) -> None:
+        super().__init__(linux.memfd_create(name))
+
+    def read_without_waiting(self, buffer: memoryview, offset: int) -> int:
+        """The kernel refuses RWF_NOWAIT for these files, although they never wait."""
+        return os.preadv(self._fd, [buffer], offset)
 
 
 class DataFile(OpenFile):

@@ -6,8 +6,7 @@ They are never changed or removed one by one, so a slice of them stays valid. On
 import asyncio
 from collections.abc import Iterable, Iterator
 
-from app import linux
-from app.cache.open_file import OpenFile, Slice
+from app.cache.open_file import MemoryFile, Slice
 from app.content.byte_range import ByteRange
 from app.content.source import SourceKind
 
@@ -19,7 +18,7 @@ class Parts:
     """The parts of one blob that this node has or is fetching. Creating it raises OSError if no file can be opened."""
 
     def __init__(self) -> None:
-        self._file = OpenFile(linux.memfd_create("parts"))
+        self._file = MemoryFile("parts")
         self._sources: dict[int, SourceKind] = {}
         self._coming: dict[int, asyncio.Future[None]] = {}
 
@@ -64,7 +63,7 @@ class Parts:
         return Slice(self._file, span.start, len(span), self._sources[parts.start])
 
     def read(self, span: ByteRange) -> Slice | None:
-        """`slice` for a client. As with chunks, only the first reader is told of another source than the cache."""
+        """`slice` for a client. As with chunks, the source counts for the first reader, and the cache for later ones."""
         found = self.slice(span)
         if found is not None:
             self._sources.update(dict.fromkeys(span.chunks(PART_BYTES), SourceKind.CACHE))

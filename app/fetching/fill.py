@@ -17,10 +17,9 @@ import threading
 import time
 from collections.abc import Callable
 
-from app import linux
 from app.cache.entry import Entry
 from app.cache.hashing import ChunkHash
-from app.cache.open_file import OpenFile, Slice
+from app.cache.open_file import MemoryFile, OpenFile, Slice
 from app.content.byte_range import ByteRange
 from app.content.location import Location
 from app.content.source import Abandoned, Offer, SourceKind, Want
@@ -270,7 +269,7 @@ class Fill:
     def _memory(self, error: OSError) -> OpenFile:
         """A file in memory for a chunk that the disk refuses (full, read-only); it is not cached."""
         log.warning("chunk %d of %s could not be written to disk: %s", self.index, self.entry.meta.key, error)
-        return OpenFile(linux.memfd_create("chunk"))
+        return MemoryFile("chunk")
 
 
 class FillSink:

@@ -378,7 +378,7 @@ class Flights:
         return added
 
     def _give_back(self, fill: Fill) -> None:
-        """End a fill that its run did not complete. Whoever needs the chunk fetches it again."""
+        """End a fill that its run did not complete. A client or the prefetcher fetches it again."""
         fill.fail(NotNow(f"the run ended before chunk {fill.index}"))
         self._ended(fill)
 

@@ -12,8 +12,7 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
 
-from app import linux
-from app.cache.open_file import OpenFile, Slice, nameless
+from app.cache.open_file import MemoryFile, Slice, nameless
 from app.content.byte_range import ByteRange
 from app.content.source import Abandoned, SourceKind
 from app.errors import PeerdError, SourceLied, SourceUnavailable, Unobtainable, anew, without_frames
@@ -60,7 +59,7 @@ class UncachedResponse:
             self._file = nameless(folder)
         except OSError as error:
             log.warning("an uncacheable response passes through memory: %s", error)
-            self._file = OpenFile(linux.memfd_create("passing"))
+            self._file = MemoryFile("passing")
             self._room = min(room, MEMORY_BYTES_MAX)
 
     async def drive(self, fetch: Callable[["UncachedResponse"], Awaitable[None]]) -> None:

@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import Any
 
 from app.cache.open_file import Slice
-from app.linux import read_without_waiting
 from app.server.listener import Listener
 from app.server.messages import SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
@@ -166,7 +165,7 @@ def _from_page_cache(part: Slice, offset: int, count: int) -> bytes | memoryview
     """As many of these bytes as can be read without waiting for the disk."""
     buffer = memoryview(bytearray(count))
     try:
-        return buffer[: read_without_waiting(part.file.fileno(), buffer, offset)]
+        return buffer[: part.file.read_without_waiting(buffer, offset)]
     except OSError:
         return b""
 
