@@ -37,7 +37,7 @@ from typing import Any, NamedTuple
 from bench import replay
 from bench.long_link import long_link
 from bench.replay import MIB, Player, Trace
-from tests.containerd.fleet import HostedNode
+from tests.containerd.fleet import REGISTRY_NAME, HostedNode
 from tests.containerd.network import Host, network
 from tests.support import made
 from tests.support.blob_store import BlobStore, running_blob_store
@@ -143,7 +143,8 @@ def running_cluster(case: Case, program: Path | None) -> Iterator[tuple[BlobStor
         if case.round_trip_seconds:
             upstream = stack.enter_context(behind(upstream, net.host(101), [*hosts.values()], case.round_trip_seconds))
         store = stack.enter_context(running_blob_store(Path(name), upstream))
-        options = ["--upstream-allow", f"{upstream.address}:*"]
+        # Nodes trust the digest in a URL only at a known registry.
+        options = ["--registry", f"{REGISTRY_NAME}={store.url}"]
         nodes = stack.enter_context(running_hosted_nodes(Path(name), hosts, *options, program=program))
         yield store, list(nodes.values())
 
