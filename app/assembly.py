@@ -25,6 +25,7 @@ from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
 from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
 from app.fetching.paced import PacedUpstream
+from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
@@ -309,6 +310,7 @@ def _core(
         limits=limits,
     )
     proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
+    pause = Pause()
     scattered = Scattered(
         flights,
         asker,
@@ -316,10 +318,10 @@ def _core(
         tasks=tasks,
         tally=metrics,
         limits=limits,
-        on_miss=lambda is_far: prefetcher.missed(is_far),  # noqa: PLW0108 -- each needs the other
+        pause=pause,
     )
-    prefetcher: Prefetcher = Prefetcher(
-        cache, flights, asker, tasks=tasks, enabled=settings.prefetch, on_end=scattered.end
+    prefetcher = Prefetcher(
+        cache, flights, asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
     )
     reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
     parts = (cache, reader, resolver, catalogues, PacedUpstream(upstream, limits))
@@ -420,6 +422,7 @@ def _peer_listener(
         threads=threads,
         metrics=node.metrics,
         zone_of=zone_of,
+        me=node.settings.node_name,
         zone=node.settings.zone or "",
         store=store,
         more=[*names, *orders.routes, schedule_route(core.schedule)],

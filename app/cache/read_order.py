@@ -14,8 +14,11 @@ from app.content.json_text import parsed
 PARTS_MAX = 2048
 """Later parts are not remembered. These are 64 MiB; Python reads 11 MiB to start."""
 
-SCATTERED_BYTES_MAX = 512 << 10
-"""A read is scattered unless it has more bytes than this, together with the reads that it continues."""
+SCATTERED_BYTES_MAX = 2 << 20
+"""A longer read is not scattered."""
+
+STREAK_BYTES_MAX = 512 << 10
+"""Nor is one that continues others, if together they are longer than this."""
 
 STREAKS_MAX = 16
 """How many clients may scan one blob at the same time and still be recognized."""
@@ -47,15 +50,17 @@ class ReadOrder:
         return json.dumps(list(self.parts), separators=(",", ":"))
 
     def note(self, start: int, stop: int) -> int:
-        """Record a read. Returns its *streak*: its bytes and those of the reads that it continues."""
-        streak = self._streaks[stop] = self._streaks.pop(start, 0) + stop - start
+        """Record a read. Returns 0 if it is scattered, otherwise its bytes and those of the reads that it continues."""
+        before = self._streaks.pop(start, 0)
+        streak = self._streaks[stop] = before + stop - start
         if len(self._streaks) > STREAKS_MAX:
             del self._streaks[next(iter(self._streaks))]
-        if streak <= SCATTERED_BYTES_MAX:
-            for part in range(start // PART_BYTES, (stop - 1) // PART_BYTES + 1):
-                if part not in self.parts and len(self.parts) < PARTS_MAX:
-                    self.parts[part], self.is_saved = None, False
-        return streak
+        if streak > (STREAK_BYTES_MAX if before else SCATTERED_BYTES_MAX):
+            return streak
+        for part in range(start // PART_BYTES, (stop - 1) // PART_BYTES + 1):
+            if part not in self.parts and len(self.parts) < PARTS_MAX:
+                self.parts[part], self.is_saved = None, False
+        return 0
 
 
 def parse_parts(document: bytes, size: int) -> list[int]:

@@ -5,19 +5,18 @@ file, prefetching lasts while it reads. With `--prefetch`, it applies to every f
 while after the last reader has left. It stops when the file is complete, when the cache has no room for it, when a
 chunk cannot be obtained, or when nobody has read the file for a while.
 
-If a client reads the whole file and no other node fetches it, it is fetched in runs, in the client's order. Otherwise
-the `Asker` chooses single chunks: nodes need different ones to exchange, and a client that reads here and there must
-not wait for the end of a run.
+If no other node fetches the file, prefetching goes on from the client's latest read. Otherwise the `Asker` chooses the
+chunks, because nodes need different ones to exchange. Only a file that is read whole is fetched in runs: a client that
+reads here and there must not wait for the end of one.
 
 Scattered reads own the link: after each of their misses, prefetching pauses for all files (`Pause`).
 """
 
 import asyncio
 import logging
-import math
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from app.cache.chunk_cache import ChunkCache
@@ -28,6 +27,7 @@ from app.errors import NotNow
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights, Unwatched
 from app.fetching.in_order import next_in_order
+from app.fetching.pause import Pause
 from app.fetching.slots import Slots
 
 log = logging.getLogger(__name__)
@@ -45,6 +45,9 @@ QUOTA_SHARE_MAX = 0.5
 RETRY_SECONDS = 30.0
 """After a chunk could not be obtained, the file is not prefetched again for this time, however often it is read."""
 
+LOOK_SECONDS = 0.05
+"""How often paused prefetching checks whether it may go on."""
+
 BUSY_SECONDS = 0.01
 BUSY_SECONDS_MAX = 0.16
 """Pause after a chunk was postponed because all nodes that have it are busy or still fetching it; doubled each time up
@@ -55,48 +58,6 @@ second."""
 def busy_seconds(put_back: int) -> float:
     """The pause after a chunk was postponed, if `put_back` chunks were postponed directly before it."""
     return min(BUSY_SECONDS * (1 << min(put_back, 10)), BUSY_SECONDS_MAX)
-
-
-QUIET_SECONDS = 0.25
-"""After a miss, one more chunk may be prefetched at a time for each such time without another miss."""
-
-TRICKLE_SECONDS = 1.0
-"""If misses never end, one chunk is prefetched in this time."""
-
-FAR_CHUNKS = 3
-"""How many chunks are prefetched at a time despite misses, if these wait for a distant source and not for the link."""
-
-LOOK_SECONDS = 0.05
-
-
-class Pause:
-    """Decides when prefetching may use the link again after a miss. It does no I/O; times are of one clock."""
-
-    def __init__(self) -> None:
-        self._missed_at = self._began_at = -math.inf
-        self._spare = self._running = 0
-
-    def missed(self, now: float, *, is_far: bool) -> None:
-        """A scattered read needs the link."""
-        if now - self._missed_at > TRICKLE_SECONDS:
-            self._began_at = now
-        self._missed_at, self._spare = now, FAR_CHUNKS if is_far else 0
-
-    def may_begin(self, now: float) -> bool:
-        """Whether another chunk may be prefetched now."""
-        if not self._running and now - self._began_at >= TRICKLE_SECONDS:
-            return True
-        return self._running + 1 <= self._spare + (now - self._missed_at) / QUIET_SECONDS
-
-    @contextmanager
-    def running(self, now: float) -> Iterator[None]:
-        """Prefetch a chunk within this block."""
-        self._began_at = now
-        self._running += 1
-        try:
-            yield
-        finally:
-            self._running -= 1
 
 
 @dataclass(slots=True)
@@ -127,10 +88,11 @@ class Prefetcher:
         *,
         tasks: Tasks,
         enabled: bool,
+        pause: Pause,
         on_end: Callable[[Entry], None] = lambda _entry: None,
     ) -> None:
         self._on_end = on_end
-        self._pause = Pause()
+        self._pause = pause
         self._cache = cache
         self._flights = flights
         self._asker = asker
@@ -140,10 +102,6 @@ class Prefetcher:
         self._begun = 0
         self._under_way: dict[Entry, _Plan] = {}
         self._stopped_at: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
-
-    def missed(self, is_far: bool) -> None:
-        """See `Pause.missed`."""
-        self._pause.missed(asyncio.get_running_loop().time(), is_far=is_far)
 
     def is_running(self, entry: Entry) -> bool:
         """Whether the entry is being prefetched for clients that read only some of it."""
@@ -182,10 +140,10 @@ class Prefetcher:
 
     async def _turn(self, entry: Entry, worker: int) -> AbstractContextManager[None]:
         """Wait until this worker may fetch a chunk, within the returned block, or until there is nothing left to do."""
-        plan, clock = self._under_way[entry], asyncio.get_running_loop().time
+        plan = self._under_way[entry]
         while not (plan.whole or worker < plan.scanned or entry.whole) and self._is_wanted(entry):
-            if self._pause.may_begin(clock()):
-                return self._pause.running(clock())
+            if self._pause.may_begin():
+                return self._pause.running()
             await asyncio.sleep(LOOK_SECONDS)
         return nullcontext()
 
@@ -214,8 +172,8 @@ class Prefetcher:
 
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
         plan, length = self._under_way[entry], self._flights.run_length(entry)
-        if plan.whole and length:
-            index = next_in_order(wanted & ~plan.in_runs or wanted, plan.first)
+        if length:
+            index, length = next_in_order(wanted & ~plan.in_runs or wanted, plan.first), length if plan.whole else 1
         else:
             index, length = self._asker.choose(content, wanted, plan.first), 1
         fill = self._flights.join(content, entry, index, awaited=False, until=index + length)

@@ -23,8 +23,10 @@ from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import Asker, Content, Guide, Offer, SourceKind, Want
 from app.errors import PeerdError, SourceError, SourceLied, SourceUnavailable
+from app.fetching.fill import Fill
 from app.fetching.flights import Flights, Tally
 from app.fetching.limit import Limits
+from app.fetching.pause import Pause
 
 log = logging.getLogger(__name__)
 
@@ -101,10 +103,7 @@ class _Blob:
 
 
 class Scattered:
-    """Reads for clients that would wait too long for chunks.
-
-    `on_miss` is called whenever they need the link, with whether the source is far away.
-    """
+    """Reads for clients that would wait too long for chunks."""
 
     def __init__(
         self,
@@ -115,7 +114,7 @@ class Scattered:
         tasks: Tasks,
         tally: Tally,
         limits: Limits,
-        on_miss: Callable[[bool], None],
+        pause: Pause,
     ) -> None:
         self._flights = flights
         self._asker = asker
@@ -123,7 +122,7 @@ class Scattered:
         self._tasks = tasks
         self._tally = tally
         self._limits = limits
-        self._on_miss = on_miss
+        self._pause = pause
         self._blobs: dict[Entry, _Blob] = {}
 
     def end(self, entry: Entry) -> None:
@@ -139,18 +138,20 @@ class Scattered:
         blob = self._blobs.get(entry) or self._begin(content, entry)
         if blob is not None and (found := blob.parts.read(span)) is not None:
             return found
-        self._on_miss(blob is not None and blob.is_far)
-        if blob is None:
-            return None
-        if not blob.parts.is_coming(span):
-            if not self._may_fetch(blob, span.start):
-                return None
-            if blob.is_far:
-                await self._fetch_chunk(blob, content, blob.chunk_of(span.start))
-                return None
-            self._start_blocks(blob, content, span)
-        await blob.parts.arrival(span)
-        return blob.parts.read(span)
+        index = span.start // entry.meta.chunk_size
+        if blob is not None and not blob.parts.is_coming(span):
+            # For more than half of a chunk, blocks would save less than their requests cost.
+            is_small = 2 * len(span) <= entry.meta.chunk_size
+            if is_small and not blob.is_far and self._may_fetch(blob, span.start):
+                self._start_blocks(blob, content, span)
+        if blob is not None and blob.parts.is_coming(span):
+            with self._pause.miss():
+                await blob.parts.arrival(span)
+            return blob.parts.read(span)
+        if not self._flights.pending(entry) >> index & 1:
+            fill = self._flights.join(content, entry, index)
+            self._tasks.create_task(self._watch(blob, fill), name=f"miss in {content.key}")
+        return None
 
     def _begin(self, content: Content, entry: Entry) -> _Blob | None:
         if entry.meta.chunk_size % (2 * BLOCK_BYTES) or not content.stat.ranged:
@@ -175,14 +176,15 @@ class Scattered:
 
     # Misses
 
-    async def _fetch_chunk(self, blob: _Blob, content: Content, index: int) -> None:
-        began, fill = time.monotonic(), self._flights.join(content, blob.entry, index)
-        await fill.wait_beyond(fill.span.stop)
-        blob.source = fill.kind
-        if fill.error is not None:
-            self._flights.again(content, fill)
-        elif fill.kind is SourceKind.UPSTREAM:
-            blob.distance.sent_chunk(time.monotonic() - began)
+    async def _watch(self, blob: _Blob | None, fill: Fill) -> None:
+        """Pause prefetching while a miss fetches a whole chunk, and learn from the time that it takes."""
+        began = time.monotonic()
+        with self._pause.miss(is_far=blob is not None and blob.is_far):
+            await fill.ended()
+        if blob is not None and fill.done:
+            blob.source = fill.kind
+            if fill.kind is SourceKind.UPSTREAM:
+                blob.distance.sent_chunk(time.monotonic() - began)
 
     def _start_blocks(self, blob: _Blob, content: Content, span: ByteRange) -> None:
         for number in span.chunks(BLOCK_BYTES):
@@ -237,12 +239,12 @@ class Scattered:
             return
         # Evaluated as late as possible: the program may have asked for a part meanwhile.
         wanted = (part for part in guide.order if part not in blob.parts and self._may_fetch(blob, part * PART_BYTES))
-        await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
+        with self._pause.miss():
+            await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
 
     async def _fetch_batches(self, blob: _Blob, guide: Guide, wanted: Iterator[int]) -> None:
         want = Want(awaited=True)
         while batch := list(itertools.islice(wanted, BATCH_PARTS)):
-            self._on_miss(False)
             arrived = asyncio.get_running_loop().create_future()
             blob.parts.expect(batch, arrived)
             try:

@@ -17,7 +17,6 @@ from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import PRESENT, Meta
 from app.cache.open_file import Slice
-from app.cache.read_order import SCATTERED_BYTES_MAX
 from app.content.byte_range import ByteRange
 from app.content.source import Content
 from app.errors import DigestMismatch
@@ -77,7 +76,7 @@ class Reading:
         filling = reader.prefetcher.read(
             content, entry, wanted.start // chunk_size, whole=_wants_the_rest(wanted, entry.meta), streak=streak
         )
-        is_scattered = streak <= SCATTERED_BYTES_MAX and held_back is None
+        is_scattered = not streak and held_back is None
         ahead = 1 if filling else reader.cache.chunks_ahead(AHEAD_CHUNKS)
         position = wanted.start
         while position < wanted.stop:
@@ -180,9 +179,9 @@ class Reader:
         return Reading(self, content, entry)
 
     def note_read(self, entry: Entry, start: int, stop: int) -> int:
-        """Record a client's read in the blob's order, and return its streak (`ReadOrder.note`)."""
+        """Record a client's read in the blob's order, and return the result of `ReadOrder.note`."""
         if entry.meta.chunks <= CHUNKS_WITHOUT_PARTS:
-            return entry.meta.size + SCATTERED_BYTES_MAX
+            return entry.meta.size
         order = entry.read_order
         was_saved, streak = order.is_saved, order.note(start, stop)
         if was_saved and not order.is_saved:

@@ -8,7 +8,9 @@ The home over all zones is also the home of its own zone. It grants two leases: 
 its own zone. If the holder of the first is in another zone, the holder of the second downloads the chunk from there. So a chunk is also
 transferred into this zone only once.
 
-A block of a chunk, which a scattered read needs, has a lease of its own at the same home, unless a node has the chunk's lease.
+A block of a chunk, which a scattered read needs, has a lease of its own at the same home, unless a node has the chunk's lease. Nodes
+that start the same program need each block at the same moment, so the lease holder would have to send it to all of them in turn. The home
+therefore arranges those who ask in a binary tree, and refers each to its parent.
 """
 
 from collections import OrderedDict
@@ -16,6 +18,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 LEASES_MAX = 16_384
+BLOCKS_MAX, ASKERS_MAX = 1024, 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,7 @@ class Leases:
 
     def __init__(self) -> None:
         self._leases: OrderedDict[tuple[str, int], _Lease] = OrderedDict()
+        self._trees: OrderedDict[tuple[str, int], list[str]] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -72,20 +76,25 @@ class Leases:
         return Granted()
 
     def ask_for_block(
-        self, content: str, chunk_start: int, start: int, asker: str, *, same_zone: bool, without: Collection[str] = ()
+        self, content: str, chunk_start: int, start: int, asker: str, *, without: Collection[str] = ()
     ) -> Granted | HeldBy:
-        """Like `ask`, for the block at `start` of the chunk at `chunk_start`."""
+        """Like `ask`, for the block at `start` of the chunk at `chunk_start`. Failed ancestors in the tree are skipped."""
         lease_holder = self.lease_holder(content, chunk_start)
         if lease_holder is not None and lease_holder != asker and lease_holder not in without:
             return HeldBy(lease_holder)
-        return self.ask(of_blocks(content), start, asker, same_zone=same_zone, without=without)
+        tree = self._trees.setdefault((content, start), [])
+        if len(self._trees) > BLOCKS_MAX:
+            self._trees.popitem(last=False)
+        if asker not in tree and len(tree) < ASKERS_MAX:
+            tree.append(asker)
+        place = tree.index(asker) if asker in tree else ASKERS_MAX
+        while place:
+            place = (place - 1) // 2
+            if tree[place] not in without:
+                return HeldBy(tree[place])
+        return Granted()
 
     def lease_holder(self, content: str, start: int) -> str | None:
         """Return the lease holder, preferably the one in this node's zone."""
         lease = self._leases.get((content, start))
         return None if lease is None else lease.of_zone or lease.of_all
-
-
-def of_blocks(content: str) -> str:
-    """Return the name under which the leases for a blob's blocks are kept."""
-    return f"{content} blocks"

@@ -87,6 +87,7 @@ class PeerListener:
         threads: Threads,
         metrics: Metrics,
         zone_of: Callable[[str], str | None],
+        me: str,
         zone: str,
         store: Store | None = None,
         more: Sequence[Route] = (),
@@ -100,6 +101,7 @@ class PeerListener:
         self._threads = threads
         self._metrics = metrics
         self._zone_of = zone_of
+        self._me = me
         self._zone = zone
         self._sending = asyncio.Semaphore(admission.places)
         self._routes = Router(
@@ -164,8 +166,12 @@ class PeerListener:
             return Response(status_code=416)
         return await self._if_here(asker, entry, span, until) or self._decline(404, entry, span.start)
 
-    async def _if_here(self, asker: str, entry: Entry, span: ByteRange, until: int) -> "Response | _ChunkAnswer | None":
+    async def _if_here(
+        self, asker: str, entry: Entry | None, span: ByteRange, until: int
+    ) -> "Response | _ChunkAnswer | None":
         """Answer if this node has the bytes or is fetching them."""
+        if entry is None or span.stop > entry.meta.size:
+            return None
         if _has(entry, span):
             return await self._answer(asker, entry, span, until)
         parts = entry.parts
@@ -213,25 +219,22 @@ class PeerListener:
             entry = await self._entry_with(key, span)
         except TimeoutError:
             return self._decline(503, None, span.start, hashed=key)
-        is_inside = entry is not None and span.stop <= entry.meta.size
-        if entry is not None and is_inside and (answer := await self._if_here(asker, entry, span, until)) is not None:
-            return answer
-        name = common_name(key)
-        ask = (
-            partial(self._leases.ask, name)
-            if chunk_start is None
-            else partial(self._leases.ask_for_block, name, chunk_start)
-        )
-        match ask(
-            span.start,
-            asker,
-            same_zone=self._zone_of(asker) == self._zone,
-            without=frozenset(filter(None, map(str, without))),
-        ):
-            case HeldBy(lease_holder):
-                return self._decline(423, entry, span.start, [lease_holder])
-            case Granted(ahead):
-                return self._decline(409, entry, span.start, [ahead] if ahead else [])
+        name, failed = common_name(key), frozenset(filter(None, map(str, without)))
+        if chunk_start is None:
+            is_near = self._zone_of(asker) == self._zone
+            lease = partial(self._leases.ask, name, span.start, asker, same_zone=is_near, without=failed)
+        else:
+            for_block = partial(self._leases.ask_for_block, name, chunk_start, span.start, asker)
+            # Even if this node has the block, it sends it only to its own children in the tree.
+            if (parent := for_block(without=failed)) not in (Granted(), HeldBy(self._me)):
+                return self._refer(parent, entry, span.start)
+            lease = partial(for_block, without=failed | {self._me})
+        return await self._if_here(asker, entry, span, until) or self._refer(lease(), entry, span.start)
+
+    def _refer(self, lease: Granted | HeldBy, entry: Entry | None, start: int) -> Response:
+        if isinstance(lease, HeldBy):
+            return self._decline(423, entry, start, [lease.lease_holder])
+        return self._decline(409, entry, start, [lease.ahead] if lease.ahead else [])
 
     def _is_fetching(self, entry: Entry, span: ByteRange) -> bool:
         return any(self._flights.promise(entry, index) for index in span.chunks(entry.meta.chunk_size))

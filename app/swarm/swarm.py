@@ -18,7 +18,7 @@ from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm.asking import Ask, Postpone, Question, Role
 from app.swarm.home import Roster, chunk_hash, homes, roster_of
-from app.swarm.leases import Leases, of_blocks
+from app.swarm.leases import HeldBy, Leases
 from app.swarm.peers import PeerOffer, Peers
 from app.swarm.race import ChunkRequest
 from app.swarm.turns import Turns
@@ -196,6 +196,12 @@ class Swarm:
         alive = (member.name for member, state in self._peers.gossip.members() if state is MemberState.ALIVE)
         return name if name in alive else None
 
+    def parent_for_block(self, content: str, chunk_start: int, start: int) -> str | None:
+        """Take a place among the nodes that ask this one, their home, for a block. None: this node has the lease."""
+        me, failing = self._peers.gossip.me.name, self._peers.conduct.failing()
+        answer = self._leases.ask_for_block(content, chunk_start, start, me, without=failing)
+        return answer.lease_holder if isinstance(answer, HeldBy) else None
+
     def roster(self) -> Roster:
         """Return the live nodes; updated at most a few times a second."""
         now = time.monotonic()
@@ -274,10 +280,9 @@ class _ClusterView:
         return self._holders(chunk, [(key, advertised.stretch(key, offset)) for key in keys_of(self._content)])
 
     def lease_holder(self, chunk: int) -> str | None:
-        of_chunk = self._swarm.lease_holder(self._name, chunk * self._chunk_size)
-        if of_chunk is not None or self.block is None:
-            return of_chunk
-        return self._swarm.lease_holder(of_blocks(self._name), self.block.start)
+        if self.block is not None:
+            return self._swarm.parent_for_block(self._name, chunk * self._chunk_size, self.block.start)
+        return self._swarm.lease_holder(self._name, chunk * self._chunk_size)
 
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
         gossip = self._peers.gossip

@@ -28,6 +28,7 @@ from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
 from app.fetching.limit import Limits, no_limits
+from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.replaced import Replaced
@@ -171,6 +172,7 @@ async def heart(
             limits=limits,
         )
         proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
+        pause = Pause()
         scattered = Scattered(
             flights,
             asker,
@@ -178,9 +180,9 @@ async def heart(
             tasks=tasks,
             tally=counts,
             limits=limits or no_limits(tasks),
-            on_miss=lambda is_far: prefetcher.missed(is_far),  # noqa: PLW0108
+            pause=pause,
         )
-        prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch, on_end=scattered.end)
+        prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch, pause=pause, on_end=scattered.end)
         reader = Reader(cache, flights, proofs, prefetcher, scattered, Replaced(clock, ignore))
         yield Heart(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
 

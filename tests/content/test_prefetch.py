@@ -13,6 +13,7 @@ from app.content.key import ContentKey
 from app.content.source import Content, Offer, Stat, Want
 from app.errors import NotNow
 from app.fetching.flights import Flights
+from app.fetching.pause import Pause
 from app.fetching.prefetch import CHUNKS_AT_ONCE, Prefetcher
 from tests.content.core import CHUNK, UPSTREAM, Counts, ignore
 from tests.support.virtual_time import in_virtual_time
@@ -46,7 +47,7 @@ async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: P
     entry.readers = 1
     async with Tasks() as tasks:
         flights = Flights(cache, source, tasks=tasks, tally=Counts(), on_committed=lambda *_: None, on_changed=ignore)
-        prefetcher = Prefetcher(cache, flights, source, tasks=tasks, enabled=True)
+        prefetcher = Prefetcher(cache, flights, source, tasks=tasks, enabled=True, pause=Pause())
         assert prefetcher.read(
             Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=True
         )

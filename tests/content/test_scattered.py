@@ -9,14 +9,14 @@ import pytest
 
 from app.cache.hashing import checksum_of
 from app.cache.parts import PART_BYTES
-from app.cache.read_order import PARTS_MAX, SCATTERED_BYTES_MAX, ReadOrder, parse_parts
+from app.cache.read_order import PARTS_MAX, STREAK_BYTES_MAX, ReadOrder, parse_parts
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, Sink, SourceKind
 from app.errors import SourceUnavailable
-from app.fetching.prefetch import FAR_CHUNKS, QUIET_SECONDS, TRICKLE_SECONDS, Pause
+from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE_SECONDS, Pause
 from app.fetching.scattered import BLOCK_BYTES, Distance
-from tests.content.core import Conduct, FakeSource, Heart, heart, ignores_ranges, pattern
+from tests.content.core import Clock, Conduct, FakeSource, Heart, heart, ignores_ranges, pattern
 
 CHUNK = 1 << 20
 DATA = pattern(6 * CHUNK + 100)
@@ -46,7 +46,7 @@ class Link:
 @pytest.fixture(autouse=True)
 def link(monkeypatch: pytest.MonkeyPatch) -> Link:
     link = Link()
-    monkeypatch.setattr(Pause, "may_begin", lambda _self, _now: link.is_quiet)
+    monkeypatch.setattr(Pause, "may_begin", lambda _self: link.is_quiet)
     monkeypatch.setattr("app.fetching.scattered.NEAR_SECONDS", 1e6)
     return link
 
@@ -122,8 +122,8 @@ async def test_scan_gets_chunks_and_is_prefetched_without_a_pause(tmp_path: Path
             await read(core, content, start, BLOCK_BYTES)
         await core.settled()
         assert entry.whole
-        assert len(entry.read_order.parts) == SCATTERED_BYTES_MAX // PART_BYTES
-    assert len(upstream.fetched) <= SCATTERED_BYTES_MAX // BLOCK_BYTES + entry.meta.chunks
+        assert len(entry.read_order.parts) == STREAK_BYTES_MAX // PART_BYTES
+    assert len(upstream.fetched) <= STREAK_BYTES_MAX // BLOCK_BYTES + entry.meta.chunks
 
 
 async def test_whole_file_is_fetched_while_another_is_paused(tmp_path: Path) -> None:
@@ -233,27 +233,33 @@ def test_only_a_distant_source_on_a_fast_link_is_asked_for_chunks(
     assert (distance.is_far, distance.chunks) == (is_far, trials)
 
 
-def chunks_at_once(pause: Pause, now: float) -> int:
-    if not pause.may_begin(now):
+def chunks_at_once(pause: Pause) -> int:
+    if not pause.may_begin():
         return 0
-    with pause.running(now):
-        return 1 + chunks_at_once(pause, now)
+    with pause.running():
+        return 1 + chunks_at_once(pause)
 
 
 def test_prefetching_resumes_gradually_after_a_miss(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    pause = Pause()
-    assert pause.may_begin(0.0)
-    pause.missed(0.0, is_far=False)
-    assert [chunks_at_once(pause, times * QUIET_SECONDS) for times in (0.5, 1.5, 3.5)] == [0, 1, 3]
-    pause.missed(1.0, is_far=True)
-    assert chunks_at_once(pause, 1.0) == FAR_CHUNKS
+    pause = Pause(clock := Clock())
+    assert pause.may_begin()
+    with pause.miss():
+        clock.now += 2 * QUIET_SECONDS
+        assert chunks_at_once(pause) == 0
+    for expected in range(4):
+        assert chunks_at_once(pause) == expected
+        clock.now += QUIET_SECONDS
+    with pause.miss(is_far=True):
+        assert chunks_at_once(pause) == FAR_CHUNKS
 
 
 def test_prefetching_goes_on_slowly_if_misses_never_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    pause, chunks = Pause(), 0
-    for tick in range(16 * 10 + 1):
-        pause.missed(now := tick * TRICKLE_SECONDS / 16, is_far=False)
-        chunks += chunks_at_once(pause, now)
+    pause, chunks = Pause(clock := Clock()), 0
+    until = clock.now + START_SECONDS + 10 * TRICKLE_SECONDS
+    while clock.now < until:
+        with pause.miss():
+            chunks += chunks_at_once(pause)
+        clock.now += QUIET_SECONDS / 4
     assert chunks == 10

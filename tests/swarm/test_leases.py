@@ -43,3 +43,14 @@ def test_the_oldest_leases_are_evicted() -> None:
     assert len(leases) == LEASES_MAX
     assert leases.lease_holder("c", 0) is None
     assert leases.lease_holder("c", LEASES_MAX) == "a"
+
+
+def test_nodes_that_need_the_same_block_form_a_tree() -> None:
+    leases = Leases()
+    parents = [leases.ask_for_block("c", 0, 4096, asker) for asker in "abcdefgd"]
+    assert parents == [Granted(), *map(HeldBy, "aabbccb")]
+    assert leases.ask_for_block("c", 0, 4096, "d", without=["b"]) == HeldBy("a")
+    assert leases.ask_for_block("c", 0, 4096, "d", without=["a", "b"]) == Granted(), "never a node that may wait for it"
+    assert leases.ask_for_block("c", 0, 0, "g") == Granted(), "each block has its own"
+    assert leases.ask("c", 0, "x", same_zone=True) == Granted(), "and so has the chunk"
+    assert leases.ask_for_block("c", 0, 8192, "a") == HeldBy("x")

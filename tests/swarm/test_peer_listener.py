@@ -38,6 +38,7 @@ def listener_of(it: Heart, admission: Admission | None = None) -> PeerListener:
         threads=it.threads,
         metrics=Metrics("node-0"),
         zone_of=lambda _: "",
+        me="node-0",
         zone="",
     )
 
