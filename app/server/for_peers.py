@@ -1,8 +1,8 @@
 """The listener for other nodes: the part of HTTP/1.1 that they use, with mutual TLS if there are certificates.
 
-Each connection is a task. It shakes hands, reads requests and sends small responses on the event loop, so idle
-connections need no thread. A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the
-application limits how many are sent at once. Nodes do not pipeline requests, and all responses have a length.
+Tasks on the event loop shake hands, read requests and send small responses; an idle connection has neither a task nor
+a thread. A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the application limits how
+many are sent at once. Nodes do not pipeline requests, and all responses have a length.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ import math
 import os
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -81,28 +81,27 @@ class _Server:
 
     async def accept(self, bound: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        async with asyncio.TaskGroup() as connections:
 
-            def listen() -> None:
-                if not self.stopped.is_set():
-                    loop.add_reader(bound.fileno(), accept_one)
+        def listen() -> None:
+            if not self.stopped.is_set():
+                loop.add_reader(bound.fileno(), accept_one)
 
-            def accept_one() -> None:
-                try:
-                    _Connection(self, bound.accept()[0], connections)
-                except (BlockingIOError, ConnectionError, ssl.SSLError):
-                    pass  # The client has disconnected, or the process that takes over has accepted it.
-                except OSError as error:  # Too many open files. The event loop would call this continuously.
-                    self.rejections.add(str(error))
-                    loop.remove_reader(bound.fileno())
-                    loop.call_later(0.1, listen)
+        def accept_one() -> None:
+            try:
+                _Connection(self, bound.accept()[0])
+            except (BlockingIOError, ConnectionError, ssl.SSLError):
+                pass  # The client has disconnected, or the process that takes over has accepted it.
+            except OSError as error:  # Too many open files. The event loop would call this continuously.
+                self.rejections.add(str(error))
+                loop.remove_reader(bound.fileno())
+                loop.call_later(0.1, listen)
 
-            with bound:
-                listen()
-                try:
-                    await self.stopped.wait()
-                finally:
-                    loop.remove_reader(bound.fileno())
+        with bound:
+            listen()
+            try:
+                await self.stopped.wait()
+            finally:
+                loop.remove_reader(bound.fileno())
 
 
 class _Request:
@@ -117,7 +116,7 @@ class _Request:
 
     def on_message_begin(self) -> None:
         if self.is_complete:
-            raise ValueError("requests must not be pipelined")
+            raise ValueError("a pipelined request")
 
     def on_url(self, part: bytes) -> None:
         self.target += part
@@ -141,9 +140,9 @@ class _Request:
 
 
 class _Connection:
-    """Only its task closes the socket. Others shut it down, which wakes the task or its thread."""
+    """Only a task of its own closes the socket. Others shut it down, which wakes or starts the task, and wakes its thread."""
 
-    def __init__(self, server: _Server, wire: socket.socket, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, server: _Server, wire: socket.socket) -> None:
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._idle_from = self._loop.time() + limits.FIRST_REQUEST_SECONDS
@@ -157,7 +156,11 @@ class _Connection:
                 wire = server.tls.server().wrap_socket(wire, server_side=True, do_handshake_on_connect=False)
         self._wire = wire
         self._sending: Future[None] | None = None
-        self._task = tasks.create_task(self._serve())
+        self._task: asyncio.Task[None]
+        if isinstance(wire, ssl.SSLSocket):
+            self._task = self._loop.create_task(self._run(self._shake_hands(wire)))
+        else:
+            self._wait_for_request(limits.REQUEST_SECONDS)
         if not server.listener.admits(self):
             self.abort()
 
@@ -182,29 +185,35 @@ class _Connection:
         with self._wire, suppress(OSError):  # With unread data, closing would reset the connection.
             socket.socket.recv(self._wire, 2 * limits.HEAD_BYTES_MAX)
 
-    async def _serve(self) -> None:
+    def _wait_for_request(self, seconds: float) -> None:
+        def wake() -> None:
+            limit.cancel()
+            self._loop.remove_reader(self._wire.fileno())
+            self._task = self._loop.create_task(self._run(self._respond()))
+
+        limit = self._loop.call_later(seconds, self.abort)
+        self._loop.add_reader(self._wire.fileno(), wake)
+
+    async def _run(self, step: Awaitable[float | None]) -> None:
+        """`step` returns how long to wait for the next request, or None to close the connection."""
+        seconds = None
         try:
-            if isinstance(self._wire, ssl.SSLSocket):
-                await self._shake_hands(self._wire)
-            seconds = limits.REQUEST_SECONDS
-            while await self._respond(await self._read_request(seconds)) and not self._server.listener.is_closing:
-                self._server.listener.holds(self, 0)
-                self._idle_from, seconds = 0.0, limits.KEEP_ALIVE_SECONDS
-        except Refused as refusal:
-            with suppress(OSError, ClientLeft):
-                await self._write(refusal.response)
+            seconds = await step
         except (OSError, ClientLeft, BodyBrokenOff) as reason:
             log.debug("connection of another node closed: %r", reason)
         except Exception:
             log.exception("connection of another node closed because of a defect")
         finally:
-            self._server.listener.closed(self)
-            if self._sending is None:
-                self._close()
-            else:  # Its thread may still use the socket.
-                self._sending.add_done_callback(self._close)
+            if seconds is not None and not self._is_aborted:
+                self._wait_for_request(seconds)
+            else:
+                self._server.listener.closed(self)
+                if self._sending is None:
+                    self._close()
+                else:  # Its thread may still use the socket.
+                    self._sending.add_done_callback(self._close)
 
-    async def _shake_hands(self, wire: ssl.SSLSocket) -> None:
+    async def _shake_hands(self, wire: ssl.SSLSocket) -> float:
         handshakes = self._server.handshakes
         if len(handshakes) >= max(1, min(HANDSHAKES_MAX, self._server.listener.most // 2)):
             next(iter(handshakes)).abort()
@@ -219,42 +228,55 @@ class _Connection:
         finally:
             handshakes.pop(self, None)
         self._scope |= {"scheme": "https", CLIENT_NAMES: names_in(wire.getpeercert())}
+        return limits.REQUEST_SECONDS
 
-    async def _read_request(self, seconds: float) -> _Request:
-        """Wait `seconds` for a request to begin, and read it. Raises Refused, ClientLeft, OSError."""
-        async with asyncio.timeout(seconds) as limit:
-            await self._until_ready(writes=False)  # This also lets other connections run.
-            request, received = _Request(), 0
+    async def _respond(self) -> float | None:
+        try:
+            request = await self._read_request()
+        except Refused as refusal:
+            await self._write(refusal.response)
+        else:
+            raw_path, _, query = request.target.partition(b"?")
+            scope = self._scope | {"method": request.method, "headers": request.headers, "query_string": query}
+            scope |= {"raw_path": raw_path, "path": unquote(raw_path.decode("latin-1"))}
+            self._request, self._idle_from = request, math.inf
             try:
+                await self._server.app(scope, request.receive, self._send)
+            finally:
+                self._request, self._idle_from = None, 0.0
+            self._server.listener.holds(self, 0)
+            if request.keeps_alive and not self._server.listener.is_closing:
+                return limits.KEEP_ALIVE_SECONDS
+        # Closing while the client sends would reset the connection, and it could lose the response.
+        socket.socket.shutdown(self._wire, socket.SHUT_WR)
+        async with asyncio.timeout(limits.REQUEST_SECONDS):
+            while await self._when_possible(lambda: socket.socket.recv(self._wire, _RECORD_BYTES)):  # noqa: ASYNC110
+                await asyncio.sleep(0)
+        return None
+
+    async def _read_request(self) -> _Request:
+        """Raises Refused, ClientLeft, OSError."""
+        request, received = _Request(), 0
+        self._idle_from = self._loop.time() + limits.FIRST_REQUEST_SECONDS
+        try:
+            async with asyncio.timeout(limits.REQUEST_SECONDS):
                 while not request.is_complete:
                     data = await self._when_possible(lambda: self._wire.recv(_RECORD_BYTES))
                     if not data or self._is_aborted:
                         raise ClientLeft("the connection is closed")
                     request.parser.feed_data(data)
-                    if not received and not request.is_complete:
-                        limit.reschedule(self._loop.time() + limits.REQUEST_SECONDS)
-                        self._idle_from = self._loop.time() + limits.FIRST_REQUEST_SECONDS
                     received += len(data)
                     if received > (REQUEST_BYTES_MAX if request.has_head else limits.HEAD_BYTES_MAX):
                         raise Refused(413 if request.has_head else 431, "the request is too large")
-                    self._server.listener.holds(self, 2 * received + len(request.headers) * limits.HEADER_OBJECTS_BYTES)
-            except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+                    objects = len(request.headers) * limits.HEADER_OBJECTS_BYTES
+                    self._server.listener.holds(self, received + objects + len(request.body))  # The body is copied.
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            if not request.is_complete:
                 raise Refused(400, "invalid HTTP request") from error
-            finally:
-                del request.parser  # It refers to the request.
-        return request
-
-    async def _respond(self, request: _Request) -> bool:
-        """Run the application. Returns whether another request may follow."""
-        raw_path, _, query = request.target.partition(b"?")
-        scope = self._scope | {"method": request.method, "headers": request.headers, "query_string": query}
-        scope |= {"raw_path": raw_path, "path": unquote(raw_path.decode("latin-1"))}
-        self._request, self._idle_from = request, math.inf
-        try:
-            await self._server.app(scope, request.receive, self._send)
+            request.keeps_alive = False  # What follows it gets no response.
         finally:
-            self._request = None
-        return request.keeps_alive
+            del request.parser  # It refers to the request.
+        return request
 
     async def _send(self, message: Message) -> None:
         """Handle a message of the application. Raises ClientLeft, BodyBrokenOff."""
@@ -299,15 +321,12 @@ class _Connection:
                 return call()
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
                 is_full = writes if isinstance(error, BlockingIOError) else isinstance(error, ssl.SSLWantWriteError)
-            await self._until_ready(writes=is_full)
-
-    async def _until_ready(self, *, writes: bool) -> None:
-        ready, loop, fd = asyncio.Event(), self._loop, self._wire.fileno()
-        (loop.add_writer if writes else loop.add_reader)(fd, ready.set)
-        try:
-            await ready.wait()
-        finally:
-            (loop.remove_writer if writes else loop.remove_reader)(fd)
+            ready, loop, fd = asyncio.Event(), self._loop, self._wire.fileno()
+            (loop.add_writer if is_full else loop.add_reader)(fd, ready.set)
+            try:
+                await ready.wait()
+            finally:
+                (loop.remove_writer if is_full else loop.remove_reader)(fd)
 
 
 def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:

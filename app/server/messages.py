@@ -12,6 +12,8 @@ SLICE = "peerd.slice"
 CLIENT_NAMES = "peerd.client_names"
 """The key of a request's scope for the DNS names in the client's certificate. Only set with TLS."""
 
+_PHRASES = {status.value: status.phrase.encode() for status in HTTPStatus}
+
 Message = Any
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
@@ -44,7 +46,7 @@ def head_of(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     text = b"".join(lines)
     if text.count(b"\n") != len(lines) or text.count(b"\r") != len(lines):
         raise ValueError("a header of the response has a line break")
-    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, HTTPStatus(status).phrase.encode(), text)
+    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, _PHRASES.get(status, b""), text)
 
 
 class Refused(Exception):

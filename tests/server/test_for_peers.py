@@ -280,8 +280,9 @@ async def test_all_sockets_are_closed_after_the_drain_time(tls, file):
     assert open_sockets() <= before
 
 
-async def test_idle_connections_occupy_no_thread(tls, file):
+async def test_idle_connections_occupy_no_thread_and_no_task(tls, file):
     async with listening(tls, sending(file)) as listener:
+        tasks = asyncio.all_tasks()
         with contextlib.ExitStack() as stack:
             for _ in range(20):
                 client = stack.enter_context(await blocking(lambda: Client(tls, listener)))
@@ -289,6 +290,7 @@ async def test_idle_connections_occupy_no_thread(tls, file):
                 await blocking(client.read_head)
                 await until(lambda: all(one.is_idle for one in listener.connections))
             assert sum(thread.name.startswith("sending") for thread in threading.enumerate()) < 5
+            assert asyncio.all_tasks() <= tasks
 
 
 async def test_stalled_nodes_do_not_delay_others(tls, file):
@@ -352,9 +354,8 @@ async def test_nothing_is_sent_to_a_node_that_left_while_it_waited(tls, file):
     ("sent", "status"),
     [
         pytest.param(b"nonsense\r\n\r\n", 400, id="not HTTP"),
-        pytest.param(b"GET /0/1 HTTP/1.1\r\n\r\n" * 2, 400, id="pipelined"),
         pytest.param(b"GET / HTTP/1.1\r\nA: " + b"a" * limits.HEAD_BYTES_MAX, 431, id="a large head"),
-        pytest.param(b"POST / HTTP/1.1\r\nContent-Length: 9999999\r\n\r\n" + bytes(2 << 20), 413, id="a large body"),
+        pytest.param(b"POST / HTTP/1.1\r\nContent-Length: 9999999\r\n\r\n" + bytes(8 << 20), 413, id="a large body"),
     ],
 )
 async def test_request_that_no_node_sends_is_refused(tls, file, sent, status):
@@ -385,3 +386,14 @@ async def test_silent_node_is_disconnected(tls, file, monkeypatch, limit, sent):
 
     async with listening(tls, sending(file)) as listener, asyncio.timeout(SECONDS_MAX / 2):
         await blocking(read_to_the_end)
+
+
+async def test_connection_is_closed_after_the_first_of_pipelined_requests(tls, file):
+    def exchange() -> bytes:
+        with Client(tls, listener) as client:
+            client.connection.sendall(b"GET /0/10 HTTP/1.1\r\n\r\n" * 2)
+            client.read_head()
+            return client.read(1000)
+
+    async with listening(tls, sending(file)) as listener:
+        assert await blocking(exchange) == DATA[:10]

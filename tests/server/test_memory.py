@@ -120,11 +120,12 @@ async def test_connection_whose_body_takes_too_much_is_closed(listener, connect)
     await until(lambda: listener.shared_bytes == 0)
 
 
-async def test_requests_of_other_nodes_share_limited_memory() -> None:
+async def test_requests_of_other_nodes_share_limited_memory(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "SHARED_BYTES_MAX", 100_000)
     async with for_peers(PlainTextResponse()) as listener:
         ends = [await asyncio.open_connection(listener.address.host, listener.address.port) for _ in range(2)]
         ends[0][1].write(GET + LARGE)
-        await until(lambda: listener.shared_bytes > 100_000)
+        await until(lambda: listener.shared_bytes > 50_000)
         ends[1][1].write(GET + LARGE)
         assert await status(ends[1][0]) == 503
         for _, writer in ends:
