@@ -595,9 +595,10 @@ paths:
       description: |
         For clients with `HF_ENDPOINT=http://127.0.0.1:5000/hf`. Each hub in `--hub` has such a path under its own name.
 
-        Nodes cache files (`…/resolve/REVISION/PATH`) and the metadata and file lists of repositories. The commit of a branch and a
-        description are checked again after `--tag-ttl`, access to a file after `--consent-ttl`. While the hub is unreachable or responds 429, nodes serve what they have
-        cached. Nodes remove offers of Xet storage from the hub's responses, so that clients download from this node.
+        Nodes cache files (`…/resolve/REVISION/PATH`), and answer `revision`, `tree`, `refs` and `paths-info` from what they know about a
+        repository. Branches and descriptions are checked again after `--tag-ttl`, access after `--consent-ttl`. While the hub is unreachable
+        or responds 429, nodes serve what they have cached.
+        Nodes remove offers of Xet storage from the hub's responses, so that clients download from this node.
 
         Requests without a token can read public repositories. For all others the hub checks the client's own token, and the node returns
         the hub's errors unchanged, with `X-Error-Code`. The node forwards all other reads to the hub without caching the response.
@@ -681,7 +682,7 @@ paths:
       tags: [hub]
       summary: Get details of files in a repository
       description: |
-        The node forwards only `api/…/paths-info/REVISION`, which changes nothing. Send uploads and other changes to the hub itself, without
+        The node accepts only `api/…/paths-info`, which changes nothing. Send uploads and other changes to the hub itself, without
         `HF_ENDPOINT`.
       parameters:
         - name: target
@@ -1136,6 +1137,13 @@ paths:
         Only one node downloads from upstream. The others start when it has finished, and download from other nodes. Of an image, each node
         gets what it needs to run it: the index, the manifest for its own platform, and that manifest's blobs.
       parameters:
+        - name: X-Hub-Authorization
+          in: header
+          description: |
+            The `Authorization` for gated and private models. This node sends it to their hubs only. The other nodes copy such models from this
+            one, and check the tokens of their own clients.
+          schema: { type: string }
+          example: Bearer hf_…
         - $ref: "#/components/parameters/CorrelationId"
       requestBody:
         required: true
@@ -2310,6 +2318,16 @@ components:
           oneOf:
             - { type: string, enum: [all] }
             - { $ref: "#/components/schemas/NodeCount" }
+        include:
+          type: array
+          description: Of models, only the files that match one of these patterns, as in `hf download`. Default is all files.
+          maxItems: 100
+          items: { type: string }
+        exclude:
+          type: array
+          description: Of models, no files that match one of these patterns.
+          maxItems: 100
+          items: { type: string }
       additionalProperties: false
     NodeCount:
       type: integer

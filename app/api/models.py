@@ -379,6 +379,16 @@ class PreheatRequest(BaseModel):
         Literal["all"] | NodeCount,
         Field(description="All live members, or this number of them, starting with this node.", validate_default=True),
     ] = "all"
+    include: Annotated[
+        list[str] | None,
+        Field(
+            description="Of models, only the files that match one of these patterns, as in `hf download`. Default is all files.",
+            max_length=100,
+        ),
+    ] = None
+    exclude: Annotated[
+        list[str] | None, Field(description="Of models, no files that match one of these patterns.", max_length=100)
+    ] = None
 
 
 class Preheat(BaseModel):

@@ -5,11 +5,12 @@ reference  := hub "://" [ "datasets/" | "spaces/" ] [ owner "/" ] name [ "@" rev
 
 import re
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from typing import Final, Self
 from urllib.parse import quote
 
 from app.client.reference import is_url
-from app.errors import BadRequest
+from app.errors import BadRequest, ContentUnknown
 
 _REPOSITORY: Final = re.compile(r"(?:(?:datasets|spaces)/)?[\w.-]+(?:/[\w.-]+)?", re.ASCII)
 _REFERENCE: Final = re.compile(r"([a-z0-9][a-z0-9-]*)://([^@?#\s]+)(?:@([^@?#\s]+))?")
@@ -61,6 +62,30 @@ class ModelReference:
 
     def __str__(self) -> str:
         return f"{self.hub}://{self.repository}@{self.revision}"
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The files of a model that are wanted, by the patterns of `hf download`: `*` also matches `/`."""
+
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+
+    def has(self, path: str) -> bool:
+        """Whether a file is wanted. Without `include`, all are that `exclude` does not match."""
+        return (not self.include or _matches(path, self.include)) and not _matches(path, self.exclude)
+
+    def check(self, reference: ModelReference, count: int) -> None:
+        """Raise ContentUnknown if the patterns leave no file, which is probably a mistake."""
+        if count == 0 and (self.include or self.exclude):
+            raise ContentUnknown(f"--include and --exclude leave no file of {reference}")
+
+
+ALL_FILES: Final = Selection()
+
+
+def _matches(path: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(path, f"{pattern}*" if pattern.endswith("/") else pattern) for pattern in patterns)
 
 
 def is_model(text: str) -> bool:

@@ -190,6 +190,15 @@ class Gate:
             return True
         return (await self._report(subject, key)).is_shared_with_host(size)
 
+    async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
+        """Record which credentials upstream has accepted for private content on other nodes."""
+        reports = await self._witnesses.reports(key, scope, host, thorough=True) if self._witnesses else ()
+        record = self._records.get(key) | Record(is_private=True)
+        for report in reports:
+            for grantee in report.content.grants.keys() - record.grants.keys():
+                record = record.granted(grantee, report.content.grants[grantee])
+        self._records.put(key, record)
+
     def record_refusal(self, scope: Name, key: ContentKey | None, refusal: UpstreamRefused) -> None:
         """Record that upstream has refused an anonymous request."""
         schemes = {one.scheme for one in challenges(refusal.challenge)}
@@ -341,6 +350,9 @@ class Gate:
         seal = self._seal(subject, identity)
         earlier = subject.fixed or self._memory.get(seal)
         self._memory.put(seal, anew(error), requested_at=self._clock())
+        if earlier is None and subject.stale_kind == "model" and subject.last_known is not None:
+            # It may have been granted under another name of the commit.
+            earlier = await subject.last_known(identity)
         if isinstance(earlier, Version | Granted) and earlier.key is not None:
             # A 404 is about one blob, not about the repository.
             scopes = [] if isinstance(error, ContentUnknown) else [subject.scope]

@@ -40,8 +40,8 @@ REUSE_SECONDS = 5.0
 
 REMEMBERED_MAX = 4096
 
-BACKGROUND_MAX = 256
-"""How many requests continue without a client."""
+BACKGROUND_MAX, BACKGROUND_SECONDS = 256, 40.0
+"""How many requests continue without a client, and for how long. Only those to model hubs have a longer time-out."""
 
 
 class NoAnswer(Exception):
@@ -138,6 +138,10 @@ class Outages:
             if self._clock() - began >= SILENT_SECONDS:
                 self._hung.put(request, failure.is_outage)
             raise
+        except asyncio.CancelledError:
+            if self._clock() - began >= BACKGROUND_SECONDS:
+                self._hung.put(request, value=False)
+            raise
         except PeerdError:
             self._answered(request, location)
             raise
@@ -183,7 +187,7 @@ class Outages:
         """Let a request for which no client waits any more come to its end, unless there are too many."""
 
         async def wait() -> None:
-            await asyncio.wait({asking})
+            await asyncio.wait({asking}, timeout=BACKGROUND_SECONDS)
 
         def ended(asking: asyncio.Task[T], _waiting: object) -> None:
             self._without_client -= 1

@@ -117,12 +117,12 @@ class HubRequest:
     Attributes:
         hub: the hub's URL.
         target: path below that URL, with its query.
-        wants: the commit to which the target's revision refers, or the hub's response.
+        wants: the commit to which the target's revision refers, the hub's response, or the list of all files.
     """
 
     hub: str
     target: str
-    wants: Literal["commit", "response"]
+    wants: Literal["commit", "response", "listing"]
 
     def __str__(self) -> str:
         return f"{self.hub}/{self.target.partition('?')[0]}"

@@ -1,5 +1,6 @@
 """Model hubs: repositories of models, data sets and spaces, as the Hugging Face Hub serves them.
 
-`target` parses the requests of clients, `response` has the parts of the hub's responses that nodes remember, and `hub` finds
-those that a client may read.
+`target` parses the requests of clients, and `source` sends requests to the hub. `memory` shares the results between
+nodes: single responses (`response`) and the files of a commit (`listing`). `repository` answers requests from these,
+and `hub` decides what a client may read.
 """

@@ -1,63 +1,46 @@
-"""One model hub, for the clients of this node.
+"""One model hub, for the clients of this node: describes their requests to `app.consent`. Tokens go only to the hub.
 
-Each file and each page is a subject for `app.consent`: some files of a gated repository are public, such as its README.
-Tokens are sent only to the hub.
+A hub grants access to a repository as a whole, so that is the subject of consent, and requests are answered from its
+listing. Otherwise the single request is the subject, and the hub's response to it is remembered: if the repository has
+no listing, or the client may not read all of it. Some files of a gated repository are public, such as its README.
 
-A revision is first resolved to a commit, and all other requests are for that commit, so that all files of a branch
-belong to one version. An owner can gate a repository or change its description without a commit, so responses about a
-commit expire too.
+A revision is first resolved to a commit, so that all files of a branch belong to one version.
 """
 
 import asyncio
 import contextlib
-from collections import OrderedDict
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from urllib.parse import urlsplit
+from functools import partial
+from typing import TypeVar
 
-from app.cache.entry import Entry
-from app.cache.layout import Meta
-from app.cache.small import store
 from app.consent import ANONYMOUS, Access, Identity, Standing, Subject, Version
-from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, HubRequest, Location
+from app.content.location import FileAtUrl
 from app.content.names import Name, Resolution
-from app.content.source import Catalogue, Delegate, Nobody
-from app.content.validator import Validator
-from app.errors import BadRequest, SourceLied, UpstreamUnavailable
-from app.hub.response import (
-    HEAD_BYTES_MAX,
-    MEDIA_TYPE,
-    RESPONSE_SIZE_MAX,
-    HubRefused,
-    HubResponse,
-    Streamed,
-    is_response_type,
-)
-from app.hub.source import HubSource
+from app.content.source import Catalogue, Delegate
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.hub.files import HubFile, HubFiles
+from app.hub.listing import LISTING_TYPE, Listing, asked_paths
+from app.hub.memory import HubMemory, Stored
+from app.hub.repository import Repository
+from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
+from app.hub.source import HubSource, NeedsNoToken, Unlisted
 from app.hub.target import Target, parse_target
-from app.reading.documents import Documents, bytes_of
+from app.reading.documents import Documents
 from app.reading.library import Found, Library
 from app.reading.reader import Reader
 from app.settings.values import HubLocation
 from app.upstream.hub_api import HubApi
 
+T = TypeVar("T")
+
 CONCURRENT_FILES = 8
 """Number of parallel requests when all files of a repository are requested."""
 
-FILES_REMEMBERED = 4096
-"""For how many files the hub's response stays in memory, with about 500 bytes each. A full cache may evict it from the disk between two ranges of a file."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Stored:
-    """A response. If there is an `entry`, its body is not in memory but in that document, from `body_start` on."""
-
-    response: HubResponse
-    entry: Entry | None = None
-    body_start: int = 0
+PAGES_MAX = 10_000
+"""Of the list of a repository whose files are all requested."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,19 +48,20 @@ class _Admitted:
     """The hub's response for a client: the target at its commit, and the credential that was needed, if any."""
 
     target: Target
-    stored: _Stored
+    stored: Stored
     credential: str | None
+
+    @property
+    def file(self) -> HubFile:
+        return HubFile(self.target, self.stored.response, self.credential, is_private=self.credential is not None)
 
 
 class Hub:
-    """A hub, with its remembered responses.
+    """A hub. The methods for clients raise these errors.
 
-    Args:
-        source: the hub itself.
-        library: reads files.
-        documents: stores the hub's responses.
-        delegate: the nodes that send requests to the hub for all nodes.
-        access: its gate decides who may read a response, and it finds files without a digest.
+    Raises:
+        HubRefused: the hub's own error for this client.
+        UpstreamUnavailable, UpstreamForbidden, SourceLied: the request to the hub fails, and no node knows the answer.
     """
 
     def __init__(
@@ -85,225 +69,239 @@ class Hub:
     ) -> None:
         self.source = source
         self.library = library
-        self._documents = documents
-        self._delegate = delegate
+        self.memory = HubMemory(source, library, documents, delegate, ttl_seconds=access.gate.ttl_seconds)
+        self.files = HubFiles(source, library, access)
         self._gate = access.gate
-        self._access = access
-        self._files: OrderedDict[Digest, HubResponse] = OrderedDict()
 
     @contextlib.asynccontextmanager
     async def page(self, target: Target, authorization: str | None) -> AsyncIterator[Streamed]:
-        """A page of the API about a repository, which is read within this block.
-
-        Raises:
-            HubRefused: the hub's own error for this client.
-            UpstreamUnavailable, UpstreamForbidden, SourceLied: the request to the hub fails, and no node remembers the response.
-        """
-        async with self._streamed(await self._admit(target, authorization)) as page:
+        """A page of the API about a repository, which is read within this block."""
+        stored = None
+        if (repository := await self._repository(target, authorization)) is not None:
+            with contextlib.suppress(Unlisted):
+                stored = await repository.page(target)
+        if stored is None and target.is_refs:  # They belong to no commit.
+            opening = self.source.passed_on("GET", str(target), authorization, {}, None)
+        else:
+            opening = self.memory.streamed(stored or (await self._admit(target, authorization)).stored)
+        async with opening as page:
             yield page
 
     @contextlib.asynccontextmanager
-    async def _streamed(self, admitted: _Admitted) -> AsyncIterator[Streamed]:
-        stored = admitted.stored
-        if stored.entry is None:
-            raise SourceLied(f"{self.source.url}/{admitted.target} is empty")
-        async with contextlib.aclosing(self._documents.pieces(stored.entry, stored.body_start)) as body:
-            yield Streamed(stored.response, stored.entry.meta.size - stored.body_start, body)
+    async def paths_info(
+        self, target: Target, authorization: str | None, headers: Mapping[str, str], content: bytes
+    ) -> AsyncIterator[Streamed]:
+        """The entries of the paths in `content`. The hub is asked for their last commits, as long as it answers."""
+        asked = asked_paths(content)
+        repository = None if asked is None else await self._repository(target.tree, authorization)
+        if asked is None or repository is None or (asked[1] and repository.is_current):
+            async with self.source.passed_on("POST", str(target), authorization, headers, content) as answer:
+                yield answer
+        else:
+            yield Streamed.of(repository.listing.paths_info(asked[0]))
 
-    async def file(self, target: Target, authorization: str | None) -> tuple[HubResponse, Found]:
-        """The hub's response about a file, and the file. Raises the same errors as `page`."""
-        admitted = await self._admit(target, authorization)
-        response = admitted.stored.response
-        location = FileAtUrl(
-            f"{self.source.url}/{admitted.target}",
-            response.digest,
-            admitted.credential,
-            size=response.size,
-            repository=target.repository,
-            is_private=admitted.credential is not None,
-        )
-        return response, await self.find(location)
+    async def file(
+        self, target: Target, authorization: str | None, read: Callable[[HubResponse, Found], Awaitable[T]]
+    ) -> T:
+        """Call `read` with the response about a file, and the file. It may be called again after an error."""
+        if (repository := await self._repository(target, authorization)) is not None:
+            try:
+                file = _successful(await repository.file(target))
+                return await self.files.read(file, partial(read, file.response))
+            except UpstreamRefused as error:  # A mirror may have rules for single files.
+                if isinstance(error, HubRefused) and not error.response.is_refusal:
+                    raise
+        file = (await self._admit(target, authorization)).file
+        return await self.files.read(file, partial(read, file.response))
 
-    async def find(self, location: Location) -> Found:
-        """Find a file at the location that `file` gave it. If it has a digest, the hub has already consented."""
-        return await (self._access if location.digest is None else self.library).find(location)
+    # Preheating
 
-    async def files(self, page: Target) -> list[Found]:
-        """All files of a public repository; `page` is its list of files. Raises the same errors as the method `page`."""
-        slots = asyncio.Semaphore(CONCURRENT_FILES)
-        next_page: Target | None = page
-        found: list[Found] = []
+    async def all_files(
+        self, tree: Target, authorization: str | None, is_wanted: Callable[[str], bool]
+    ) -> tuple[list[HubFile], str | None]:
+        """The wanted files of a repository; and its commit if it is private, for `copied_files` on other nodes."""
+        if (repository := await self._open(tree, authorization)) is not None:
+            return await _files_of(repository, tree, is_wanted), repository.commit if repository.is_private else None
 
-        async def find(file: Target) -> Found:
-            async with slots:
-                return (await self.file(file, None))[1]
+        async def file(target: Target) -> HubFile:
+            return (await self._admit(target, authorization)).file
 
-        while next_page is not None:
-            admitted = await self._admit(next_page, None)
-            async with self._streamed(admitted) as listed:
+        await self._admit(tree.description, authorization)
+        page, files = tree, []
+        for _ in range(PAGES_MAX):
+            admitted = await self._admit(page, authorization)
+            async with self.memory.streamed(admitted.stored) as listed:
                 body = b"".join([piece async for piece in listed.body])
             try:
-                paths = [entry["path"] for entry in parsed(body) if entry["type"] == "file"]
-            except (KeyError, TypeError) as error:
-                raise SourceLied(f"{self.source.url}/{next_page} is not a list of files: {error!r}") from error
-            found += await asyncio.gather(*(find(admitted.target.file(path)) for path in paths))
-            next_page = parse_target(listed.head.next_page) if listed.head.next_page else None
-        return found
+                paths = filter(is_wanted, Listing(parsed(body)).files)
+            except ValueError as error:
+                raise SourceLied(f"{self.source.url}/{tree} is not a list of files") from error
+            files += await _each(file, map(admitted.target.file, paths))
+            if (following := parse_target(listed.head.next_page or "")) is None:
+                return files, None
+            page = following
+        raise SourceLied(f"{self.source.url}/{tree} has more than {PAGES_MAX} pages")
 
-    async def resolve(
-        self, request: HubRequest, delegate: Delegate | None = None, *, credential: str | None = None
-    ) -> Resolution:
-        """The hub's current response to a request with this credential. Raises the same errors as `page`.
+    async def copied_files(self, tree: Target, commit: str, is_wanted: Callable[[str], bool]) -> list[HubFile]:
+        """As `all_files`, for a node without a token: from other nodes. It gives no client access.
 
-        `delegate` replaces the usual one if another node asks this node as a delegate.
+        Raises:
+            ContentUnknown, Unlisted: no node has announced the repository yet.
         """
-        target = parse_target(request.target)
-        if target is None:
-            raise BadRequest(f"{request} is neither a file nor a page about a repository")
-        resolver, is_private = self.library.resolver, credential is not None
-        name = self._name(target, request.wants, is_private=is_private)
+        await self.memory.last_commit(tree, is_private=True)
+        if (version := await self._last_repository(tree.at(commit), None, is_private=True)) is None:
+            raise ContentUnknown(f"no node knows {tree.repository} at {commit}")
+        return await _files_of(await version.open(None), tree, is_wanted)
 
-        async def ask_upstream() -> Resolution:
-            if request.wants == "commit":
-                commit = await self.source.commit(target, credential)
-                return Resolution(None, validator=Validator(commit, None, None))
-            response = await self._ask(target, credential, name)
-            if is_private and response.is_refusal:  # It must not replace the response that accepted tokens got.
-                raise HubRefused(response)
-            data = response.to_bytes()
-            digest = Digest.of(data)
-            self._remember(digest, response)
-            self._documents.keep(digest, data, MEDIA_TYPE, self._host, is_private=is_private)
-            return Resolution(len(data), digest=digest, media_type=MEDIA_TYPE)
+    # Consent to a repository
 
-        async def usable(resolution: Resolution) -> bool:
-            return request.wants == "commit" or await self._read(resolution, is_private=is_private) is not None
+    async def _repository(self, target: Target, authorization: str | None) -> Repository | None:
+        """As `_open`, but a response that is known is not delayed by the search for a listing that may not exist."""
+        if not target.is_refs and self.memory.knows_only_response(target, has_token=authorization is not None):
+            return None
+        return await self._open(target.description if target.is_refs else target, authorization)
 
-        try:
-            return await resolver.resolve(
-                name,
-                request,
-                ask_upstream,
-                delegate=Nobody() if is_private else delegate or self._delegate,
-                credential=credential,
-                usable=usable,
-                ttl_seconds=None if request.wants == "commit" or target.is_description else self._gate.ttl_seconds,
-            )
-        except HubRefused:
-            if not is_private:
-                await resolver.forget(name)
-            raise
+    async def _open(self, target: Target, authorization: str | None) -> Repository | None:
+        """The repository of a target, if the client may read all of it. If not, the single request gets the reason."""
 
-    @property
-    def _host(self) -> str:
-        return urlsplit(self.source.url).netloc
-
-    def _name(self, target: Target, wants: str, *, is_private: bool) -> Name:
-        """The name under which a response is remembered. All files of a revision share the name of its commit."""
-        subject = f"{target.repository}@{target.revision}" if wants == "commit" else str(target)
-        return Name.of_hub(self.source.url, f"{wants} {subject}", is_private=is_private)
-
-    async def _admit(self, target: Target, authorization: str | None) -> _Admitted:
-        """The successful response that this client may read. Raises the same errors as `page`."""
-        client = Identity(authorization)
-
-        async def ask(identity: Identity) -> Version[_Admitted]:
+        async def ask(identity: Identity) -> Version[Repository]:
             try:
-                admitted, resolution = await self._current(target, identity.authorization)
+                return await self._current_repository(target, identity.authorization)
+            except NeedsNoToken:  # The anonymous request was too slow.
+                return await self._current_repository(target, None)
             except HubRefused as error:
                 if error.response.is_refusal:
                     raise
-                return self._version(_Admitted(target, _Stored(error.response), None), None)
-            if admitted.stored.response.is_refusal and identity != client:
-                raise HubRefused(admitted.stored.response)
-            return self._version(admitted, resolution)
+                raise Unlisted(str(error)) from error
 
-        subject = Subject(
-            location=FileAtUrl(f"{self.source.url}/{target}"),
-            scope=Name.of_scope(f"{self.source.url}/{target.at('')}"),
-            client=client,
-            identities=list(dict.fromkeys((ANONYMOUS, client))),
-            ask=ask,
-            last_known=lambda identity: self._last_known(target, identity.authorization),
-            stale_kind="model",
+        def last_known(identity: Identity) -> Awaitable[Version[Repository] | None]:
+            return self._last_repository(target, identity.authorization, is_private=identity != ANONYMOUS)
+
+        # The gate tells subjects apart by their URL, and no single request has this one.
+        subject = self._subject(
+            f"{target.description.repository}/commits/{target.description.revision}",
+            self._scope(target),
+            authorization,
+            ask,
+            last_known,
         )
-        admitted = await self._gate.admit(subject)
+        try:
+            return await self._gate.admit(subject)
+        except (Unlisted, HubRefused, UpstreamUnavailable, UpstreamForbidden, SourceLied):
+            return None
+
+    async def _current_repository(self, target: Target, credential: str | None) -> Version[Repository]:
+        target = await self.memory.at_commit(target, credential)
+        listing, found = await self.memory.listing(target, credential)
+        is_private = credential is not None
+
+        async def open_(_size: int | None) -> Repository:
+            return self._repository_of(target, listing, credential, is_private=is_private, is_current=True)
+
+        return self._version(found, open_, is_private=is_private)
+
+    async def _last_repository(
+        self, target: Target, credential: str | None, *, is_private: bool
+    ) -> Version[Repository] | None:
+        pinned = await self.memory.last_commit(target, is_private=is_private)
+        if pinned is None or (found := await self.memory.last_listing(pinned, is_private=is_private)) is None:
+            return None
+
+        async def open_(_size: int | None) -> Repository:
+            # Other nodes ask the holders of a listing which tokens were accepted, so each holder must know.
+            if is_private and version.key is not None and not self.memory.holds(found):
+                await self._gate.copy_grants(version.key, self._scope(target), self.source.host)
+            if (listing := await self.memory.read_listing(found, is_private=is_private)) is None:
+                raise Unlisted("no node has its list of files any more")
+            return self._repository_of(pinned, listing, credential, is_private=is_private, is_current=False)
+
+        version: Version[Repository] = self._version(found, open_, is_private=is_private)
+        return version
+
+    def _repository_of(
+        self, target: Target, listing: Listing, credential: str | None, *, is_private: bool, is_current: bool
+    ) -> Repository:
+        return Repository(
+            memory=self.memory,
+            files=self.files,
+            commit=target.revision,
+            listing=listing,
+            is_private=is_private,
+            credential=credential,
+            is_current=is_current,
+        )
+
+    def _scope(self, target: Target) -> Name:
+        return Name.of_scope(f"{self.source.url}/{target.description.repository}")
+
+    # Consent to a single request
+
+    async def _admit(self, target: Target, authorization: str | None) -> _Admitted:
+        """The successful response that this client may read."""
+
+        def version_of(admitted: _Admitted, found: Resolution | None) -> Version[_Admitted]:
+            async def open_(_size: int | None) -> _Admitted:
+                return admitted
+
+            return self._version(found, open_, is_private=admitted.credential is not None)
+
+        async def ask(identity: Identity) -> Version[_Admitted]:
+            credential = identity.authorization
+            try:
+                pinned = await self.memory.at_commit(target, credential)
+                stored, found = await self.memory.response(pinned, credential)
+            except HubRefused as error:
+                if error.response.is_refusal:
+                    raise
+                return version_of(_Admitted(target, Stored(error.response), None), None)
+            if (stored.response.is_refusal or stored.response.is_masked) and credential != authorization:
+                raise HubRefused(stored.response)
+            return version_of(_Admitted(pinned, stored, credential), found)
+
+        async def last_known(identity: Identity) -> Version[_Admitted] | None:
+            is_private = identity != ANONYMOUS
+            pinned = await self.memory.last_commit(target, is_private=is_private)
+            if pinned is None or (known := await self.memory.last_response(pinned, is_private=is_private)) is None:
+                return None
+            return version_of(_Admitted(pinned, known[0], identity.authorization), known[1])
+
+        scope = Name.of_scope(f"{self.source.url}/{target.at('')}")
+        admitted = await self._gate.admit(self._subject(str(target), scope, authorization, ask, last_known))
         if admitted.stored.response.status != 200:
             raise HubRefused(admitted.stored.response)
         return admitted
 
-    def _version(self, admitted: _Admitted, resolution: Resolution | None) -> Version[_Admitted]:
-        """Consent is recorded for the hub's response. A file is reached only through the response that describes it."""
-
-        async def open_(_size: int | None) -> _Admitted:
-            return admitted
-
-        if resolution is None or resolution.digest is None:
-            return Version(None, open_)
-        return Version(
-            ContentKey.of_digest(resolution.digest),
-            open_,
-            age_seconds=self.library.resolver.age_seconds(resolution),
-            standing=Standing.PUBLIC if admitted.credential is None else Standing.PRIVATE,
+    def _subject(
+        self,
+        target: str,
+        scope: Name,
+        authorization: str | None,
+        ask: Callable[[Identity], Awaitable[Version[T]]],
+        last_known: Callable[[Identity], Awaitable[Version[T] | None]],
+    ) -> Subject[T]:
+        client = Identity(authorization)
+        return Subject(
+            location=FileAtUrl(f"{self.source.url}/{target}"),
+            scope=scope,
+            client=client,
+            identities=list(dict.fromkeys((ANONYMOUS, client))),
+            ask=ask,
+            last_known=last_known,
+            stale_kind="model",
         )
 
-    async def _current(self, target: Target, credential: str | None) -> tuple[_Admitted, Resolution]:
-        url, is_private = self.source.url, credential is not None
-        target = _at(target, await self.resolve(HubRequest(url, str(target), "commit"), credential=credential))
-        request = HubRequest(url, str(target), "response")
-        found = await self.resolve(request, credential=credential)
-        if (stored := await self._read(found, is_private=is_private)) is None:
-            await self.library.resolver.expire(self._name(target, "response", is_private=is_private))
-            found = await self.resolve(request, Nobody(), credential=credential)
-            if (stored := await self._read(found, is_private=is_private)) is None:
-                raise UpstreamUnavailable(f"the response for {request} does not stay in the cache")
-        return _Admitted(target, stored, credential), found
-
-    async def _last_known(self, target: Target, credential: str | None) -> Version[_Admitted] | None:
-        resolver, is_private = self.library.resolver, credential is not None
-        if (commit := await resolver.last_known(self._name(target, "commit", is_private=is_private))) is None:
-            return None
-        target = _at(target, commit)
-        found = await resolver.last_known(self._name(target, "response", is_private=is_private))
-        if found is None or (stored := await self._read(found, is_private=is_private)) is None:
-            return None
-        return self._version(_Admitted(target, stored, credential), found)
-
-    async def _read(self, found: Resolution | None, *, is_private: bool) -> _Stored | None:
-        """A response that this node or another one has stored."""
+    def _version(
+        self, found: Resolution | None, open_: Callable[[int | None], Awaitable[T]], *, is_private: bool
+    ) -> Version[T]:
+        """Consent is recorded for a listing or a response. A file is reached only through one that describes it."""
         if found is None or found.digest is None:
-            return None
-        if (remembered := self._files.get(found.digest)) is not None:
-            return _Stored(remembered)
-        if (entry := await self._documents.held(found.digest, self._host, is_private=is_private)) is None:
-            return None
-        head = bytes_of(entry, HEAD_BYTES_MAX).partition(b"\n")[0] + b"\n"
-        response = HubResponse.from_bytes(head)
-        if len(head) < entry.meta.size:
-            return _Stored(response, entry, len(head))
-        self._remember(found.digest, response)
-        return _Stored(response)
-
-    def _remember(self, digest: Digest, response: HubResponse) -> None:
-        """Keep a response in memory if it is about a file. Such responses have no body."""
-        if not response.body:
-            self._files[digest] = response
-            if len(self._files) > FILES_REMEMBERED:
-                self._files.popitem(last=False)
-
-    async def _ask(self, target: Target, credential: str | None, name: Name) -> HubResponse:
-        """Send a request to the hub. If the response includes the file's bytes, they are stored in the cache."""
-        if not target.is_file:
-            return await self.source.page(target, credential)
-        known = await self._read(self.library.resolver.remembered(name), is_private=credential is not None)
-        response, data = await self.source.file(target, credential, known.response if known else None)
-        if data is not None and response.digest is not None:
-            digest, cache = response.digest, self.library.cache
-            key = ContentKey.of_digest(digest) if credential is None else ContentKey.of_private(digest, self._host)
-            meta = Meta(key, len(data), cache.chunk_size, digest, kind="file", source=self._host)
-            with contextlib.suppress(OSError):  # It is fetched again when a client reads it.
-                store(cache, meta, data)
-        return response
+            return Version(None, open_)
+        return Version(
+            ContentKey.of_digest(found.digest),
+            open_,
+            age_seconds=self.library.resolver.age_seconds(found),
+            standing=Standing.PRIVATE if is_private else Standing.PUBLIC,
+        )
 
 
 def open_hubs(
@@ -317,13 +315,38 @@ def open_hubs(
 ) -> dict[str, Hub]:
     """The hubs of `--hub`, by name."""
     documents = Documents(
-        library.cache, reader, catalogues, kind="file", size_max=RESPONSE_SIZE_MAX, is_type=is_response_type
+        library.cache,
+        reader,
+        catalogues,
+        kind="file",
+        size_max=RESPONSE_SIZE_MAX,
+        is_type=lambda media_type: media_type in (MEDIA_TYPE, LISTING_TYPE),
     )
     return {one.name: Hub(HubSource(one.url, api), library, documents, delegate, access) for one in locations}
 
 
-def _at(target: Target, commit: Resolution) -> Target:
-    """The target at the commit to which its revision was resolved."""
-    if commit.validator is None or commit.validator.etag is None:
-        raise SourceLied(f"another node names no commit for {target}")
-    return target.at(commit.validator.etag)
+async def _files_of(repository: Repository, tree: Target, is_wanted: Callable[[str], bool]) -> list[HubFile]:
+    await repository.learn(tree)
+    files = await _each(repository.file, map(tree.file, filter(is_wanted, repository.listing.files)))
+    return list(map(_successful, files))
+
+
+async def _each(find: Callable[[Target], Awaitable[HubFile]], targets: Iterable[Target]) -> list[HubFile]:
+    slots = asyncio.Semaphore(CONCURRENT_FILES)
+
+    async def one(target: Target) -> HubFile:
+        async with slots:
+            return await find(target)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(one(target)) for target in targets]
+    except* (PeerdError, OSError) as errors:
+        raise errors.exceptions[0] from None
+    return [task.result() for task in tasks]
+
+
+def _successful(file: HubFile) -> HubFile:
+    if file.response.status != 200:
+        raise HubRefused(file.response)
+    return file

@@ -27,6 +27,7 @@ HEAD_BYTES_MAX = 128 * 1024
 ERROR_BYTES_MAX = 2048
 """Longer bodies of errors are dropped, because thousands of errors are remembered. Clients show `X-Error-Message`."""
 
+_JSON = "application/json; charset=utf-8"
 _HEADERS = (
     "Content-Type",
     "Retry-After",
@@ -45,6 +46,7 @@ _NEXT = re.compile(
     r"<[^<>]*?/(api/(?:models|datasets|spaces|kernels|buckets|collections|organizations|users|settings|jobs)[/?][^<>]*)>"
     r"[^,<]*\brel=\"?next\b"
 )
+_MASKED = re.compile(rb'"oid": ?"\*+"')
 _ERRORS_WITH_ACCESS = frozenset({"EntryNotFound", "RevisionNotFound"})
 
 
@@ -55,19 +57,33 @@ class HubResponse:
     Attributes:
         headers: those that clients need, by their names in lower case.
         next_page: the target of the next page of a list.
+        is_masked: whether a list hides the hashes of files, as that of a gated repository does without a token.
     """
 
     status: int
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
     next_page: str | None = None
+    is_masked: bool = False
 
     @classmethod
     def of(cls, status: int, headers: Mapping[str, str], body: bytes) -> Self:
         """Select the parts of a response that clients need. `headers` must be case-insensitive."""
         selected = {name.lower(): headers[name] for name in _HEADERS if name in headers}
         next_page = _NEXT.search(headers.get("Link", ""))
-        return cls(status, selected, _without_xet(body), next_page[1] if next_page else None)
+        is_masked = _MASKED.search(body) is not None
+        return cls(status, selected, _without_xet(body), next_page[1] if next_page else None, is_masked)
+
+    @classmethod
+    def of_json(cls, document: object, next_page: str | None = None) -> Self:
+        """A page that this node writes."""
+        return cls(200, {"content-type": _JSON}, json.dumps(document, separators=(",", ":")).encode(), next_page)
+
+    @classmethod
+    def of_missing(cls, commit: str) -> Self:
+        """The hub's response for a path that a commit does not have."""
+        headers = {"x-error-code": "EntryNotFound", "x-error-message": "Entry not found", "x-repo-commit": commit}
+        return cls(404, {**headers, "content-type": _JSON}, b'{"error":"Entry not found"}')
 
     @classmethod
     def of_file(cls, commit: str, etag: str, size: int | None, digest: Digest | None) -> Self:
@@ -83,14 +99,17 @@ class HubResponse:
     def from_bytes(cls, data: bytes) -> Self:
         """Parse the result of `to_bytes`. Raises ValueError for other data."""
         head, newline, body = data.partition(b"\n")
-        match parsed(head):
+        match fields := parsed(head):
             case {"status": int(status), "headers": dict(headers), "next_page": str() | None as next_page} if newline:
-                return cls(status, {str(name): str(value) for name, value in headers.items()}, body, next_page)
+                texts = {str(name): str(value) for name, value in headers.items()}
+                return cls(status, texts, body, next_page, "is_masked" in fields)
         raise ValueError("not a hub's response")
 
     def to_bytes(self) -> bytes:
         """The form that nodes store and exchange: a line of JSON, then the body. Equal responses have equal bytes."""
         head = {"status": self.status, "headers": dict(self.headers), "next_page": self.next_page}
+        if self.is_masked:
+            head["is_masked"] = True
         return json.dumps(head, sort_keys=True).encode() + b"\n" + self.body
 
     @property
@@ -119,6 +138,15 @@ class Streamed:
     size: int | None
     body: AsyncIterator[bytes]
 
+    @classmethod
+    def of(cls, response: HubResponse) -> Self:
+        """A response that is in memory."""
+
+        async def body() -> AsyncIterator[bytes]:
+            yield response.body
+
+        return cls(replace(response, body=b""), len(response.body), body())
+
 
 class HubRefused(UpstreamRefused):
     """The hub answered with an error, which clients receive unchanged."""
@@ -127,11 +155,6 @@ class HubRefused(UpstreamRefused):
         message = f"the hub answers {response.status} {response.headers.get('x-error-code', '')}".rstrip()
         super().__init__(message, status=response.status)
         self.response = response if len(response.body) <= ERROR_BYTES_MAX else replace(response, body=b"")
-
-
-def is_response_type(media_type: str | None) -> bool:
-    """Whether a document is a hub's response."""
-    return media_type == MEDIA_TYPE
 
 
 def _without_xet(body: bytes) -> bytes:

@@ -4,18 +4,32 @@ import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from urllib.parse import urlsplit
 
 from app.content.digest import Digest
 from app.content.json_text import parsed
-from app.errors import SourceLied, UpstreamUnavailable
+from app.errors import PeerdError, SourceLied, UpstreamUnavailable
+from app.hub.listing import ENTRIES_MAX, LISTING_BYTES_MAX, Listing
 from app.hub.response import HubRefused, HubResponse, Streamed
-from app.hub.target import Target
+from app.hub.target import Target, parse_target
 from app.upstream.body import content_length
 from app.upstream.hub_api import BODY_BYTES_MAX, HubApi, beginning_of, decoded
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _OF_BODY = ("Accept-Ranges", "Content-Encoding", "Content-Range", "ETag", "Last-Modified")
+_OF_BUCKETS = ("Link", "X-File-Mode", "X-Linked-Size", "X-Xet-Hash", "X-Xet-Refresh-Route")
+"""Clients download the files of buckets only by Xet."""
+
+_ABOUT_REPOSITORIES = ("api/models", "api/datasets", "api/spaces", "api/kernels")
 _EDITED_BYTES_MAX = 1 << 20
+
+
+class Unlisted(PeerdError):
+    """A request cannot be answered from a listing. The hub must be asked for it."""
+
+
+class NeedsNoToken(Unlisted):
+    """The hub gives a repository to all clients, so its consent says nothing about a token."""
 
 
 class HubSource:
@@ -23,6 +37,7 @@ class HubSource:
 
     def __init__(self, url: str, api: HubApi) -> None:
         self.url = url
+        self.host = urlsplit(url).netloc
         self._api = api
 
     async def commit(self, target: Target, authorization: str | None) -> str:
@@ -53,6 +68,56 @@ class HubSource:
             raise SourceLied(f"{self.url}/{target} is not JSON, so this does not seem to be a model hub") from error
         return response
 
+    async def listing(self, tree: Target, authorization: str | None) -> Listing:
+        """The files of a commit, if the hub gives them to this credential.
+
+        The list of a gated repository is public, so one file is requested too. A token must make a difference for it.
+
+        Raises:
+            Unlisted: the hub has no usable list, it is too long, or no file shows who has access.
+            NeedsNoToken: see there.
+        """
+        listing, size, is_checked, page = Listing([]), 0, False, tree
+        while True:
+            response = await self._list(page, authorization)
+            try:
+                count, listing, size = len(listing), listing + Listing(parsed(response.body)), size + len(response.body)
+            except ValueError as error:
+                raise Unlisted(f"{tree} is not a list of files") from error
+            if not is_checked and listing.sample is not None:
+                await self._check_access(tree.file(listing.sample.path), authorization)
+                is_checked = True
+            if response.is_masked or size > LISTING_BYTES_MAX:
+                break
+            if response.next_page is None:
+                if is_checked and listing.is_recursive:
+                    return listing
+                break
+            following = parse_target(response.next_page)
+            if following is None or not count < len(listing) < ENTRIES_MAX:
+                break
+            page = replace(tree, rest=following.rest)
+        raise Unlisted(f"{tree} is too long, incomplete, or has only public files")
+
+    async def _list(self, page: Target, authorization: str | None) -> HubResponse:
+        answer = await self._api.ask("GET", f"{self.url}/{page}", authorization, size_max=LISTING_BYTES_MAX)
+        response = HubResponse.of(answer.status, answer.headers, answer.body or b"")
+        # Other errors come from mirrors that have no lists, or are about the commit.
+        if response.status in (401, 403) or response.headers.get("x-error-code") == "RepoNotFound":
+            raise HubRefused(response)
+        if response.status != 200:
+            raise Unlisted(f"the hub answers {response.status} for {page.repository}")
+        return response
+
+    async def _check_access(self, file: Target, authorization: str | None) -> None:
+        response = await self._ask("HEAD", file, authorization)
+        if response.is_refusal:
+            raise HubRefused(response)
+        if response.status != 200 or response.headers.get("content-type", "").startswith("text/html"):
+            raise Unlisted(f"the hub does not give {file}, which it lists")
+        if authorization is not None and not (await self._ask("HEAD", file, None)).is_refusal:
+            raise NeedsNoToken(f"{file} is public")
+
     async def file(
         self, target: Target, authorization: str | None, known: HubResponse | None
     ) -> tuple[HubResponse, bytes | None]:
@@ -67,42 +132,56 @@ class HubSource:
             if response.status == 404 and response.headers.get("x-error-code") in (None, "EntryNotFound"):
                 return response, None
             raise HubRefused(response)
-        etag = (answer.headers.get("X-Linked-Etag") or answer.headers.get("ETag", "")).removeprefix("W/").strip('"')
-        size, data = _size(answer.headers), None
-        digest = Digest("sha256", etag) if _SHA256.fullmatch(etag) else None
-        if digest is None and etag and known is not None and known.headers.get("etag") == f'"{etag}"':
+        etag, size = _etag(answer.headers), _size(answer.headers)
+        # A mirror may pass on the ETag of the hub's storage, which looks like a SHA-256 but is another hash.
+        if "X-Linked-Etag" in answer.headers and _SHA256.fullmatch(etag):
+            return HubResponse.of_file(target.revision, etag, size, Digest("sha256", etag)), None
+        # Older versions took every such ETag for the digest.
+        is_computed = known is not None and known.digest is not None and known.digest.hex != etag
+        if known is not None and is_computed and etag and known.headers.get("etag") == f'"{etag}"':
             return known, None
-        if digest is None:
-            answer = await self._api.ask("GET", f"{self.url}/{target}", authorization)
-            if answer.status != 200:
-                raise HubRefused(HubResponse.of(answer.status, answer.headers, answer.body or b""))
-            data = answer.body
-        if data is not None:
-            if size not in (None, len(data)):
-                raise SourceLied(f"{self.url}/{target} has {len(data)} bytes, and the hub said {size}")
-            size, digest = len(data), Digest.of(data)
-        return HubResponse.of_file(target.revision, etag, size, digest), data
+        return await self.small_file(target, authorization, etag, size)
+
+    async def small_file(
+        self, target: Target, authorization: str | None, etag: str, size: int | None
+    ) -> tuple[HubResponse, bytes | None]:
+        """As `file`, for one with this ETag and size whose SHA-256 is unknown. It stays so if the file is too large."""
+        if size is not None and size > BODY_BYTES_MAX:
+            return HubResponse.of_file(target.revision, etag, size, None), None
+        answer = await self._api.ask("GET", f"{self.url}/{target}", authorization)
+        if answer.status != 200:
+            raise HubRefused(HubResponse.of(answer.status, answer.headers, answer.body or b""))
+        etag = etag or _etag(answer.headers)
+        if (data := answer.body) is None:
+            return HubResponse.of_file(target.revision, etag, size, None), None
+        if size not in (None, len(data)):
+            raise SourceLied(f"{self.url}/{target} has {len(data)} bytes, and the hub said {size}")
+        return HubResponse.of_file(target.revision, etag, len(data), Digest.of(data)), data
+
+    async def wait_for(self, file: Target, authorization: str | None) -> None:
+        """Return when the hub responds to a request for the first byte of a file, whatever its status."""
+        url = f"{self.url}/{file}"
+        async with self._api.stream("GET", url, authorization, headers={"Range": "bytes=0-0"}, content=None):
+            pass
 
     @asynccontextmanager
     async def passed_on(
         self, method: str, target: str, authorization: str | None, headers: Mapping[str, str], content: bytes | None
     ) -> AsyncIterator[Streamed]:
-        """Any other request, whatever the status of its response. Xet is only removed from short pages of the API."""
+        """Any other request, whatever the status of its response. Xet is only removed from short pages about repositories."""
         url = f"{self.url}/{target}"
         async with self._api.stream(method, url, authorization, headers=headers, content=content) as answer:
-            is_json = target.startswith("api/") and "json" in answer.headers.get("Content-Type", "")
+            is_json = target.startswith(_ABOUT_REPOSITORIES) and "json" in answer.headers.get("Content-Type", "")
             start = b""
             if method == "HEAD" or (is_json and answer.status == 200):
                 start, is_whole = await beginning_of(answer.body, _EDITED_BYTES_MAX)
                 page = decoded(start, answer.headers, _EDITED_BYTES_MAX) if is_whole and start else None
                 if page is not None:
-                    response = HubResponse.of(answer.status, answer.headers, page)
-                    yield Streamed(
-                        replace(response, body=b""), len(response.body), _chained(response.body, answer.body)
-                    )
+                    yield Streamed.of(HubResponse.of(answer.status, answer.headers, page))
                     return
             response = HubResponse.of(answer.status, answer.headers, b"")
-            kept = {name.lower(): answer.headers[name] for name in _OF_BODY if name in answer.headers}
+            names = (*_OF_BODY, *(_OF_BUCKETS if target.startswith("buckets/") else ()))
+            kept = {name.lower(): answer.headers[name] for name in names if name in answer.headers}
             size = _size(answer.headers) if method == "HEAD" else content_length(answer.headers)
             yield Streamed(replace(response, headers={**response.headers, **kept}), size, _chained(start, answer.body))
 
@@ -118,6 +197,10 @@ async def _chained(start: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[by
     yield start
     async for piece in rest:
         yield piece
+
+
+def _etag(headers: Mapping[str, str]) -> str:
+    return (headers.get("X-Linked-Etag") or headers.get("ETag", "")).removeprefix("W/").strip('"')
 
 
 def _size(headers: Mapping[str, str]) -> int | None:

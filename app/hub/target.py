@@ -6,22 +6,28 @@ This module defines the paths that peerd understands. Their text is not unescape
     datasets/org/name/resolve/refs%2Fpr%2F1/a.parquet  a file of a data set, at a pull request
     api/models/org/name/revision/main                  the description of a repository
     api/datasets/org/name/tree/main?recursive=true     its files, in pages
+    api/models/org/name/paths-info/main                some of its files, which the request's body names
+    api/models/org/name/refs                           its branches and tags
 """
 
 import re
 from dataclasses import dataclass, replace
 from typing import Self
-from urllib.parse import quote, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 from app.errors import BadRequest
+
+DEFAULT_BRANCH = "main"
 
 _KINDS = "datasets|spaces|kernels"
 _KINDS_BEFORE_NAMES = ("datasets/", "spaces/", "kernels/")
 _NAME = r"[^/?]+/[^/?]+|[^/?]+"
-# Users write this branch of data sets without escapes.
-_REVISION = r"refs/convert/[^/?]+|[^/?]+"
+# Users write these without escapes.
+_REVISION = r"refs/convert/[^/?]+|refs/pr/[0-9]+|[^/?]+"
+_COMMIT = re.compile(r"[0-9a-f]{40}")
 _FILE = re.compile(rf"((?:(?:{_KINDS})/)?(?:{_NAME}))(/resolve/)({_REVISION})(/[^?]+)(?:\?.*)?")
-_PAGE = re.compile(rf"(api/(?:models|{_KINDS})/(?:{_NAME}))(/revision/|/tree/)([^/?]+)((?:[/?].*)?)")
+_PAGE = re.compile(rf"(api/(?:models|{_KINDS})/(?:{_NAME}))(/revision/|/tree/|/paths-info/)({_REVISION})((?:[/?].*)?)")
+_REFS = re.compile(rf"(api/(?:models|{_KINDS})/(?:{_NAME}))(/refs)()((?:\?.*)?)")
 # `api/models/gpt2/refs` lists the branches of gpt2; it is not the model `refs` of an organisation. All spaces have an owner.
 _SERVICES = "auth-check|croissant|discussions|leaderboard|lfs-files|likers|parquet|refs"
 _REPOSITORY = re.compile(
@@ -35,8 +41,8 @@ class Target:
 
     Attributes:
         repository: the beginning of the path, with the kind of repository.
-        service: `/resolve/` for files; `/revision/` and `/tree/` for pages.
-        revision: a branch, a tag or a commit.
+        service: `/resolve/` for files; `/revision/`, `/tree/`, `/paths-info/` and `/refs` for pages.
+        revision: a branch, a tag or a commit; empty for `/refs`.
         rest: the text after the revision; for pages, including the query.
     """
 
@@ -56,16 +62,52 @@ class Target:
         return self.service == "/revision/"
 
     @property
+    def is_refs(self) -> bool:
+        """Whether this is the list of branches and tags."""
+        return self.service == "/refs"
+
+    @property
+    def is_paths_info(self) -> bool:
+        """Whether this is the request that names files in its body."""
+        return self.service == "/paths-info/"
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether the revision is a commit."""
+        return _COMMIT.fullmatch(self.revision) is not None
+
+    @property
+    def path(self) -> str:
+        """The file or directory, unescaped."""
+        return unquote(self.rest.partition("?")[0]).removeprefix("/")
+
+    @property
+    def options(self) -> dict[str, str]:
+        """The query."""
+        return dict(parse_qsl(self.rest.partition("?")[2]))
+
+    @property
     def description(self) -> Self:
-        """The page that describes the repository at this revision."""
+        """The page that describes the repository at this revision, in the same spelling for all targets."""
         path = self.repository
         if self.is_file:
             path = f"api/{path}" if path.startswith(_KINDS_BEFORE_NAMES) else f"api/models/{path}"
-        return replace(self, repository=path, service="/revision/", rest="")
+        revision = quote(unquote(self.revision), safe="") or DEFAULT_BRANCH
+        return replace(self, repository=path, service="/revision/", revision=revision, rest="")
+
+    @property
+    def tree(self) -> Self:
+        """The first page of all files at this revision."""
+        return replace(self.description, service="/tree/", rest="?recursive=true")
+
+    @property
+    def refs(self) -> Self:
+        """The list of the repository's branches and tags."""
+        return replace(self.description, service="/refs", revision="")
 
     def file(self, path: str) -> Self:
-        """A file in the repository that this page describes."""
-        repository = self.repository.removeprefix("api/").removeprefix("models/")
+        """A file in the repository of this target."""
+        repository = self.description.repository.removeprefix("api/").removeprefix("models/")
         return replace(self, repository=repository, service="/resolve/", rest=f"/{quote(path)}")
 
     def at(self, revision: str) -> Self:
@@ -83,8 +125,8 @@ def parse_target(text: str) -> Target | None:
     """
     if any(part in (".", "..") for part in re.split(r"[/\\]", unquote(text.partition("?")[0]))):
         raise BadRequest("the path contains . or ..")
-    if match := _FILE.fullmatch(text) or _PAGE.fullmatch(text):
+    if match := _FILE.fullmatch(text) or _PAGE.fullmatch(text) or _REFS.fullmatch(text):
         return Target(*match.groups())
     if match := _REPOSITORY.fullmatch(text):
-        return Target(match[1], "/revision/", "main", match[2])
+        return Target(match[1], "/revision/", DEFAULT_BRANCH, match[2])
     return None

@@ -5,10 +5,11 @@ Everything in another node's document is checked here. All `from_json` methods r
 
 import json
 import re
-from collections.abc import Iterable
-from dataclasses import asdict, dataclass, fields
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal, Self, cast, get_args
 
+from app.client.model_reference import ALL_FILES, Selection
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
 from app.content.json_text import parsed
@@ -137,11 +138,15 @@ class PullOrder:
     Attributes:
         id: identifies the order in requests for its progress.
         from_members: another node has everything; download from other nodes and avoid upstream.
+        selection: the files of models.
+        private_commits: the commits of those models that another node has downloaded with a token, by reference.
     """
 
     id: str
     references: tuple[str, ...]
     from_members: bool = False
+    selection: Selection = ALL_FILES
+    private_commits: Mapping[str, str] = field(default_factory=dict)
 
     def to_json(self) -> bytes:
         """Encode the order."""
@@ -160,7 +165,13 @@ class PullOrder:
             or not all(isinstance(one, str) for one in references)
         ):
             raise ValueError("not a valid order to download content")
-        return cls(identity, tuple(references), from_members)
+        # Older nodes send neither of these.
+        match fields.get("selection", {"include": [], "exclude": []}), fields.get("private_commits", {}):
+            case {"include": list(include), "exclude": list(exclude)}, dict(commits) if all(
+                isinstance(one, str) for one in (*include, *exclude, *commits.values())
+            ):
+                return cls(identity, tuple(references), from_members, Selection((*include,), (*exclude,)), commits)
+        raise ValueError("not a valid selection of files")
 
 
 @dataclass(frozen=True, slots=True)

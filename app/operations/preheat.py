@@ -3,6 +3,8 @@
 First, one node downloads the content from upstream; if it cannot get everything, the next node tries. Then all other nodes start at
 the same time. Each waits until gossip announces the content and downloads it from other nodes. They skip references that the first
 nodes could not download, so that a registry that refuses a request does not receive it from a thousand nodes.
+
+Only the node that starts a preheat has the token for a model hub. The others copy a gated model from it.
 """
 
 import asyncio
@@ -13,6 +15,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from app.client.model_reference import ALL_FILES, Selection
 from app.concurrency.tasks import Tasks
 from app.errors import SourceError
 from app.operations.documents import PullOrder, PullProgress
@@ -99,8 +102,16 @@ class Preheats:
 
     # Requests of clients
 
-    def start(self, references: Sequence[str], count: int | None) -> Preheat:
+    def start(
+        self,
+        references: Sequence[str],
+        count: int | None,
+        selection: Selection = ALL_FILES,
+        authorization: str | None = None,
+    ) -> Preheat:
         """Start to download `references` to `count` nodes, this one first, or to all nodes if `count` is None.
+
+        `selection` and `authorization` are for models.
 
         Raises:
             BadRequest: a reference is neither an image nor a URL.
@@ -112,19 +123,22 @@ class Preheats:
         nodes = [NodePart(name) for name in names]
         preheat = Preheat(secrets.token_hex(8), tuple(references), nodes, time.time())
         self._preheats.put(preheat.id, preheat)
-        self._tasks.create_task(self._run(preheat), name=f"preheat {preheat.id}")
+        order = PullOrder(preheat.id, preheat.references, selection=selection)
+        self._tasks.create_task(self._run(preheat, order, authorization), name=f"preheat {preheat.id}")
         return preheat
 
     def get(self, identity: str) -> Preheat | None:
         """Return a preheat that is running or has ended recently."""
         return self._preheats.get(identity)
 
-    async def _run(self, preheat: Preheat) -> None:
+    async def _run(self, preheat: Preheat, order: PullOrder, authorization: str | None) -> None:
         wanted = range(len(preheat.references))
         available: set[int] = set()
         try:
             for first in preheat.nodes[:FIRST_MAX]:
-                await self._carry_out(first, PullOrder(preheat.id, preheat.references))
+                await self._carry_out(first, order, authorization=authorization)
+                if first.job is not None:
+                    order = replace(order, private_commits=first.job.private_commits)
                 available |= first.progress.brought
                 if available.issuperset(wanted):
                     break
@@ -133,7 +147,8 @@ class Preheats:
                     # A node that could not get the content from upstream may get it from another node.
                     if not node.progress.brought.issuperset(available) or not node.progress.ended:
                         tasks.create_task(
-                            self._download_from_nodes(node, preheat, sorted(available)), name=f"preheat {node.name}"
+                            self._download_from_nodes(node, preheat, order, sorted(available)),
+                            name=f"preheat {node.name}",
                         )
         finally:
             for node in preheat.nodes:
@@ -141,21 +156,26 @@ class Preheats:
                     node.fail("the node that coordinated the preheat was stopped")
             preheat.finished_at = time.time()
 
-    async def _download_from_nodes(self, node: NodePart, preheat: Preheat, available: Sequence[int]) -> None:
+    async def _download_from_nodes(
+        self, node: NodePart, preheat: Preheat, order: PullOrder, available: Sequence[int]
+    ) -> None:
         """Download to a node what another one already has."""
         if available:
             references = tuple(preheat.references[position] for position in available)
             poll_seconds = max(POLL_SECONDS, len(preheat.nodes) / REQUESTS_PER_SECOND)
-            await self._carry_out(node, PullOrder(f"{preheat.id}.rest", references, from_members=True), poll_seconds)
+            rest = replace(order, id=f"{preheat.id}.rest", references=references, from_members=True)
+            await self._carry_out(node, rest, poll_seconds)
         missing = [text for position, text in enumerate(preheat.shown) if position not in available]
         if missing:
             node.fail(f"skipped, because the first nodes could not download it: {', '.join(missing)}")
 
-    async def _carry_out(self, node: NodePart, order: PullOrder, poll_seconds: float = POLL_SECONDS) -> None:
+    async def _carry_out(
+        self, node: NodePart, order: PullOrder, poll_seconds: float = POLL_SECONDS, *, authorization: str | None = None
+    ) -> None:
         """Carry out an order on this or another node; returns when it has ended."""
         node.progress = PullProgress()
         if node.name == self._me.name:
-            node.job = PullJob(order)
+            node.job = PullJob(order, authorization)
             await self._puller.pull(node.job)
             node.progress = node.job.progress
             return

@@ -9,10 +9,17 @@ from app.reading.library import Readable
 
 
 class PullJob:
-    """An order in progress. `progress` can be read at any time."""
+    """An order in progress. `progress` can be read at any time.
 
-    def __init__(self, order: PullOrder) -> None:
+    Attributes:
+        authorization: for model hubs. It is not part of the order, which other nodes receive.
+        private_commits: see `PullOrder`; those that this job has found.
+    """
+
+    def __init__(self, order: PullOrder, authorization: str | None = None) -> None:
         self.order = order
+        self.authorization = authorization
+        self.private_commits: dict[str, str] = {}
         self._state: PullState = "waiting"
         self._total: int | None = None
         self._done = 0
@@ -81,6 +88,7 @@ class PullJob:
 
     def end(self) -> None:
         """Mark the order as finished or failed."""
+        self.authorization = None  # The job is kept for its progress.
         self._complete = set(range(len(self.order.references))) - self._errors.keys()
         self._state = "failed" if self._errors else "finished"
 

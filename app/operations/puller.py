@@ -7,9 +7,10 @@ downloaded completely, and verified if it has a digest.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
@@ -24,10 +25,12 @@ from app.content.platform import Platform
 from app.content.source import Content
 from app.content.url_digest import digest_in_url
 from app.errors import ContentError, ContentUnknown, PeerdError
+from app.hub.files import HubFile, HubFiles
 from app.hub.hub import Hub
+from app.hub.source import Unlisted
 from app.hub.target import parse_target
 from app.operations.pull_job import PullJob
-from app.operations.targets import File, Image, Reference, parse_reference
+from app.operations.targets import File, Image, parse_reference
 from app.reading.library import Found
 
 log = logging.getLogger(__name__)
@@ -50,16 +53,26 @@ RETRY_SECONDS = 0.3
 class _Download:
     """A blob or file to download, and the positions of the references that need it.
 
-    `urls` are used if the registry does not have it. `hub` finds it if it is a file of a model. `cached` has the
+    `urls` are used if the registry does not have it. `model` finds it if it is a file of a model. `cached` has the
     content once it was completely in the cache.
     """
 
     location: Location
     size: int
     urls: tuple[str, ...] = ()
-    hub: Hub | None = None
+    model: tuple[HubFiles, HubFile] | None = None
     positions: set[int] = field(default_factory=set)
     cached: list[Content] = field(default_factory=list)
+
+    @property
+    def key(self) -> ContentKey | None:
+        """Its key when it is complete, if it has a digest."""
+        location = self.location
+        if location.digest is None:
+            return None
+        if isinstance(location, FileAtUrl) and location.is_private:
+            return ContentKey.of_private(location.digest, location.host)
+        return ContentKey.of_digest(location.digest)
 
 
 class Puller:
@@ -104,21 +117,22 @@ class Puller:
     # Planning
 
     async def _plan(self, job: PullJob) -> Sequence[_Download]:
-        planned: dict[Location | Digest, _Download] = {}
+        planned: dict[Location | ContentKey, _Download] = {}
         for place, text in enumerate(job.order.references):
             try:
-                for one in await self._plan_reference(job, parse_reference(text)):
+                for one in await self._plan_reference(job, text):
                     # Images share layers: download each digest only once.
-                    planned.setdefault(one.location.digest or one.location, one).positions.add(place)
+                    planned.setdefault(one.key or one.location, one).positions.add(place)
             except (PeerdError, OSError) as error:
                 job.fail([place], str(error))
         return list(planned.values())
 
-    async def _plan_reference(self, job: PullJob, reference: Reference) -> list[_Download]:
+    async def _plan_reference(self, job: PullJob, text: str) -> list[_Download]:
+        reference = parse_reference(text)
         if isinstance(reference, File):
             return [await self._plan_file(job, reference)]
         if isinstance(reference, ModelReference):
-            return await self._plan_model(reference)
+            return await self._plan_model(job, text, reference)
         registry, repository = reference.registry, reference.reference.repository
         return [
             _Download(BlobInRegistry(registry, repository, part.digest), part.size, part.urls)
@@ -137,12 +151,21 @@ class Puller:
             )
         return _Download(location, found.content.size)
 
-    async def _plan_model(self, reference: ModelReference) -> list[_Download]:
-        files = parse_target(reference.files)
-        if (hub := self._hubs.get(reference.hub)) is None or files is None:
+    async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:
+        tree, selection = parse_target(reference.files), job.order.selection
+        if (hub := self._hubs.get(reference.hub)) is None or tree is None:
             raise ContentUnknown(f"{reference.hub} is not a hub of this node (--hub)")
-        found = [one.content for one in await hub.files(files)]
-        return [_Download(one.location, one.size, hub=hub) for one in found if one.location is not None]
+        if (commit := job.order.private_commits.get(text)) is not None:
+            files = await _when_announced(partial(hub.copied_files, tree, commit, selection.has))
+        else:
+            files, commit = await hub.all_files(tree, job.authorization, selection.has)
+            if commit is not None:
+                job.private_commits[text] = commit
+        selection.check(reference, len(files))
+        return [
+            _Download(hub.files.location(file), (await hub.files.find(file)).content.size, model=(hub.files, file))
+            for file in files
+        ]
 
     async def _manifest(self, job: PullJob, image: Image) -> Manifest:
         document = await self._document(job, image, image.reference.digest)
@@ -169,12 +192,27 @@ class Puller:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
                 elif not job.order.from_members or not await self._fetch_from_nodes(job, planned):
-                    found = await (planned.hub or self._access).find(planned.location)
-                    await self._read_through(job, found)
-                    await self._check_cached(planned, found)
+                    await self._fetch_from_anywhere(job, planned)
             except (PeerdError, OSError) as error:
                 log.warning("could not download %s: %s", planned.location, error)
                 job.fail(planned.positions, str(error))
+
+    async def _find(self, planned: _Download) -> Found:
+        if planned.model is None:
+            return await self._access.find(planned.location)
+        files, file = planned.model
+        return await files.find(file)
+
+    async def _fetch_from_anywhere(self, job: PullJob, planned: _Download) -> None:
+        if planned.model is None:
+            await self._download(job, planned, await self._find(planned))
+        else:
+            files, file = planned.model
+            await files.read(file, partial(self._download, job, planned))
+
+    async def _download(self, job: PullJob, planned: _Download, found: Found) -> None:
+        await self._read_through(job, found)
+        await self._check_cached(planned, found)
 
     async def _fetch_foreign(self, job: PullJob, planned: _Download) -> None:
         """Download a foreign layer, which the registry may not have (older Windows images). The image is still useful without it."""
@@ -199,13 +237,12 @@ class Puller:
         completes its download can serve others.
         """
         clock = asyncio.get_running_loop().time
-        digest = planned.location.digest
-        if digest is not None:
-            await self._wait_until_announced(ContentKey.of_digest(digest))
+        if planned.key is not None:
+            await self._wait_until_announced(planned.key)
         held, deadline = -1, clock() + NODES_TIMEOUT_SECONDS
         while clock() < deadline:
-            found = await (planned.hub or self._access).find(planned.location)
-            if digest is None:
+            found = await self._find(planned)
+            if planned.key is None:
                 await self._wait_until_announced(found.content.key)
             try:
                 await self._read_through(job, replace(found, content=replace(found.content, location=None)))
@@ -270,3 +307,14 @@ class Puller:
                 )
                 return
             await asyncio.sleep(ANNOUNCED_POLL_SECONDS)
+
+
+async def _when_announced(copy: Callable[[], Awaitable[list[HubFile]]]) -> list[HubFile]:
+    """Repeat `copy`, for a limited time, until gossip has announced what it needs."""
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + ANNOUNCED_WITHIN_SECONDS
+    while clock() < deadline:
+        with suppress(ContentUnknown, Unlisted):
+            return await copy()
+        await asyncio.sleep(RETRY_SECONDS)
+    return await copy()

@@ -1,7 +1,11 @@
 """Model hubs: `/hf` and the other names of `--hub`, for `huggingface_hub` and programs that use it."""
 
+import asyncio
 import logging
+import re
+from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from functools import partial
 from typing import Self, TypedDict
 
 from fastapi import HTTPException, Request
@@ -22,8 +26,11 @@ from app.server.messages import BodyBrokenOff
 
 log = logging.getLogger(__name__)
 
-_PASSED_ON = ("Accept", "Content-Type", "If-Match", "If-None-Match", "If-Range", "Range")
-_READS = "/paths-info/"
+_PASSED_ON = (
+    *("Accept", "Content-Type", "Range"),
+    *("If-Match", "If-Modified-Since", "If-None-Match", "If-Range", "If-Unmodified-Since"),
+)
+_READS = re.compile(r"api/[^?]+/paths-info(?:[/?].*)?")
 
 _STATED_SIZE_MAX = 50_000_000_000
 """huggingface_hub refuses larger files without Xet, unless it learns their size only from the download itself."""
@@ -51,14 +58,34 @@ async def ask_hub(
 ) -> Response:
     """A file, a page about a repository, or any other read request; see openapi/peerd.yaml."""
     hub, text, target = _asked(request)
+    if target is None or target.is_paths_info:
+        opening = hub.source.passed_on(request.method, text, authorization, _passed_on(request), None)
+        return await _answer(request, _StreamedResponse.of(request, opening))
+    if not target.is_file:
+        return await _answer(request, _StreamedResponse.of(request, hub.page(target, authorization)))
+    conditions = _Conditions(range_=range_, if_range=if_range, if_none_match=if_none_match, if_match=if_match)
+    return await _answer(request, hub.file(target, authorization, partial(_answer_file, request, hub, conditions)))
+
+
+async def _answer(request: Request, answering: Awaitable[Response]) -> Response:
+    """Wait for a response as long as the client does. Raises ClientLeft."""
+
+    async def watch() -> None:
+        while (await request.receive())["type"] != "http.disconnect":
+            pass
+        limit.reschedule(0)
+
     try:
-        if target is None:
-            return await _pass_on(request, hub, text, authorization)
-        if not target.is_file:
-            return await _StreamedResponse.of(request, hub.page(target, authorization))
-        response, found = await hub.file(target, authorization)
-        conditions = _Conditions(range_=range_, if_range=if_range, if_none_match=if_none_match, if_match=if_match)
-        return await _answer_file(request, hub, response, found, conditions)
+        async with asyncio.timeout(None) as limit:
+            watching = asyncio.create_task(watch(), name="watch a hub's client")
+            try:
+                return await answering
+            finally:
+                watching.cancel()
+    except TimeoutError:
+        if limit.expired():
+            raise ClientLeft("the client did not wait for the hub") from None
+        raise
     except HubRefused as refusal:
         return Response(refusal.response.body, refusal.response.status, _headers(request, refusal.response))
     except PeerdError as error:
@@ -66,7 +93,7 @@ async def ask_hub(
 
 
 async def _answer_file(
-    request: Request, hub: Hub, response: HubResponse, found: Found, conditions: _Conditions
+    request: Request, hub: Hub, conditions: _Conditions, response: HubResponse, found: Found
 ) -> Response:
     etag, size = response.headers["etag"], found.content.stat.size
     named = {"ETag": etag, "X-Linked-Etag": etag, "X-Repo-Commit": response.headers["x-repo-commit"]}
@@ -81,8 +108,8 @@ async def _answer_file(
 
 async def post_to_hub(request: Request, *, authorization: str | None) -> Response:
     """The only read request that has a body; see openapi/peerd.yaml."""
-    hub, text, _ = _asked(request)
-    if _READS not in text.partition("?")[0]:
+    hub, text, target = _asked(request)
+    if not _READS.fullmatch(text):
         message = "peerd serves downloads only: to change something, ask the hub itself, without HF_ENDPOINT"
         return JSONResponse({"error": message}, 405, {"Allow": "GET, HEAD", "X-Error-Message": message})
     content = bytearray()
@@ -90,19 +117,15 @@ async def post_to_hub(request: Request, *, authorization: str | None) -> Respons
         content += piece
         if len(content) > _BODY_BYTES_MAX:
             raise BadRequest(f"the request has more than {_BODY_BYTES_MAX} bytes")
-    try:
-        return await _pass_on(request, hub, text, authorization, bytes(content))
-    except PeerdError as error:
-        return _failed(request, error)
+    if target is not None and target.is_paths_info:
+        opening = hub.paths_info(target, authorization, _passed_on(request), bytes(content))
+    else:
+        opening = hub.source.passed_on("POST", text, authorization, _passed_on(request), bytes(content))
+    return await _answer(request, _StreamedResponse.of(request, opening))
 
 
-async def _pass_on(
-    request: Request, hub: Hub, text: str, authorization: str | None, content: bytes | None = None
-) -> Response:
-    headers = {name: request.headers[name] for name in _PASSED_ON if name in request.headers}
-    return await _StreamedResponse.of(
-        request, hub.source.passed_on(request.method, text, authorization, headers, content)
-    )
+def _passed_on(request: Request) -> dict[str, str]:
+    return {name: request.headers[name] for name in _PASSED_ON if name in request.headers}
 
 
 class _StreamedResponse(Response):

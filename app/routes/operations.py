@@ -19,6 +19,7 @@ from app.api.models import (
     Status,
     TransferList,
 )
+from app.client.model_reference import Selection
 from app.operations.jobs import TooManyJobs
 from app.operations.targets import parse_target
 from app.routes.error_responses import problem
@@ -114,12 +115,13 @@ async def stream_events(request: Request) -> Response:
     return StreamingResponse(events(), media_type="text/event-stream", headers=headers)
 
 
-async def start_preheat(request: Request, *, body: PreheatRequest) -> Response:
+async def start_preheat(request: Request, *, body: PreheatRequest, x_hub_authorization: str | None) -> Response:
     """Start a preheat, which downloads content to nodes."""
     node = node_of(request)
     count = body.nodes.root if isinstance(body.nodes, NodeCount) else None
+    selection = Selection(tuple(body.include or ()), tuple(body.exclude or ()))
     try:
-        preheat = node.preheats.start(body.references, count)
+        preheat = node.preheats.start(body.references, count, selection, x_hub_authorization)
     except TooManyJobs as error:
         return problem(
             503,

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
-from typing import Any, Literal
+from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -197,7 +197,7 @@ class NameRoutes:
             case HubRequest():
                 if (hub := self._hubs.get(location.hub)) is None:
                     raise ContentUnknown(f"{location.hub} is not a hub of this node (--hub)")
-                found = await hub.resolve(location, delegate)
+                found = await hub.memory.resolve(location, delegate)
             case BlobInRegistry():
                 raise TypeError("a blob has no name to resolve")
         return found.to_json().encode()
@@ -275,7 +275,7 @@ def _read(question: dict[str, Any]) -> Named | Requested:
     if digest is not None:
         return BlobInRegistry(str(question["registry"]), str(question["repository"]), digest)
     if "hub" in question:
-        wants: Literal["commit", "response"] = "commit" if question["wants"] == "commit" else "response"
+        wants = question["wants"] if question["wants"] in ("commit", "listing") else "response"
         return HubRequest(str(question["hub"]), str(question["target"]), wants)
     reference = str(question["reference"])
     return ManifestInRegistry(

@@ -71,7 +71,7 @@ class ControlClient:
                         async with asyncio.timeout(None if needs_body else _UNNEEDED_BODY_SECONDS_MAX):
                             body = await _short_body(method, answer, body_bytes_max)
             except TimeoutError as error:
-                raise UpstreamUnavailable(self._too_late(hop)) from error
+                raise UpstreamUnavailable(_too_late(hop, self._answer_timeout_seconds)) from error
             return Answer(answer.status, answer.headers, body)
 
     @asynccontextmanager
@@ -83,10 +83,12 @@ class ControlClient:
         headers: Mapping[str, str],
         content: bytes | None = None,
         on_connected: Callable[[], None] | None = None,
+        head_seconds: float | None = None,
     ) -> AsyncIterator[StreamedAnswer]:
         """Send a request to `hop`. Its body can be read within this block; if it is not, its connection is closed.
 
         The time-out applies to the head and to each piece of the body, not to the time that the caller takes.
+        `head_seconds` replaces it for the head.
         `on_connected` is called when there is a connection to the server, through the proxy's tunnel if there is one.
 
         Raises:
@@ -95,22 +97,16 @@ class ControlClient:
             UpstreamUnavailable: TLS failed, the proxy refused, or the response is not HTTP.
         """
         route = await self._dialler.route(hop.url)
-        target, fields = route.request(hop, headers)
-        if content is not None:
-            fields["Content-Length"] = str(len(content))
-        request = httpx.Request(
-            method,
-            str(route.origin),  # Without the target, which httpx would normalize and log.
-            headers=httpx.Headers(fields, encoding="latin-1"),  # As they came from the client.
-            content=content,
-            extensions={"target": target.encode("ascii"), ROUTE: route, ON_CONNECTED: on_connected},
-        )
-        async with AsyncExitStack() as stack:
-            limit = asyncio.timeout(self._answer_timeout_seconds)
-            try:
-                async with limit:
+        request = _request(method, hop, route, headers, content, on_connected)
+        seconds = head_seconds or self._answer_timeout_seconds
+        try:
+            async with asyncio.timeout(seconds):
+                with _converting_errors(route.failed):
                     response = await self._client.send(request, stream=True)
-                stack.push_async_callback(response.aclose)
+        except TimeoutError as error:
+            raise UpstreamDown(_too_late(hop, seconds)) from error
+        async with aclosing(response), aclosing(self._pieces(response, route)) as body:
+            with _converting_errors(route.failed):
                 route.check_status(response.status_code)
             except OSError as error:
                 raise UpstreamDown(self._too_late(hop)) if limit.expired() else route.failed(error) from error
@@ -129,8 +125,9 @@ class ControlClient:
                 return
             yield piece
 
-    def _too_late(self, hop: Hop) -> str:
-        return f"{hop.url.origin} sent no complete response within {self._answer_timeout_seconds:g} s"
+
+def _too_late(hop: Hop, seconds: float) -> str:
+    return f"{hop.url.origin} sent no complete response within {seconds:g} s"
 
 
 async def _short_body(method: str, answer: StreamedAnswer, bytes_max: int) -> bytes | None:

@@ -32,6 +32,9 @@ _PLACE_SECONDS = 10.0
 
 _BODY_SECONDS = 60.0
 
+ANSWER_SECONDS = 3600.0
+"""Some mirrors fetch a whole file before they answer. Callers cancel a request earlier if its client has left."""
+
 
 class HubApi:
     """Sends requests with the client's credential only, never with this node's."""
@@ -44,8 +47,8 @@ class HubApi:
         self._large_bodies = asyncio.Semaphore(LARGE_BODIES_MAX)
         self._streams = asyncio.Semaphore(STREAMS_MAX)
 
-    async def ask(self, method: str, url: str, authorization: str | None) -> Answer:
-        """The response after redirects, whatever its status. Its body is None if it has more than BODY_BYTES_MAX.
+    async def ask(self, method: str, url: str, authorization: str | None, *, size_max: int = BODY_BYTES_MAX) -> Answer:
+        """The response after redirects, whatever its status. Its body is None if it has more than `size_max`.
 
         The body no longer counts for any limit, so the caller must store or drop it before it waits for anything else.
 
@@ -55,13 +58,11 @@ class HubApi:
         """
         async with _place(self._requests), AsyncExitStack() as large, self._open(method, url, authorization) as answer:
             body, is_whole = await beginning_of(answer.body, SHORT_BYTES_MAX)
-            if not is_whole and _stated_size(answer.headers) <= BODY_BYTES_MAX:
+            if not is_whole and _stated_size(answer.headers) <= size_max:
                 await large.enter_async_context(_place(self._large_bodies))
-                rest, is_whole = await beginning_of(answer.body, BODY_BYTES_MAX - len(body))
+                rest, is_whole = await beginning_of(answer.body, size_max - len(body))
                 body += rest
-        return Answer(
-            answer.status, answer.headers, decoded(body, answer.headers, BODY_BYTES_MAX) if is_whole else None
-        )
+        return Answer(answer.status, answer.headers, decoded(body, answer.headers, size_max) if is_whole else None)
 
     @asynccontextmanager
     async def stream(
@@ -86,9 +87,11 @@ class HubApi:
             if responses:  # A redirect or a temporary error. Reading it keeps its connection.
                 await beginning_of(responses.pop().body, SHORT_BYTES_MAX)
                 await stack.aclose()
-            request = self._client.stream(method, hop, headers=headers or {}, content=content)
+            request = self._client.stream(
+                method, hop, headers=headers or {}, content=content, head_seconds=ANSWER_SECONDS
+            )
             answer = await stack.enter_async_context(request)
-            if method == "HEAD" and "X-Linked-Etag" in answer.headers:
+            if method == "HEAD" and ("X-Linked-Etag" in answer.headers or "X-Xet-Hash" in answer.headers):
                 # This describes the file. Where it redirects to, the repository is unknown.
                 answer = replace(answer, status=200)
             responses.append(answer)

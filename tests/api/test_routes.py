@@ -220,7 +220,7 @@ async def test_started_preheat_is_202(application: FastAPI, handlers: Any, docum
         answer = await node.post("/api/v1/preheat", json={"references": ["docker.io/library/app:v1"], "nodes": 3})
     assert (answer.status_code, answer.json()) == (202, example)
     expected = PreheatRequest(references=["docker.io/library/app:v1"], nodes=NodeCount(3))
-    assert handlers.last.arguments == {"body": expected}
+    assert handlers.last.arguments == {"body": expected, "x_hub_authorization": None}
 
 
 async def test_preheat_defaults_to_all_nodes(application: FastAPI, handlers: Any) -> None:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.hub.conftest import options
-from tests.support.hub import PAGE_FILES, Hub, running_hub
+from tests.support.hub import Hub, running_hub
 from tests.support.nodes import Node, running_alone
 from tests.support.wire import Reply, Wire
 
@@ -53,9 +53,9 @@ def test_head_omits_size_that_requires_xet(hub: Hub, node: Node) -> None:
 
 
 def test_impossible_size_is_ignored(hub: Hub, node: Node) -> None:
-    hub.repository("org/wrong").push({"model.gguf": LARGE[:150_000]})
-    hub.claimed_sizes["model.gguf"] = 10**20
-    assert node.ask("/hf/org/wrong/resolve/main/model.gguf").body == LARGE[:150_000]
+    hub.repository("org/wrong").push({"wrong.gguf": LARGE[:150_000]})
+    hub.claimed_sizes["wrong.gguf"] = 10**20
+    assert node.ask("/hf/org/wrong/resolve/main/wrong.gguf").body == LARGE[:150_000]
 
 
 @pytest.mark.parametrize(("path", "data"), [("model.safetensors", LARGE), ("a%20b.txt", SMALL["a b.txt"])])
@@ -66,7 +66,7 @@ def test_range_requests(node: Node, path: str, data: bytes) -> None:
 
 
 def test_next_page_is_at_node(node: Node) -> None:
-    target, found = "/hf/api/models/org/model/tree/main?recursive=true", []
+    target, found = "/hf/api/models/org/model/tree/main?recursive=true&limit=3", []
     while target:
         reply = node.ask(target)
         found += json.loads(reply.body)
@@ -74,7 +74,7 @@ def test_next_page_is_at_node(node: Node) -> None:
         link = reply.headers.get("link", "")
         assert link in ("", f'<http://localhost{link[17:].partition(">")[0]}>; rel="next"')
         target = link.removeprefix("<http://localhost").partition(">")[0]
-    assert len(found) == len(SMALL) + 1 > PAGE_FILES
+    assert len(found) == len(SMALL) + 1
     assert {entry["path"] for entry in found} == {*SMALL, "model.safetensors"}
 
 

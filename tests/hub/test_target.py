@@ -25,7 +25,7 @@ COMMIT = "1110a243fdf4706b3f48f1d95db1a4f5529b4d41"
         (
             "datasets/org/d/resolve/refs/convert/parquet/default/0.parquet",
             f"datasets/org/d/resolve/{COMMIT}/default/0.parquet",
-            "api/datasets/org/d/revision/refs/convert/parquet",
+            "api/datasets/org/d/revision/refs%2Fconvert%2Fparquet",
         ),
         ("datasets/squad/resolve/main/x", f"datasets/squad/resolve/{COMMIT}/x", "api/datasets/squad/revision/main"),
         (
@@ -58,11 +58,11 @@ def test_target_at_commit(text: str, at_commit: str, description: str) -> None:
     [
         "api/whoami-v2",
         "api/models?search=bert",
-        "api/models/gpt2/refs",
         "api/datasets/squad/parquet",
         "api/models/gpt2/auth-check?x=y",
         "api/spaces/semantic-search?q=chat",
-        "api/models/org/model/refs",
+        "api/buckets/org/data/paths-info",
+        "buckets/org/data/resolve/a.bin",
         "api/models/org/model/xet-read-token/main",
         "org/model/resolve/main/",
         "org/model/tree/main",

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from app.client.model_reference import Selection
 from app.content.digest import Digest
 from app.operations.documents import REFERENCES_MAX, PullOrder, PullProgress, PurgeOrder, PurgeResult
 
@@ -17,6 +18,9 @@ from app.operations.documents import REFERENCES_MAX, PullOrder, PullProgress, Pu
         PurgeOrder("host/app:v1", frozenset([Digest.of(b"")]), frozenset([Digest.of(b"a"), Digest.of(b"b")])),
         PurgeResult(3, 2, 1, frozenset([Digest.of(b"")]), frozenset([Digest.of(b"a")])),
         PullOrder("ab12.rest", ("host/app:v1", "https://host/a?sig=x"), from_members=True),
+        PullOrder(
+            "ab12.rest", ("hf://a/b",), selection=Selection(("*.json",), ("x/",)), private_commits={"hf://a/b": "c"}
+        ),
         PullProgress(),
         PullProgress("failed", 1, 2, "host/app:v1: gone", frozenset({0, 99})),
     ],

@@ -2,20 +2,24 @@
 
 Like the real hub, it redirects `HEAD` and `GET` of a small file within the hub, and those of a large file to a storage server with a signed URL.
 Lists have several pages, and responses offer Xet storage. Except for its README, a gated repository answers 401 without a token, and 403 to an
-unknown token.
+unknown token. Its description and its lists are public, with the hashes of large files masked.
 """
 
 import hashlib
 import json
+import socket
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import PurePosixPath
 from typing import Any
-from urllib.parse import parse_qs, unquote, urlsplit
+from urllib.parse import parse_qs, parse_qsl, unquote, urlencode, urlsplit
+from weakref import WeakSet
 
 LARGE_BYTES = 100_000
 """Files of at least this size are on the storage server."""
@@ -31,11 +35,13 @@ class Repository:
     Attributes:
         tokens: the tokens with which it can be read; None for a public repository.
         hides_files: whether clients without access get 404 for its files, but can read its description. Some servers other than the Hugging Face Hub do this.
+        is_private: whether clients without access get nothing of it.
     """
 
     name: str
     tokens: frozenset[str] | None = None
     hides_files: bool = False
+    is_private: bool = False
     commits: dict[str, Mapping[str, bytes]] = field(default_factory=dict)
     branches: dict[str, str] = field(default_factory=dict)
 
@@ -57,8 +63,12 @@ class Hub:
         failing: the status of all responses, if set.
         is_limiting: whether the hub answers 429 to requests without a token.
         interrupted: paths of small files for which `HEAD` returns no size, and `GET` fails.
-        claimed_sizes: wrong sizes that `HEAD` returns for large files, by path.
+        claimed_sizes: wrong sizes that `HEAD` and lists return for large files, by path.
         pages: bodies that replace those of the API, by path.
+        is_mirror: whether it sends large files itself, with the ETag of the storage, which is not their SHA-256.
+        has_lists: whether it has `tree`.
+        page_files: entries on each page of a list.
+        fetch_seconds: how long the first response for a large file takes as a mirror, by method.
     """
 
     def __init__(self, host: str = "127.0.0.1") -> None:
@@ -70,6 +80,11 @@ class Hub:
         self.interrupted: set[str] = set()
         self.claimed_sizes: dict[str, int] = {}
         self.pages: dict[str, bytes] = {}
+        self.is_mirror = False
+        self.has_lists = True
+        self.page_files = PAGE_FILES
+        self.fetch_seconds: dict[str, float] = {}
+        self.fetched: set[str] = set()
         self.address = host, 0
         self.start()
 
@@ -77,21 +92,26 @@ class Hub:
     def url(self) -> str:
         return f"http://{self.address[0]}:{self.address[1]}"
 
-    def repository(self, name: str, *, tokens: frozenset[str] | None = None, hides_files: bool = False) -> Repository:
+    def repository(
+        self, name: str, *, tokens: frozenset[str] | None = None, hides_files: bool = False, is_private: bool = False
+    ) -> Repository:
         """Create a repository. `name` begins with its type, except for models."""
-        self.repositories[name] = Repository(name, tokens, hides_files)
+        self.repositories[name] = Repository(name, tokens, hides_files, is_private)
         return self.repositories[name]
 
     def start(self) -> None:
         """Listen, after a stop on the same port as before."""
         self._server = _Server(self.address, _Handler)
-        self._server.hub = self
+        self._server.hub, self._server.connections = self, WeakSet()
         self.address = self.address[0], self._server.server_port
         threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True).start()
 
     def stop(self) -> None:
-        """Stop listening, but keep the repositories."""
+        """Stop listening and close all connections, but keep the repositories."""
         self._server.shutdown()
+        for connection in list(self._server.connections):
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
         self._server.server_close()
 
     def copies(self, data: bytes) -> float:
@@ -120,6 +140,11 @@ class _Server(ThreadingHTTPServer):
     daemon_threads = True
     request_queue_size = 128
     hub: Hub
+    connections: WeakSet[socket.socket]
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        self.connections.add(request)
+        super().process_request(request, client_address)
 
     def handle_error(self, *_: Any) -> None:
         """Ignore errors, because clients may close connections early."""
@@ -171,35 +196,60 @@ class _Handler(BaseHTTPRequestHandler):
         repository = self.server.hub.repositories.get(name)
         if repository is None:
             raise _Refused(401, "RepoNotFound", "Invalid username or password.")
-        is_open = repository.tokens is None or self.token in repository.tokens or file == "README.md"
-        if not is_open and repository.hides_files:
-            if file is not None:
-                raise _Refused(404, "", "Not found")
-        elif not is_open:
-            raise _Refused(403 if self.token else 401, "GatedRepo", f"Access to model {name} is restricted.")
+        if not self._has_access(repository):
+            if repository.is_private:
+                raise _Refused(404 if self.token else 401, "RepoNotFound", "Invalid username or password.")
+            if file not in (None, "README.md"):
+                if repository.hides_files:
+                    raise _Refused(404, "", "Not found")
+                raise _Refused(403 if self.token else 401, "GatedRepo", f"Access to model {name} is restricted.")
         commit = repository.branches.get(revision, revision)
         if commit not in repository.commits:
             raise _Refused(404, "RevisionNotFound", f"Invalid rev id: {revision}")
         return commit, repository.commits[commit]
 
+    def _has_access(self, repository: Repository) -> bool:
+        return repository.tokens is None or self.token in repository.tokens
+
     def _send_page(self, path: str) -> None:
-        name, service, revision = path.removeprefix("api/").removeprefix("models/"), "", "main"
+        hub, query = self.server.hub, dict(parse_qsl(urlsplit(self.path).query))
+        name, service, rest = path.removeprefix("api/").removeprefix("models/"), "", "main"
         for word in ("/revision/", "/tree/", "/paths-info/", "/xet-read-token/"):
             if word in name:
-                name, service, revision = name.partition(word)
-        commit, files = self._files(name, unquote(revision))
+                name, service, rest = name.partition(word)
+        if name.endswith("/refs"):
+            name, service = name.removesuffix("/refs"), "/refs"
+        revision, _, directory = map(unquote, rest.partition("/"))
+        commit, files = self._files(name, revision)
+        repository = hub.repositories[name]
+        entries = _entries(files, is_masked=not self._has_access(repository))
+        for file in hub.claimed_sizes.keys() & entries.keys():
+            entries[file]["size"] = hub.claimed_sizes[file]
         if service == "/paths-info/":
-            self._send_json([_described(one, files[one]) for one in parse_qs(self.sent_body.decode())["paths"]])
+            self._send_json([entries[one] for one in parse_qs(self.sent_body.decode())["paths"] if one in entries])
         elif service == "/xet-read-token/":
             self._send_json({}, {"X-Xet-Access-Token": "a", "X-Xet-Cas-Url": "b", "X-Xet-Token-Expiration": "1"})
+        elif service == "/refs":
+            branches = repository.branches.items()
+            listed = [{"name": one, "ref": f"refs/heads/{one}", "targetCommit": at} for one, at in branches]
+            self._send_json({"branches": listed, "tags": [], "converts": []})
         elif service == "/tree/":
-            start = int(parse_qs(urlsplit(self.path).query).get("cursor", ["0"])[0])
-            stop = start + PAGE_FILES
-            following = f'<{self.server.hub.url}/{path}?recursive=true&cursor={stop}>; rel="next"'
-            page = [_described(one, files[one]) for one in sorted(files)[start:stop]]
-            self._send_json(page, {"Link": following} if stop < len(files) else {})
+            self._send_tree(path, entries, f"{directory}/".lstrip("/"), query)
         else:
-            self._send_json({"id": name, "sha": commit, "siblings": [{"rfilename": one} for one in files]})
+            siblings = [{"rfilename": one} for one in files]
+            self._send_json({"id": name, "sha": commit, "tags": ["from the hub"], "siblings": siblings})
+
+    def _send_tree(self, path: str, entries: Mapping[str, Any], prefix: str, query: Mapping[str, str]) -> None:
+        hub, is_recursive = self.server.hub, query.get("recursive", "").lower() == "true"
+        if not hub.has_lists:
+            raise _Refused(404, "", "Not found")
+        paths = [one for one in entries if one.startswith(prefix) and (is_recursive or "/" not in one[len(prefix) :])]
+        if not paths:
+            raise _Refused(404, "EntryNotFound", "Entry not found")
+        start = int(query.get("cursor", "0"))
+        stop = start + hub.page_files
+        following = f'<{hub.url}/{path}?{urlencode({**query, "cursor": stop})}>; rel="next"'
+        self._send_json([entries[one] for one in paths[start:stop]], {"Link": following} if stop < len(paths) else {})
 
     def _redirect(self, path: str) -> None:
         name, _, rest = path.partition("/resolve/")
@@ -216,6 +266,8 @@ class _Handler(BaseHTTPRequestHandler):
             self._send(
                 307, b"", {"Location": f"/api/resolve-cache/{name}/resolve/{commit}/{file}", "X-Repo-Commit": commit}
             )
+        elif self.server.hub.is_mirror:
+            self._send_as_mirror(data, commit)
         else:
             digest, url = _sha256(data), self.server.hub.url
             headers = {
@@ -228,6 +280,13 @@ class _Handler(BaseHTTPRequestHandler):
                 "Link": f'<{url}/api/models/{name}/xet-read-token/{commit}>; rel="xet-auth"',
             }
             self._send(302, b"Found", headers)
+
+    def _send_as_mirror(self, data: bytes, commit: str) -> None:
+        hub, digest = self.server.hub, _sha256(data)
+        if digest not in hub.fetched and self.command in hub.fetch_seconds:
+            time.sleep(hub.fetch_seconds[self.command])
+            hub.fetched.add(digest)
+        hub.sent[digest] += self._send_part(data, {"X-Repo-Commit": commit, "ETag": f'"{digest[::-1]}"'})
 
     def _send_small(self, path: str) -> None:
         name, _, rest = path.partition("/resolve/")
@@ -278,13 +337,18 @@ def _sha256(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
+@lru_cache(1000)
 def _git_id(data: bytes) -> str:
     return hashlib.sha1(b"blob %d\0" % len(data) + data).hexdigest()
 
 
-def _described(path: str, data: bytes) -> dict[str, Any]:
-    entry: dict[str, Any] = {"type": "file", "path": path, "size": len(data), "oid": _git_id(data)}
-    if len(data) >= LARGE_BYTES:
-        digest = _sha256(data)
-        entry |= {"lfs": {"oid": digest, "size": len(data), "pointerSize": 134}, "xetHash": digest}
-    return entry
+def _entries(files: Mapping[str, bytes], *, is_masked: bool) -> dict[str, dict[str, Any]]:
+    """Directories and files, by path."""
+    directories = {str(parent) for path in files for parent in PurePosixPath(path).parents[:-1]}
+    entries = {path: {"type": "directory", "path": path, "size": 0, "oid": "0" * 40} for path in sorted(directories)}
+    for path, data in sorted(files.items()):
+        entries[path] = {"type": "file", "path": path, "size": len(data), "oid": _git_id(data)}
+        if len(data) >= LARGE_BYTES:
+            digest = "*" * 64 if is_masked else _sha256(data)
+            entries[path] |= {"lfs": {"oid": digest, "size": len(data), "pointerSize": 134}, "xetHash": digest}
+    return entries

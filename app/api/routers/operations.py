@@ -76,9 +76,11 @@ async def stream_events(request: Request) -> Response:
 
 
 @router.api_route("/api/v1/preheat", methods=["POST"], response_model=Preheat, status_code=202)
-async def start_preheat(request: Request, body: PreheatRequest) -> Preheat | Response:
+async def start_preheat(
+    request: Request, body: PreheatRequest, x_hub_authorization: Annotated[str | None, Header()] = None
+) -> Preheat | Response:
     """Pre-pull images and files onto nodes."""
-    return await operations.start_preheat(request, body=body)
+    return await operations.start_preheat(request, body=body, x_hub_authorization=x_hub_authorization)
 
 
 @router.api_route("/api/v1/preheat/{id}", methods=["GET", "HEAD"], response_model=Preheat)

@@ -1,0 +1,95 @@
+"""The bytes of a hub's files: the keys under which they are cached, and waiting for mirrors that lack them."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from dataclasses import dataclass, field, replace
+from typing import TypeVar
+
+from app.cache.hashing import pieces_of
+from app.consent import Access
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.location import FileAtUrl
+from app.content.names import Resolution
+from app.content.validator import Validator
+from app.errors import PeerdError, Unobtainable, UpstreamUnavailable
+from app.hub.listing import ListedFile
+from app.hub.memory import FILES_REMEMBERED, Latest
+from app.hub.response import HubResponse
+from app.hub.source import HubSource
+from app.hub.target import Target
+from app.reading.library import Found, Library
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class HubFile:
+    """A file that a client may read: its target at a commit, the response about it, and the token that it needs."""
+
+    target: Target
+    response: HubResponse
+    credential: str | None = field(repr=False)
+    is_private: bool
+
+
+class HubFiles:
+    """Finds files after the hub has consented. `access` finds those of unknown size, like other URLs."""
+
+    def __init__(self, source: HubSource, library: Library, access: Access) -> None:
+        self._source = source
+        self._library = library
+        self._access = access
+        self._git_hashes: Latest[Digest, str] = Latest(FILES_REMEMBERED)
+
+    def location(self, file: HubFile) -> FileAtUrl:
+        """Where the hub has a file."""
+        return FileAtUrl(
+            f"{self._source.url}/{file.target}",
+            file.response.digest,
+            file.credential,
+            size=file.response.size,
+            repository=file.target.repository,
+            is_private=file.is_private,
+        )
+
+    async def find(self, file: HubFile) -> Found:
+        """Find a file by its digest, or else by its URL. That names a commit, so it is the same file for all tokens."""
+        location = self.location(file)
+        if location.digest is not None:
+            return await self._library.find(location)
+        if location.size is None:
+            return await self._access.find(location)
+        key = ContentKey.of_url(location.url, Validator(file.response.headers["etag"], None, None))
+        return self._library.file(location, Resolution(location.size), key)
+
+    async def read(self, file: HubFile, read: Callable[[Found], Awaitable[T]]) -> T:
+        """Call `read` with a file. If it gets no bytes, wait until the hub sends one, and call it again.
+
+        Some mirrors fetch a whole file before they answer, which takes longer than a request for a chunk may.
+        """
+        try:
+            return await read(await self.find(file))
+        except (Unobtainable, UpstreamUnavailable):
+            await self._source.wait_for(file.target, file.credential)
+        return await read(await self.find(file))
+
+    async def is_listed(self, file: HubFile, listed: ListedFile) -> bool:
+        """Whether nodes have a small file, and its bytes have the Git hash that the listing names."""
+        if (digest := file.response.digest) is None or file.response.size != listed.size:
+            return False
+        if (known := self._git_hashes.get(digest)) is None:
+            try:
+                known = self._git_hashes.put(digest, await self._git_hash(await self.find(file), listed))
+            except (PeerdError, OSError, EOFError):
+                return False
+        return known == listed.etag
+
+    async def _git_hash(self, found: Found, listed: ListedFile) -> str:
+        hashed, at_nodes = listed.git_hash(), replace(found, content=replace(found.content, location=None))
+        async with self._library.reading(at_nodes, []) as readable, aclosing(readable.slices(None)) as slices:
+            async for part in slices:
+                for piece in pieces_of(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):
+                    hashed.update(piece)
+        return hashed.hexdigest()
