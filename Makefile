@@ -43,7 +43,7 @@ check: lint  ## Run lint and the unit tests, which need no root, no network and 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests
 	scripts/test_requirements.sh
 	scripts/go_programs.sh containerd crane oras
-	scripts/conda_programs.sh ollama
+	scripts/conda_programs.sh ollama llama.cpp
 	$(MAKE) lint check-generated
 	$(PYTEST) $(TESTS)
 
@@ -100,6 +100,7 @@ lock:  ## Pin the newest dependencies that pyproject.toml allows
 	$(COMPILE) requirements/build.in --constraint requirements/dev.txt --output-file requirements/build.txt
 	$(COMPILE) requirements/helm.in --no-deps --output-file requirements/helm.txt
 	$(COMPILE) requirements/hub.in --no-deps --output-file requirements/hub.txt
+	$(COMPILE) requirements/old-hub.in --no-deps --output-file requirements/old-hub.txt
 	$(COMPILE) requirements/transformers.in --output-file requirements/transformers.txt
 
 clean:  ## Remove .venv and the files that tools create
@@ -127,11 +128,13 @@ $(VENV)/.installed-run: $(VENV)/pyvenv.cfg requirements/build.txt requirements/r
 	@rm $(INSTALLING)
 	@touch $@
 
-$(VENV)/.installed-dev: $(VENV)/.installed-run requirements/dev.txt requirements/helm.txt requirements/hub.txt
+$(VENV)/.installed-dev: $(VENV)/.installed-run requirements/dev.txt requirements/helm.txt requirements/hub.txt requirements/old-hub.txt
 	@echo "Installing the development tools into $(CURDIR)/$(VENV)"
 	@touch $(INSTALLING)
 	@$(PIP_INSTALL) --require-hashes --requirement requirements/dev.txt
 	@$(PIP_INSTALL) --require-hashes --no-deps --requirement requirements/helm.txt --requirement requirements/hub.txt
+	@rm -rf $(VENV)/old-hub
+	@$(PIP_INSTALL) --require-hashes --no-deps --target $(VENV)/old-hub --requirement requirements/old-hub.txt
 	@rm $(INSTALLING)
 	@touch $@
 

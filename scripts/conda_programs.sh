@@ -1,5 +1,5 @@
 #!/bin/sh
-# conda_programs.sh ollama …: installs programs for the tests from conda-forge, and prints their folders. They are installed once and
+# conda_programs.sh ollama llama.cpp …: installs programs for the tests from conda-forge, and prints their folders. They are installed once and
 # cached. If that is impossible, the script prints the reason and no folder, and still succeeds.
 set -eu
 
@@ -9,6 +9,7 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/peerd-tests
 package() {
     case $1 in
         ollama) echo "ollama=0.24.0=cpu*" ;;
+        llama.cpp) echo "llama.cpp=9222=cpu*" ;;
         *)
             echo "$0: unknown program $1" >&2
             return 1

@@ -1,11 +1,13 @@
 """Typed functions for a node's /api/v1 (see openapi/). All raise NodeUnreachable and NodeRefused."""
 
+from dataclasses import asdict
 from typing import TypeVar
 from urllib.parse import quote
 
 from pydantic import BaseModel, ValidationError
 
 from app.api.models import MemberList, Preheat, Purge, Status, TransferList
+from app.client.model_reference import ALL_FILES, Selection
 from app.client.node import Node, NodeUnreachable
 
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -26,9 +28,20 @@ def transfers(node: Node) -> TransferList:
     return _read(node, TransferList, node.get_json("/api/v1/transfers"))
 
 
-def start_preheat(node: Node, references: list[str], nodes: int | str) -> Preheat:
-    """Start to preheat this many nodes, or `all`; returns at once."""
-    return _read(node, Preheat, node.post_json("/api/v1/preheat", {"references": references, "nodes": nodes}))
+def start_preheat(
+    node: Node,
+    references: list[str],
+    nodes: int | str,
+    selection: Selection = ALL_FILES,
+    authorization: str | None = None,
+) -> Preheat:
+    """Start to preheat this many nodes, or `all`; returns at once. `selection` and `authorization` are for models."""
+    patterns = {
+        name: values for name, values in asdict(selection).items() if values
+    }  # Older nodes refuse these fields.
+    document = {"references": references, "nodes": nodes, **patterns}
+    headers = {"X-Hub-Authorization": authorization} if authorization else {}
+    return _read(node, Preheat, node.post_json("/api/v1/preheat", document, headers))
 
 
 def preheat(node: Node, identity: str) -> Preheat:

@@ -7,7 +7,7 @@ depend on the size of the download.
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Protocol
 
 import httpx
@@ -45,6 +45,7 @@ class Item:
     digest: Digest | None = None
     size: int | None = None
     accept: str | None = None
+    authorization: str | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +171,8 @@ class _Download:
         headers = {CORRELATION_HEADER: correlation_id}
         if self._item.accept:
             headers["Accept"] = self._item.accept
+        if self._item.authorization:
+            headers["Authorization"] = self._item.authorization
         # Without a validator or digest, the rest could belong to another version, so request everything again.
         if self.offset and (self._validator or self._item.digest):
             headers["Range"] = f"bytes={self.offset}-"

@@ -123,16 +123,18 @@ class Node:
         """Send a GET request and return the JSON text; raises as `request` does."""
         return self._full_response("GET", target, None)
 
-    def post_json(self, target: str, document: object) -> bytes:
+    def post_json(self, target: str, document: object, headers: Mapping[str, str] | None = None) -> bytes:
         """Send `document` with POST and return the JSON text of the response; raises as `request` does."""
-        return self._full_response("POST", target, json.dumps(document).encode())
+        return self._full_response("POST", target, json.dumps(document).encode(), headers)
 
     def delete(self, target: str) -> bytes:
         """Send a DELETE request and return the JSON text; raises as `request` does."""
         return self._full_response("DELETE", target, None)
 
-    def _full_response(self, method: str, target: str, body: bytes | None) -> bytes:
-        headers = {"Accept": "application/json", "Content-Type": "application/json"}
+    def _full_response(
+        self, method: str, target: str, body: bytes | None, headers: Mapping[str, str] | None = None
+    ) -> bytes:
+        headers = {"Accept": "application/json", "Content-Type": "application/json", **(headers or {})}
         try:
             with self.request(method, target, headers=headers, body=body) as answer:
                 return answer.read()
@@ -201,7 +203,7 @@ def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
         document = parsed(beginning(answer, _ERROR_BYTES_MAX))
     except ValueError:
         document = None
-    reason = answer.reason_phrase
+    reason = answer.headers.get("X-Error-Message", answer.reason_phrase)  # Model hubs send this header.
     if isinstance(document, dict):
         errors = document.get("errors")
         if isinstance(errors, list) and errors and isinstance(errors[0], dict):

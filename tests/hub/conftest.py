@@ -1,16 +1,20 @@
 """Three nodes with a simulated hub."""
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, ClientError, contents
-from tests.support.nodes import Node, running_nodes
+from tests.support.nodes import Node, running_nodes, wait_until_agreed
 
 REAL_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+TOKEN = "hf_" + "right" * 7
+"""As long as llama.cpp requires."""
 
 
 @pytest.fixture(scope="module")
@@ -39,13 +43,31 @@ def nodes(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[N
         yield running
 
 
+@contextmanager
+def preheated_without_hub(folder: Path, models: Mapping[str, tuple[Mapping[str, bytes], str | None]]) -> Iterator[Node]:
+    """Preheat one node, stop the hub, restart all nodes, and return another node. `models` has files and tokens."""
+    with running_hub() as hub, running_nodes(folder, 2, *options(hub)) as nodes:
+        for name, (files, token) in models.items():
+            hub.repository(name, tokens=frozenset({token}) if token else None).push(files)
+            arguments = ("preheat", "--node", nodes[0].netloc, "--nodes", "1", f"hf://{name}")
+            preheat = Client(hub.url, folder / "operator", token).run("peerd", *arguments)
+            assert preheat.returncode == 0, preheat.stderr
+        hub.stop()
+        with nodes[1].program.away(), nodes[0].program.away():
+            pass
+        for node in nodes:
+            node.program.wait_until(partial(node.sees_alive, 2), "seeing 2 members alive")
+        wait_until_agreed(nodes)
+        yield nodes[1]
+
+
 @pytest.fixture
 def client(tmp_path: Path) -> Callable[..., Client]:
     """Creates clients of a node, each with an empty cache."""
     clients: list[Client] = []
 
-    def make(node: Node, token: str | None = None) -> Client:
-        clients.append(Client(f"http://{node.netloc}/hf", tmp_path / f"home-{len(clients)}", token))
+    def make(node: Node, token: str | None = None, *, is_old: bool = False) -> Client:
+        clients.append(Client(f"http://{node.netloc}/hf", tmp_path / f"home-{len(clients)}", token, is_old))
         return clients[-1]
 
     return make

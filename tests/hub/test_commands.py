@@ -1,9 +1,11 @@
 """`peerd pull` and `peerd preheat` with models."""
 
 import json
+import os
 import random
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,10 +17,11 @@ WEIGHTS = random.Random(2).randbytes(2 << 20)
 FILES = {"config.json": b"{}", "a b/c.txt": b"words", "d.txt": b"d", "model.safetensors": WEIGHTS}
 
 
-def peerd(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
+def peerd(node: Node, *arguments: str, token: str = "") -> subprocess.CompletedProcess[str]:
     program = str(Path(sys.executable).with_name("peerd"))
     command = [program, *arguments, "--node", f"http://{node.netloc}", "--json"]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    environment = {**os.environ, "HF_TOKEN": token, "HF_TOKEN_PATH": os.devnull}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
 def test_models_are_preheated_and_pulled(hub: Hub, nodes: list[Node]) -> None:
@@ -39,9 +42,44 @@ def test_models_are_preheated_and_pulled(hub: Hub, nodes: list[Node]) -> None:
     assert "upstream" not in pulled["bytes_by_source"]
 
 
+def test_gated_model_is_copied_to_nodes_without_the_token(hub: Hub, nodes: list[Node]) -> None:
+    weights = WEIGHTS[::-1]
+    wanted = {"config.json": b"{1}", "a b/c.json": b"{2}", "model.safetensors": weights}
+    unwanted = {"model.bin": weights[1:], "onnx/config.json": b"{3}"}
+    hub.repository("org/gated", tokens=frozenset({"hf_right"})).push(wanted | unwanted)
+    arguments = ("hf://org/gated", "--include", "*.json", "--include", "*.safetensors", "--exclude", "onnx/")
+    preheat = peerd(nodes[0], "preheat", *arguments, token="hf_right")
+    assert preheat.returncode == 0, preheat.stderr
+    assert [one["done_bytes"] for one in json.loads(preheat.stdout)["nodes"]] == [sum(map(len, wanted.values()))] * 3
+    assert (hub.copies(weights), hub.copies(unwanted["model.bin"])) == (1, 0)
+    assert nodes[2].ask("/hf/org/gated/resolve/main/model.safetensors").status == 401
+    hub.stop()
+    try:
+        with nodes[0].program.away(), nodes[1].program.away():
+            pull = peerd(nodes[2], "pull", *arguments, token="hf_right")
+            assert peerd(nodes[2], "pull", *arguments, token="hf_wrong").returncode == 1
+    finally:
+        hub.start()
+        for node in nodes:
+            node.program.wait_until(partial(node.sees_alive, 3), "seeing 3 members alive")
+    assert pull.returncode == 0, pull.stderr
+    assert len(json.loads(pull.stdout)["pulled"][0]["parts"]) == len(wanted)
+    for node in nodes:
+        for file in (node.program.log, *node.program.log.with_suffix("").rglob("*")):
+            assert not file.is_file() or b"hf_right" not in file.read_bytes()
+
+
+@pytest.mark.parametrize("command", ["preheat", "pull"])
+def test_patterns_that_select_nothing_are_an_error(hub: Hub, nodes: list[Node], command: str) -> None:
+    hub.repository("org/selected").push(FILES)
+    assert "leave no file" in peerd(nodes[0], command, "hf://org/selected", "--include", "*.gguf").stderr
+    assert "select files of models" in peerd(nodes[0], command, "alpine", "--include", "*.gguf").stderr
+
+
 def test_errors_name_invalid_models(hub: Hub, nodes: list[Node]) -> None:
     hub.repository("org/private", tokens=frozenset({"hf_right"})).push(FILES)
     assert "GatedRepo" in peerd(nodes[0], "preheat", "hf://org/private").stderr
+    assert "is restricted" in peerd(nodes[0], "pull", "hf://org/private").stderr
     for command in ("preheat", "pull"):
         assert "is not a hub of this node" in peerd(nodes[0], command, "other://org/private").stderr
     assert "expected hf://owner/name" in peerd(nodes[0], "pull", "hf://a/b/c").stderr

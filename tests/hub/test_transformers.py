@@ -8,10 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.hub.conftest import REAL_MODEL
-from tests.support.hub import Hub
+from tests.hub.conftest import REAL_MODEL, TOKEN, preheated_without_hub
 from tests.support.hub_client import Client
-from tests.support.nodes import Node
 
 PACKAGES = Path(sys.prefix) / "transformers"
 PYTHON = "/usr/bin/python3"
@@ -39,14 +37,13 @@ def load(client: Client) -> tuple[float, float]:
 
 
 @pytest.mark.skipif(not PACKAGES.exists(), reason="`make soak` installs transformers")
-def test_load_model_with_and_without_hub(
-    hub: Hub, nodes: list[Node], client: Callable[..., Client], real_model: dict[str, bytes]
+@pytest.mark.parametrize("token", [None, TOKEN], ids=["public", "gated"])
+def test_preheated_model_loads_without_hub(
+    client: Callable[..., Client], real_model: dict[str, bytes], tmp_path: Path, token: str | None
 ) -> None:
-    hub.repository(REAL_MODEL).push(real_model)
-    similar, different = load(client(nodes[0]))
-    assert similar > 0.4 > different
-    hub.stop()
-    try:
-        assert load(client(nodes[1])) == (similar, different)
-    finally:
-        hub.start()
+    with preheated_without_hub(tmp_path, {REAL_MODEL: (real_model, token)}) as node:
+        similar, different = load(client(node, token))
+        assert similar > 0.4 > different
+        if token is not None:
+            with pytest.raises(AssertionError, match="OSError"):
+                load(client(node))

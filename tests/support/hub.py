@@ -36,12 +36,14 @@ class Repository:
         tokens: the tokens with which it can be read; None for a public repository.
         hides_files: whether clients without access get 404 for its files, but can read its description. Some servers other than the Hugging Face Hub do this.
         is_private: whether clients without access get nothing of it.
+        public: the files that need no token, in addition to the README.
     """
 
     name: str
     tokens: frozenset[str] | None = None
     hides_files: bool = False
     is_private: bool = False
+    public: tuple[str, ...] = ()
     commits: dict[str, Mapping[str, bytes]] = field(default_factory=dict)
     branches: dict[str, str] = field(default_factory=dict)
 
@@ -67,8 +69,9 @@ class Hub:
         pages: bodies that replace those of the API, by path.
         is_mirror: whether it sends large files itself, with the ETag of the storage, which is not their SHA-256.
         has_lists: whether it has `tree`.
+        offers_xet: whether it does. It has no such storage, so clients that ask it directly need False.
         page_files: entries on each page of a list.
-        fetch_seconds: how long the first response for a large file takes as a mirror, by method.
+        fetch_seconds: how long after the first request for a large file a mirror has it, and which method waits for that.
     """
 
     def __init__(self, host: str = "127.0.0.1") -> None:
@@ -82,9 +85,10 @@ class Hub:
         self.pages: dict[str, bytes] = {}
         self.is_mirror = False
         self.has_lists = True
+        self.offers_xet = True
         self.page_files = PAGE_FILES
         self.fetch_seconds: dict[str, float] = {}
-        self.fetched: set[str] = set()
+        self.fetched_at: dict[str, float] = {}
         self.address = host, 0
         self.start()
 
@@ -92,11 +96,9 @@ class Hub:
     def url(self) -> str:
         return f"http://{self.address[0]}:{self.address[1]}"
 
-    def repository(
-        self, name: str, *, tokens: frozenset[str] | None = None, hides_files: bool = False, is_private: bool = False
-    ) -> Repository:
+    def repository(self, name: str, **attributes: Any) -> Repository:
         """Create a repository. `name` begins with its type, except for models."""
-        self.repositories[name] = Repository(name, tokens, hides_files, is_private)
+        self.repositories[name] = Repository(name, **attributes)
         return self.repositories[name]
 
     def start(self) -> None:
@@ -199,7 +201,7 @@ class _Handler(BaseHTTPRequestHandler):
         if not self._has_access(repository):
             if repository.is_private:
                 raise _Refused(404 if self.token else 401, "RepoNotFound", "Invalid username or password.")
-            if file not in (None, "README.md"):
+            if file not in (None, "README.md", *repository.public):
                 if repository.hides_files:
                     raise _Refused(404, "", "Not found")
                 raise _Refused(403 if self.token else 401, "GatedRepo", f"Access to model {name} is restricted.")
@@ -223,6 +225,8 @@ class _Handler(BaseHTTPRequestHandler):
         commit, files = self._files(name, revision)
         repository = hub.repositories[name]
         entries = _entries(files, is_masked=not self._has_access(repository))
+        for entry in () if hub.offers_xet else entries.values():
+            entry.pop("xetHash", None)
         for file in hub.claimed_sizes.keys() & entries.keys():
             entries[file]["size"] = hub.claimed_sizes[file]
         if service == "/paths-info/":
@@ -279,14 +283,16 @@ class _Handler(BaseHTTPRequestHandler):
                 "X-Xet-Hash": digest,
                 "Link": f'<{url}/api/models/{name}/xet-read-token/{commit}>; rel="xet-auth"',
             }
+            if not self.server.hub.offers_xet:
+                del headers["X-Xet-Hash"], headers["Link"]
             self._send(302, b"Found", headers)
 
     def _send_as_mirror(self, data: bytes, commit: str) -> None:
         hub, digest = self.server.hub, _sha256(data)
-        if digest not in hub.fetched and self.command in hub.fetch_seconds:
-            time.sleep(hub.fetch_seconds[self.command])
-            hub.fetched.add(digest)
-        hub.sent[digest] += self._send_part(data, {"X-Repo-Commit": commit, "ETag": f'"{digest[::-1]}"'})
+        if seconds := hub.fetch_seconds.get(self.command):
+            time.sleep(max(0, hub.fetched_at.setdefault(digest, time.monotonic() + seconds) - time.monotonic()))
+        sent = self._send_part(data, {"X-Repo-Commit": commit, "ETag": f'"{digest[::-1]}"'})
+        hub.sent[digest] += sent
 
     def _send_small(self, path: str) -> None:
         name, _, rest = path.partition("/resolve/")

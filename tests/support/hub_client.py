@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
+OLD_PACKAGES = Path(sys.prefix) / "old-hub"
 
 
 @dataclass
@@ -21,6 +22,8 @@ class Client:
     endpoint: str | None
     home: Path
     token: str | None = None
+    is_old: bool = False
+    """Whether it has huggingface_hub 0.34."""
 
     def begin(self, call: str, **arguments: Any) -> "Call":
         """Start a call of a function of `huggingface_hub`."""
@@ -37,9 +40,26 @@ class Client:
             # Without this machine's settings, to test the defaults that users get.
             environment = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
             environment |= {"HF_ENDPOINT": self.endpoint, "HF_HOME": str(self.home)}
+            # The command asks a registry for its newest version otherwise.
+            environment |= {"HF_HUB_DISABLE_UPDATE_CHECK": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
+        if self.is_old:
+            environment["PYTHONPATH"] = str(OLD_PACKAGES)
         if self.token is not None:
             environment["HF_TOKEN"] = self.token
         return environment
+
+    def run(self, program: Path | str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run a program, such as `hf` or `peerd`, with this client's settings."""
+        command = [Path(sys.executable).parent / program, *arguments]
+        return subprocess.run(
+            command,
+            env=self.environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=120,
+        )
 
     def call(self, call: str, **arguments: Any) -> Any:
         """Call a function of `huggingface_hub`, and wait for the result. Raises ClientError."""

@@ -1,5 +1,6 @@
 """`peerd preheat`: pre-pulls images and files onto nodes."""
 
+import os
 import time
 from collections.abc import Callable
 from typing import Any
@@ -10,9 +11,11 @@ from rich.console import Console
 
 from app.api.models import Preheat, PreheatNode
 from app.cli.help import ExampleCommand
+from app.cli.model_options import selection_of, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.units import bytes_text
 from app.client import api
+from app.client.hub_token import hub_authorization
 from app.client.identity import recognise
 from app.client.model_reference import ModelReference, is_model
 from app.client.node import Node
@@ -34,21 +37,35 @@ def _nodes(ctx: click.Context, parameter: click.Parameter, value: str) -> int | 
     examples={
         "peerd preheat ghcr.io/org/app:v1": "pre-pull an image onto all nodes",
         "peerd preheat hf://sentence-transformers/all-MiniLM-L6-v2": "pre-pull a model onto all nodes",
+        "peerd preheat hf://org/model --include '*.json' --include '*.safetensors'": "pre-pull some of its files",
         "peerd preheat --nodes 3 ghcr.io/org/app:v1 ghcr.io/org/base:v7": "pre-pull two images onto three nodes",
     },
 )
 @click.argument("references", nargs=-1, required=True, metavar="IMAGE|URL|MODEL...")
 @node_option
 @click.option("--nodes", metavar="N|all", default="all", show_default=True, callback=_nodes, help="Number of nodes.")
+@selection_options
 @json_option
-def command(*, references: tuple[str, ...], node: Node, nodes: int | str, as_json: bool) -> None:
+def command(
+    *,
+    references: tuple[str, ...],
+    node: Node,
+    nodes: int | str,
+    include: tuple[str, ...],
+    exclude: tuple[str, ...],
+    as_json: bool,
+) -> None:
     """Download images, files and models to several nodes before they are needed, while upstream sends each only once.
 
     Ends when all nodes have finished. Exits with 1 if a node failed.
+
+    Gated models need a token in HF_TOKEN, or from `hf auth login`. Only the node of --node receives it.
     """
     full_references = [_full_reference(text) for text in references]
+    selection = selection_of(references, include, exclude)
+    authorization = hub_authorization(os.environ) if any(map(is_model, references)) else None
     recognise(node)
-    preheat = api.start_preheat(node, full_references, nodes)
+    preheat = api.start_preheat(node, full_references, nodes, selection, authorization)
     console = Console(stderr=True)
     result = _watch(node, preheat, console) if console.is_terminal and not as_json else wait_for(node, preheat)
     if as_json:

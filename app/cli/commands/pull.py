@@ -1,6 +1,7 @@
 """`peerd pull`: downloads and verifies images and files through a node."""
 
 import json
+import os
 import time
 from collections.abc import Callable, Collection
 from functools import partial
@@ -11,8 +12,10 @@ import click
 from rich.console import Console
 
 from app.cli.help import ExampleCommand
+from app.cli.model_options import selection_of, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.progress import summary_line, tracked_sources, watcher
+from app.client.hub_token import hub_authorization
 from app.client.identity import recognise
 from app.client.layout import OciLayout
 from app.client.model_reference import ModelReference, is_model
@@ -69,6 +72,7 @@ def _output_path(_context: click.Context, _option: click.Parameter, name: str | 
     show_default=True,
     help="Number of blobs to download in parallel.",
 )
+@selection_options
 @json_option
 def command(
     *,
@@ -79,11 +83,15 @@ def command(
     output: Path | None,
     oci_layout: Path | None,
     parallel: int,
+    include: tuple[str, ...],
+    exclude: tuple[str, ...],
     as_json: bool,
 ) -> None:
     """Download images, files or models through a node and verify all digests. Without --output or --oci-layout the data is not saved.
 
     Interrupted downloads resume where they stopped. Exits with 1 if a download fails or a digest does not match.
+
+    Gated models need a token in HF_TOKEN, or from `hf auth login`.
     """
     images, models, urls = _separate(references)
     if output:
@@ -101,9 +109,15 @@ def command(
         layout=layout,
         parallel=parallel,
     )
+    download_model = partial(
+        pull_model,
+        parallel=parallel,
+        selection=selection_of(references, include, exclude),
+        authorization=hub_authorization(os.environ) if models else None,
+    )
     downloads: dict[str, Callable[[Tally], Pulled]] = {
         **{text: partial(download_image, node, image) for text, image in images.items()},
-        **{text: partial(pull_model, node, model, parallel=parallel) for text, model in models.items()},
+        **{text: partial(download_model, node, model) for text, model in models.items()},
         **{url: partial(pull_file, node, url, output=output) for url in urls},
     }
     console = Console(stderr=True)
