@@ -31,7 +31,8 @@ from app.hub.target import Target, parse_target
 from app.reading.documents import Documents, bytes_of
 from app.reading.library import Library
 
-K, V = TypeVar("K"), TypeVar("V")
+K = TypeVar("K")
+V = TypeVar("V")
 
 FILES_REMEMBERED = 4096
 """For how many files the hub's response stays in memory, with about 500 bytes each. A full cache may evict it from the

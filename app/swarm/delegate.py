@@ -275,8 +275,7 @@ def _read(question: dict[str, Any]) -> Named | Requested:
     if digest is not None:
         return BlobInRegistry(str(question["registry"]), str(question["repository"]), digest)
     if "hub" in question:
-        wants = question["wants"] if question["wants"] in ("commit", "listing") else "response"
-        return HubRequest(str(question["hub"]), str(question["target"]), wants)
+        return HubRequest(str(question["hub"]), str(question["target"]), question["wants"])
     reference = str(question["reference"])
     return ManifestInRegistry(
         str(question["registry"]),
