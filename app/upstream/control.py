@@ -97,19 +97,26 @@ class ControlClient:
             UpstreamUnavailable: TLS failed, the proxy refused, or the response is not HTTP.
         """
         route = await self._dialler.route(hop.url)
-        request = _request(method, hop, route, headers, content, on_connected)
-        seconds = head_seconds or self._answer_timeout_seconds
-        try:
-            async with asyncio.timeout(seconds):
-                with _converting_errors(route.failed):
+        target, fields = route.request(hop, headers)
+        if content is not None:
+            fields["Content-Length"] = str(len(content))
+        request = httpx.Request(
+            method,
+            str(route.origin),  # Without the target, which httpx would normalize and log.
+            headers=httpx.Headers(fields, encoding="latin-1"),  # As they came from the client.
+            content=content,
+            extensions={"target": target.encode("ascii"), ROUTE: route, ON_CONNECTED: on_connected},
+        )
+        async with AsyncExitStack() as stack:
+            seconds = head_seconds or self._answer_timeout_seconds
+            limit = asyncio.timeout(seconds)
+            try:
+                async with limit:
                     response = await self._client.send(request, stream=True)
-        except TimeoutError as error:
-            raise UpstreamDown(_too_late(hop, seconds)) from error
-        async with aclosing(response), aclosing(self._pieces(response, route)) as body:
-            with _converting_errors(route.failed):
+                stack.push_async_callback(response.aclose)
                 route.check_status(response.status_code)
             except OSError as error:
-                raise UpstreamDown(self._too_late(hop)) if limit.expired() else route.failed(error) from error
+                raise UpstreamDown(_too_late(hop, seconds)) if limit.expired() else route.failed(error) from error
             body = await stack.enter_async_context(aclosing(self._pieces(response, route)))
             yield StreamedAnswer(response.status_code, response.extensions[HEADERS], body)
 
