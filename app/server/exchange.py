@@ -12,7 +12,7 @@ from app.cache.open_file import Slice
 from app.server.listener import Listener
 from app.server.messages import SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
-PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 1024 << 10, 8 << 20
+PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 1 << 20, 8 << 20
 """A slow client keeps one piece of a file in memory. So pieces become smaller if a listener has many responses."""
 
 TURN_BYTES = 4 << 20
