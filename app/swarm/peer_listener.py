@@ -31,7 +31,7 @@ from app.fetching import runs
 from app.fetching.flights import Flights
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
-from app.server.messages import BodyBrokenOff, send_slice
+from app.server.messages import send_slice
 from app.swarm import protocol
 from app.swarm.admission import Admission
 from app.swarm.asking import COMING_SECONDS
@@ -46,12 +46,6 @@ _HEADERS = (b"range", protocol.NODE_HEADER.lower().encode(), protocol.RUN_HEADER
 
 RUN_CHECK_SECONDS = 0.05
 """A run ends before the chunk that was not hashed within this time, so that the response does not begin late."""
-
-TAKE_SECONDS, TAKE_BYTES = 10.0, 1 << 20
-"""A node that does not receive this many bytes within this time is disconnected: it may be gone, and others wait for its place.
-
-Progress is only visible when buffers become free, so a node that receives twice as many bytes is never disconnected.
-"""
 
 
 class Store(Protocol):
@@ -328,18 +322,10 @@ class PeerListener:
         entry, chunks, part = answer.entry, answer.chunks, answer.part
         name = common_name(entry.meta.key.text)
         try:
-            async with self._sending, asyncio.timeout(TAKE_SECONDS) as limit:
+            async with self._sending:
                 await send({"type": "http.response.start", "status": 206, "headers": answer.headers})
-                for offset in range(0, part.count, TAKE_BYTES):
-                    if offset:
-                        limit.reschedule(asyncio.get_running_loop().time() + TAKE_SECONDS)
-                    count = min(TAKE_BYTES, part.count - offset)
-                    await send_slice(Slice(part.file, part.offset + offset, count, part.kind), send)
+                await send_slice(part, send)
                 await send({"type": "http.response.body", "body": b"", "more_body": False})
-        except TimeoutError as error:
-            raise BodyBrokenOff(
-                f"{answer.asker} receives chunk {chunks.start} of {entry.meta.key} too slowly"
-            ) from error
         finally:
             entry.unpin(chunks.start, chunks.stop)
             self._admission.ended(name, chunks.start)

@@ -4,10 +4,10 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+from app.server.for_peers import TAKE_SECONDS
 from app.swarm.admission import SENDING_AT_ONCE, Admission
 from app.swarm.asking import Answer, Role
 from app.swarm.leases import Granted, HeldBy, Leases
-from app.swarm.peer_listener import TAKE_SECONDS
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
 from bench.simulation.flight import Holding, NodeStatus, Request

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from app.swarm.peer_listener import TAKE_SECONDS
+from app.server.for_peers import TAKE_SECONDS
 from tests.conftest import Cluster
 from tests.integration.test_mutual_tls import authority, client_tls
 from tests.support import made

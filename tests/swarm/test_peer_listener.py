@@ -1,7 +1,6 @@
 """A node receives exactly the bytes of the announced checksum, whatever is evicted meanwhile."""
 
 import asyncio
-import os
 import time
 from pathlib import Path
 from typing import Any
@@ -68,8 +67,8 @@ class Asker:
         if message["type"] == "http.response.start":
             self._headers = dict(message["headers"])
             await self.may_take.wait()
-        elif "file" in message:
-            self.got += os.pread(message["file"], message["count"], message["offset"])
+        elif "slice" in message:
+            self.got += message["slice"].read()
 
     @property
     def announced_checksums(self) -> list[bytes]:
