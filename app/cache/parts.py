@@ -1,29 +1,41 @@
 """Parts of chunks that are not cached yet, in memory. `app.fetching.scattered` fetches them.
 
-They are never changed or removed one by one, so a slice of them stays valid. Only the event loop uses this class.
+Their bytes are never changed or freed one by one, so a slice of them stays valid. Only the event loop uses this class.
 """
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from app.cache.open_file import MemoryFile, Slice
 from app.content.byte_range import ByteRange
-from app.content.source import SourceKind
+from app.content.source import SourceKind, Want
 
 PART_BYTES = 32 << 10
 """Part i of a blob begins at byte i * PART_BYTES. Nodes exchange these numbers, and store them (`read_order`)."""
 
 
 class Parts:
-    """The parts of one blob that this node has or is fetching. Creating it raises OSError if no file can be opened."""
+    """The parts of one blob that this node has or is fetching. Creating it raises OSError if no file can be opened.
+
+    `wants` are those of the fetches in flight.
+    """
 
     def __init__(self) -> None:
+        self.wants: set[Want] = set()
         self._file = MemoryFile("parts")
         self._sources: dict[int, SourceKind] = {}
         self._coming: dict[int, asyncio.Future[None]] = {}
+        self._superseded: set[int] = set()
+        self._added = 0
 
     def __len__(self) -> int:
-        return len(self._sources) + len(self._coming)
+        """How many parts take memory, or are about to."""
+        return self._added + len(self._coming)
+
+    def progress(self) -> int:
+        """A number that grows whenever a part arrives, or a fetch waits for a limit."""
+        return self._added * PART_BYTES + sum(want.ticks for want in self.wants)
 
     def __contains__(self, part: int) -> bool:
         return part in self._sources or part in self._coming
@@ -40,10 +52,23 @@ class Parts:
         fetch.add_done_callback(forget)
 
     def add(self, part: int, data: bytes | memoryview, source: SourceKind) -> None:
-        """Keep a part that was checked, unless it is here already. Raises OSError."""
-        if part not in self._sources:
+        """Keep a part that was checked, unless it or its chunk is here already. Raises OSError."""
+        if part not in self._sources and part not in self._superseded:
             self._file.write(data, part * PART_BYTES)
             self._sources[part] = source
+            self._added += 1
+
+    def supersede(self, chunk: Slice, span: ByteRange) -> bool:
+        """Stop using the parts of `span`, whose `chunk` has arrived. Returns whether they had the same bytes.
+
+        Raises OSError.
+        """
+        held = list(self.within(span))
+        for part in span.chunks(PART_BYTES):
+            self._sources.pop(part, None)
+            self._superseded.add(part)
+        shift = chunk.offset - span.start
+        return all(one.read() == replace(one, file=chunk.file, offset=one.offset + shift).read() for one in held)
 
     def is_coming(self, span: ByteRange) -> bool:
         """Whether each part of `span` is here or being fetched."""

@@ -14,7 +14,8 @@ import time
 import weakref
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import pairwise
 from typing import Protocol
 
 from app.cache.chunk_cache import ChunkCache
@@ -53,6 +54,9 @@ ASIDE_SECONDS = 10.0
 
 SUSPECT_SECONDS = 60.0
 """How long peers are not asked for a blob after its hash did not match its digest."""
+
+GAPS_MAX = 3
+"""With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each gap."""
 
 UNWATCHED_ATTEMPTS_MAX = 256
 """How many requests are sent to upstream for a chunk that no client waits for. Without a limit, an upstream that sends
@@ -109,7 +113,7 @@ class Flights:
         self._pending: dict[Entry, int] = {}
         self._aside: OrderedDict[tuple[Entry, int], Fill] = OrderedDict()
         self._streams: dict[Entry, list[Stream]] = {}
-        self._run_lengths: weakref.WeakKeyDictionary[Entry, int] = weakref.WeakKeyDictionary()
+        self._run_lengths: weakref.WeakKeyDictionary[Entry, runs.Length] = weakref.WeakKeyDictionary()
         self._suspects: dict[ContentKey, float] = {}
         self._on_committed = on_committed
         self._on_changed = on_changed
@@ -143,7 +147,8 @@ class Flights:
 
         0 if the last source allowed no run at all, which usually means that other nodes fetch the blob too.
         """
-        return self._run_lengths.get(entry, 0)
+        length = self._run_lengths.get(entry)
+        return 0 if length is None else length.chunks
 
     def aside(self, entry: Entry, index: int) -> Fill | None:
         """A recently received chunk that the disk refused, if there is one."""
@@ -219,7 +224,8 @@ class Flights:
         fills = (fill for (of, _), fill in self._fills.items() if of is entry)
         under_way = sum(fill.position - fill.span.start + fill.want.ticks for fill in fills)
         streams = sum(stream.urgency.ticks for stream in self._streams.get(entry, ()))
-        return entry.held_bytes + entry.dropped_bytes + under_way + streams
+        parts = 0 if entry.parts is None else entry.parts.progress()
+        return entry.held_bytes + entry.dropped_bytes + under_way + streams + parts
 
     def progress(self, entry: Entry) -> int:
         """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.
@@ -332,7 +338,12 @@ class Flights:
     async def _fetch_around_parts(self, offer: Offer, content: Content, fill: Fill) -> None:
         """Fill a chunk up to the last part of it that this node has, so that upstream does not send those again."""
         parts = fill.entry.parts
-        for part in parts.within(fill.remaining()) if parts is not None and fill.missing_bytes else ():
+        if parts is None or not fill.missing_bytes or self.is_suspect(content.key):
+            return
+        held = list(parts.within(fill.remaining()))
+        if sum(before.offset + before.count < after.offset for before, after in pairwise(held)) > GAPS_MAX:
+            return
+        for part in held:
             if fill.position < part.offset:
                 await self._fetch_run(offer, content, fill, ByteRange(fill.position, part.offset))
             if fill.position != part.offset:
@@ -367,6 +378,8 @@ class Flights:
     def _claim_run(self, content: Content, first: Fill) -> list[Fill]:
         """Begin the fills of the chunks that may follow `first` in one request."""
         entry = first.entry
+        if not content.stat.ranged or entry in self._streams:
+            return []  # A stream would skip them, and another would have to start from the beginning.
         stop = min(first.want.until, first.index + self.run_length(entry), entry.meta.chunks)
         added: list[Fill] = []
         for index in range(first.index + 1, stop):
@@ -374,7 +387,10 @@ class Flights:
             is_begun = index in entry.begun or (entry.parts is not None and any(entry.parts.within(entry.span(index))))
             if is_known or is_begun or _is_lost(entry, index):
                 break
-            added.append(self._begin(content, entry, index, Want(awaited=False)))
+            try:
+                added.append(self._begin(content, entry, index, Want(awaited=False)))
+            except OSError:  # No file can be opened for it.
+                break
         return added
 
     def _give_back(self, fill: Fill) -> None:
@@ -391,10 +407,12 @@ class Flights:
             self._run_lengths.pop(entry, None)
             return
         chunk_size = entry.meta.chunk_size
-        self._run_lengths[entry] = min(
-            runs.next_length(run.completed, time.monotonic() - run.extended_at),
-            max(1, int(min(runs.BYTES_MAX, chunk_size + self._limits.overdraft()) // chunk_size)),
-            max(1, self._cache.chunks_ahead(runs.AT_ONCE * runs.CHUNKS_MAX) // runs.AT_ONCE),
+        most = min(
+            int(min(runs.BYTES_MAX, chunk_size + self._limits.overdraft()) // chunk_size),
+            self._cache.chunks_ahead(runs.AT_ONCE * runs.CHUNKS_MAX) // runs.AT_ONCE,
+        )
+        self._run_lengths.setdefault(entry, runs.Length()).adjust(
+            len(run), run.completed, began=run.extended_at, now=time.monotonic(), most=most
         )
 
     def count_received(self, content: Content, kind: SourceKind, start: int, count: int) -> None:
@@ -413,6 +431,7 @@ class Flights:
         except SourceLied:
             self._tally.was_corrupt(fill.kind)
             raise
+        self._supersede_parts(content, fill)
         if fill.kept:
             self._cache.commit(fill.entry, fill.index, checksum)
             if not fill.was_read:
@@ -427,6 +446,17 @@ class Flights:
         fill.finish()
         self._ended(fill)
         self._on_committed(content, fill)
+
+    def _supersede_parts(self, content: Content, fill: Fill) -> None:
+        """The digest of the blob covers only its chunks, so compare these with the parts that clients were sent."""
+        entry = fill.entry
+        with suppress(OSError):
+            if entry.parts is None or entry.parts.supersede(fill.slice(fill.span.start, fill.span.stop), fill.span):
+                return
+            log.warning("two sources sent different bytes of chunk %d of %s", fill.index, content.key)
+            self._tally.was_corrupt(SourceKind.PEER)
+            self.suspect(content.key)
+            entry.parts = None
 
     def _expire(self, aside: weakref.ref[Fill]) -> None:
         fill = aside()  # The timer must not keep the memory of a chunk that was displaced.

@@ -173,11 +173,12 @@ class Prefetcher:
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
         plan, length = self._under_way[entry], self._flights.run_length(entry)
         if length:
-            index, length = next_in_order(wanted & ~plan.in_runs or wanted, plan.first), length if plan.whole else 1
+            index = next_in_order((wanted & ~plan.in_runs) or wanted, plan.first)
+            length = length if plan.whole else 1
         else:
             index, length = self._asker.choose(content, wanted, plan.first), 1
         fill = self._flights.join(content, entry, index, awaited=False, until=index + length)
-        run = ((1 << length) - 1) << index & ~plan.in_runs
+        run = (((1 << length) - 1) << index) & ~plan.in_runs
         plan.in_runs |= run
         await self._flights.run_ended(fill)
         plan.in_runs &= ~run

@@ -9,6 +9,7 @@ chunk of a run does not wait long.
 
 import asyncio
 import contextlib
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -31,10 +32,24 @@ GROWTH = 4
 show whether other nodes fetch it too."""
 
 
-def next_length(chunks: int, seconds: float) -> int:
-    """The length of the next run, after one whose `chunks` arrived in `seconds`."""
-    in_time = int(chunks * RUN_SECONDS / max(seconds, 1e-6))
-    return max(1, min(in_time, chunks * GROWTH, CHUNKS_MAX))
+SHORT_SECONDS = 1.0
+"""Runs do not grow for this time after a source sent only some of one: it is busy, or of an older version."""
+
+
+@dataclass(slots=True)
+class Length:
+    """How many `chunks` the next run of a blob may have."""
+
+    chunks: int = 1
+    _grows_at: float = -math.inf
+
+    def adjust(self, requested: int, completed: int, *, began: float, now: float, most: int = CHUNKS_MAX) -> None:
+        """A run has ended."""
+        if completed < requested:
+            self._grows_at = now + SHORT_SECONDS
+        growth = GROWTH if now >= self._grows_at else 1
+        in_time = int(completed * RUN_SECONDS / max(now - began, 1e-6))
+        self.chunks = max(1, min(in_time, completed * growth, CHUNKS_MAX, most))
 
 
 class Run(RunSink):
@@ -73,6 +88,9 @@ class Run(RunSink):
         self._checksums = self._landed = 0
         self._lock = threading.Lock()
         self._is_closed = False
+
+    def __len__(self) -> int:
+        return len(self._fills)
 
     # On the event loop
 

@@ -36,11 +36,14 @@ BLOCK_BYTES = 128 << 10
 CHUNKS_WITHOUT_PARTS = 2
 """Blobs of up to this many chunks are always fetched in chunks: reading both ends of one fetches all of it anyway."""
 
-PARTS_MAX = 4096
+HELD_PARTS_MAX = 4096
 """How many parts a node holds of all blobs together: 128 MiB. Further misses fetch chunks."""
 
 BATCH_PARTS, BATCHES_AT_ONCE = 16, 2
 """Another node's order is followed with requests for this many parts. One is sent while the other is answered."""
+
+BATCH_SECONDS = 1.0
+"""Reads wait for such a request, so a node that takes longer is not followed any more."""
 
 NEAR_SECONDS = 0.012
 """A source that sends a block in this time is not worth trying with chunks."""
@@ -131,11 +134,13 @@ class Scattered:
         entry.parts = None
 
     async def read(self, content: Content, entry: Entry, span: ByteRange) -> Slice | None:
-        """The bytes of `span`, which lies in a chunk that is not cached; None if the caller must fetch that chunk.
+        """The bytes of `span`, which lies in a chunk that is not cached; None if the caller must wait for that chunk.
 
         The blob must be being prefetched, and `end` must follow.
         """
         blob = self._blobs.get(entry) or self._begin(content, entry)
+        if blob is not None and entry.parts is not blob.parts:  # One of them was wrong.
+            blob = None
         if blob is not None and (found := blob.parts.read(span)) is not None:
             return found
         index = span.start // entry.meta.chunk_size
@@ -172,7 +177,7 @@ class Scattered:
             return False
         if entry.verified or entry.checksum(index) is not None or self._flights.pending(entry) >> index & 1:
             return False
-        return sum(len(other.parts) for other in self._blobs.values()) < PARTS_MAX
+        return sum(len(other.parts) for other in self._blobs.values()) < HELD_PARTS_MAX
 
     # Misses
 
@@ -181,7 +186,7 @@ class Scattered:
         began = time.monotonic()
         with self._pause.miss(is_far=blob is not None and blob.is_far):
             await fill.ended()
-        if blob is not None and fill.done:
+        if blob is not None and fill.done and fill.kept:
             blob.source = fill.kind
             if fill.kind is SourceKind.UPSTREAM:
                 blob.distance.sent_chunk(time.monotonic() - began)
@@ -195,6 +200,7 @@ class Scattered:
 
     async def _fetch_block(self, blob: _Blob, content: Content, block: ByteRange) -> None:
         want = Want(awaited=True, block=block)
+        blob.parts.wants.add(want)
         try:
             await self._limits.download.hold(len(block), want)
             for offer in self._asker.offers(content, blob.chunk_of(block.start), want):
@@ -208,6 +214,7 @@ class Scattered:
                     blob.has_failed = True
                 return
         finally:
+            blob.parts.wants.discard(want)
             self._limits.release(want)
 
     async def _attempt(self, offer: Offer, blob: _Blob, content: Content, block: ByteRange, want: Want) -> None:
@@ -249,7 +256,9 @@ class Scattered:
             blob.parts.expect(batch, arrived)
             try:
                 await self._limits.download.hold(len(batch) * PART_BYTES, want)
-                for part, data in zip(batch, await guide.fetch(batch), strict=True):
+                async with asyncio.timeout(BATCH_SECONDS):
+                    fetched = await guide.fetch(batch)
+                for part, data in zip(batch, fetched, strict=True):
                     self._tally.came_in(SourceKind.PEER, len(data))
                     blob.parts.add(part, data, SourceKind.PEER)
             except (SourceError, OSError) as error:

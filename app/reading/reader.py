@@ -31,10 +31,13 @@ log = logging.getLogger(__name__)
 AHEAD_CHUNKS = 4
 """How many chunks or runs are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
 
+CLIENTS = 32
+"""Runs ahead of a client are only so long that those of this many clients fit into the cache."""
+
 SAVE_SECONDS = 5.0
 """How long after it has changed the order of a blob's reads is stored."""
 
-RUN_CHUNKS = 64
+SLICE_CHUNKS = 64
 """How many chunks one slice has at most. A slow client keeps all of them from being evicted."""
 
 
@@ -90,12 +93,14 @@ class Reading:
                 continue
             self._look_ahead(index, ahead, stop_chunk)
             if await reader.cache.check(entry, index):
-                # At least the chunk that was just checked, even if its check expires before `run` looks at it.
-                run_stop = max(index + 1, reader.run(entry, index, stop_chunk if held_back is None else held_back))
-                stop = min(wanted.stop, entry.span(run_stop - 1).stop)
-                with entry.pinned(index, run_stop):
+                # At least the chunk that was just checked, even if its check expires before `slice_stop` looks at it.
+                slice_stop = max(
+                    index + 1, reader.slice_stop(entry, index, stop_chunk if held_back is None else held_back)
+                )
+                stop = min(wanted.stop, entry.span(slice_stop - 1).stop)
+                with entry.pinned(index, slice_stop):
                     yield Slice(entry.file(), position, stop - position, entry.origin(index))
-                    entry.touch(index, run_stop, reader.cache.clock())
+                    entry.touch(index, slice_stop, reader.cache.clock())
                 position = stop
                 continue
             if entry.has(index) and reader.cache.is_fresh(entry, index):
@@ -149,10 +154,14 @@ class Reading:
         """Fetch chunk `index`, and the first chunks of the next runs, with at most this many requests."""
         flights = self._reader.flights
         length = flights.run_length(self.entry) or 1
+        if requests > 1:  # Nothing else bounds what many clients have ahead of them, which would evict each other's.
+            length = min(
+                length, self._reader.cache.chunks_ahead(CLIENTS * requests * length) // (CLIENTS * requests) or 1
+            )
         start = index - index % length
         for first in (index, *range(start + length, min(start + requests * length, stop_chunk), length)):
             if not self.entry.has(first):
-                flights.join(self.content, self.entry, first, until=stop_chunk)
+                flights.join(self.content, self.entry, first, until=min(stop_chunk, first - first % length + length))
 
 
 class Reader:
@@ -217,7 +226,7 @@ class Reader:
         first, end = start // meta.chunk_size, (stop - 1) // meta.chunk_size + 1
         if stop == meta.size and meta.digest is not None and not meta.verified:
             return None  # `Reading` holds the end back until the whole is verified.
-        if self.run(entry, first, end) == end:
+        if self.slice_stop(entry, first, end) == end:
             held: Slice | None = Slice(entry.file(), start, stop - start, entry.origin(first))
         else:
             held = None if entry.parts is None else entry.parts.read(ByteRange(start, stop))
@@ -240,10 +249,10 @@ class Reader:
         entry.touch(chunks.start, chunks.stop, self.cache.clock())
         self.was_left(entry)
 
-    def run(self, entry: Entry, first: int, stop: int) -> int:
-        """The end of the run of chunks from `first` that can be one slice: cached, just checked, from one source."""
+    def slice_stop(self, entry: Entry, first: int, stop: int) -> int:
+        """The end of the chunks from `first` that can be one slice: cached, just checked, from one source."""
         states, checked_at, sources = entry.states, entry.checked_at, entry.sources
-        index, stop = first, min(stop, first + RUN_CHUNKS)
+        index, stop = first, min(stop, first + SLICE_CHUNKS)
         fresh_since, source = self.cache.clock() - TRUST_SECONDS, sources.get(first)
         while (
             index < stop

@@ -111,7 +111,7 @@ class Answer(Enum):
 
 
 class ClusterView(Protocol):
-    """What a `Question` knows about the cluster. All methods only read memory."""
+    """What a `Question` knows about the cluster. No method does I/O."""
 
     def roster(self) -> Roster:
         """Return this node and the other live nodes."""
@@ -129,7 +129,10 @@ class ClusterView(Protocol):
         """Return nodes that may have neighbouring chunks according to their filters, and have not reported otherwise."""
 
     def lease_holder(self, chunk: int) -> str | None:
-        """Return the live node to which this node, as the chunk's home, has granted the lease; None if no other node has it."""
+        """Return the live node to which this node, as the chunk's home, has granted the lease; None if no other node has it.
+
+        For a block, this node takes its place in the tree of those that need it, and the result is its parent.
+        """
 
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
         """Return the nodes that can be asked now, the best first: by zone, earlier behaviour, load and chance.

@@ -9,7 +9,6 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Protocol
 
 from starlette.requests import Request
@@ -29,6 +28,7 @@ from app.content.names import Name, Resolution
 from app.content.source import SourceKind
 from app.fetching import runs
 from app.fetching.flights import Flights
+from app.fetching.scattered import BLOCK_BYTES
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
 from app.server.messages import send_slice
@@ -169,7 +169,7 @@ class PeerListener:
         if _has(entry, span):
             return await self._answer(asker, entry, span, until)
         parts = entry.parts
-        if parts is not None and parts.is_coming(span):
+        if parts is not None and len(span) <= BLOCK_BYTES and parts.is_coming(span):
             # A block takes so little time that the other node would lose most of it in its pause before asking again.
             await parts.arrival(span, COMING_SECONDS)
             if (block := parts.slice(span)) is not None:
@@ -214,16 +214,25 @@ class PeerListener:
         except TimeoutError:
             return self._decline(503, None, span.start, hashed=key)
         name, failed = common_name(key), frozenset(filter(None, map(str, without)))
-        if chunk_start is None:
-            is_near = self._zone_of(asker) == self._zone
-            lease = partial(self._leases.ask, name, span.start, asker, same_zone=is_near, without=failed)
-        else:
-            for_block = partial(self._leases.ask_for_block, name, chunk_start, span.start, asker)
-            # Even if this node has the block, it sends it only to its own children in the tree.
-            if (parent := for_block(without=failed)) not in (Granted(), HeldBy(self._me)):
-                return self._refer(parent, entry, span.start)
-            lease = partial(for_block, without=failed | {self._me})
-        return await self._if_here(asker, entry, span, until) or self._refer(lease(), entry, span.start)
+        if chunk_start is not None:
+            return await self._lease_block(name, entry, span, chunk_start, asker, failed)
+        if (answer := await self._if_here(asker, entry, span, until)) is not None:
+            return answer
+        is_near = self._zone_of(asker) == self._zone
+        return self._refer(
+            self._leases.ask(name, span.start, asker, same_zone=is_near, without=failed), entry, span.start
+        )
+
+    async def _lease_block(
+        self, name: str, entry: Entry | None, span: ByteRange, chunk_start: int, asker: str, failed: frozenset[str]
+    ) -> "Response | _ChunkAnswer":
+        """Even if this node has the block, it sends it only to its own children in the tree, and to the root."""
+        lease = self._leases.ask_for_block(name, chunk_start, span.start, asker, without=failed)
+        if isinstance(lease, Granted) or lease.lease_holder == self._me:
+            if (answer := await self._if_here(asker, entry, span, 0)) is not None:
+                return answer
+            lease = self._leases.ask_for_block(name, chunk_start, span.start, asker, without=failed | {self._me})
+        return self._refer(lease, entry, span.start)
 
     def _refer(self, lease: Granted | HeldBy, entry: Entry | None, start: int) -> Response:
         if isinstance(lease, HeldBy):
@@ -330,7 +339,8 @@ class PeerListener:
             entry.unpin(chunks.start, chunks.stop)
             self._admission.ended(name, chunks.start)
         for index in ByteRange(part.offset, part.offset + part.count).chunks(entry.meta.chunk_size):
-            self._admission.uploaded(name, index, answer.asker)
+            if part.count >= len(entry.span(index)):  # Not only a block.
+                self._admission.uploaded(name, index, answer.asker)
         self._count(answer.asker, part.count)
 
     def _count(self, asker: str, sent: int) -> None:

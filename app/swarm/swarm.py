@@ -163,8 +163,11 @@ class Swarm:
 
         if request is None:
             return None
-        has_chunk = self._peers.knowledge.has(request.content, step.member, question.chunk)
-        return PeerOffer(self._peers, request, another, step.delay, bool(has_chunk) and not view.others_fetching())
+        # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
+        is_near = request.member.zone == self._peers.gossip.me.zone
+        has_chunk = self._peers.knowledge.has(request.content, step.member, question.chunk) is True
+        allows_run = is_near and has_chunk and not view.others_fetching()
+        return PeerOffer(self._peers, request, another, step.delay, allows_run)
 
     def _request(
         self, content: Content, chunk: int, name: str, view: "_ClusterView", without: frozenset[str] | None = None

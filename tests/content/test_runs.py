@@ -1,17 +1,20 @@
 """Runs: one request fetches several chunks, and each of them is checked and cached on its own."""
 
 import asyncio
+import errno
 import threading
 from pathlib import Path
 
 import pytest
 
+from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Sink, SourceKind
+from app.fetching.fill import Fill
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
-from app.fetching.runs import CHUNKS_MAX, RUN_SECONDS, InRuns, next_length
+from app.fetching.runs import CHUNKS_MAX, RUN_SECONDS, SHORT_SECONDS, InRuns, Length
 from tests.content.core import CHUNK, Conduct, FakeSource, Heart, good, heart, pattern
 from tests.content.faults import honest, honest_and_dies, rotten, short
 
@@ -36,13 +39,22 @@ def test_runs_grow_gradually_and_take_a_limited_time(
     monkeypatch: pytest.MonkeyPatch, chunks: int, seconds: float, expected: int
 ) -> None:
     monkeypatch.undo()
-    assert next_length(chunks, seconds) == expected
+    length = Length()
+    length.adjust(chunks, chunks, began=0.0, now=seconds)
+    assert length.chunks == expected
 
 
-@pytest.mark.parametrize("quota", [4 * len(DATA), 3 * len(DATA) // 2], ids=["prefetched", "too large to prefetch"])
-async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path, quota: int) -> None:
+def test_runs_stay_short_for_a_while_after_a_source_sent_a_short_one() -> None:
+    length, lengths = Length(), []
+    for requested, now in ((4, 0.0), (1, SHORT_SECONDS / 2), (1, SHORT_SECONDS)):
+        length.adjust(requested, 1, began=now, now=now)
+        lengths.append(length.chunks)
+    assert lengths == [1, 1, 4]
+
+
+async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [InRuns(upstream)], quota=quota) as core:
+    async with heart(tmp_path, [InRuns(upstream)]) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         await core.assert_nothing_is_left_behind()
@@ -52,12 +64,16 @@ async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path, quot
     assert max(lengths(upstream)) <= CHUNKS_MAX
 
 
-async def test_run_ends_with_the_range_of_the_client(tmp_path: Path) -> None:
-    async with heart(tmp_path, [InRuns(FakeSource(DATA))]) as core:
-        content, entry = core.content(DATA)
-        await core.read(content, entry, ByteRange(10 * CHUNK, 60 * CHUNK - 1))
+@pytest.mark.parametrize(("quota", "longest"), [(10_000, CHUNKS_MAX), (1024, 2), (64, 1)])
+async def test_runs_for_a_range_end_with_it_and_leave_room_for_other_clients(
+    tmp_path: Path, quota: int, longest: int
+) -> None:
+    upstream = FakeSource(DATA)
+    async with heart(tmp_path, [InRuns(upstream)], quota=quota * CHUNK) as core:
+        await core.read(*core.content(DATA), ByteRange(10 * CHUNK, 190 * CHUNK - 1))
         await core.settled()
-        assert entry.bits == (1 << 60) - (1 << 10)
+    assert sorted(index for _, span in upstream.fetched for index in span.chunks(CHUNK)) == list(range(10, 190))
+    assert max(lengths(upstream)) == longest
 
 
 async def test_prefetching_for_scattered_reads_keeps_single_chunks(tmp_path: Path) -> None:
@@ -70,19 +86,12 @@ async def test_prefetching_for_scattered_reads_keeps_single_chunks(tmp_path: Pat
     assert set(lengths(upstream)) == {1}
 
 
-async def test_runs_in_flight_fit_into_a_small_cache(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA)
-    async with heart(tmp_path, [InRuns(upstream)], quota=64 * CHUNK) as core:
-        assert await core.read(*core.content(DATA)) == DATA
-    assert max(lengths(upstream)) == 2
-
-
 async def test_run_overdraws_a_limit_only_briefly(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
     async with Tasks() as tasks:
         rate = int(2.5 * CHUNK / OVERDRAFT_SECONDS)
         limits = Limits(Limit(rate, OwnSchedule(), tasks), Limit(None, OwnSchedule(), tasks))
-        async with heart(tmp_path, [InRuns(upstream)], limits=limits) as core:
+        async with heart(tmp_path, [InRuns(upstream)], limits=limits, quota=10_000 * CHUNK) as core:
             await core.read(*core.content(DATA), ByteRange(0, 40 * CHUNK))
     assert max(lengths(upstream)) == 3
 
@@ -140,4 +149,18 @@ async def test_client_that_waits_for_a_chunk_of_a_short_run_gets_it(tmp_path: Pa
         await asyncio.sleep(0)
         upstream.gate.set()
         assert await reading == DATA[6 * CHUNK : 10 * CHUNK]
+        await core.assert_nothing_is_left_behind()
+
+
+async def test_run_is_shorter_if_no_file_can_be_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fails_at_chunk_8(entry: Entry, index: int, *more, **named) -> Fill:
+        if index == 8:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return Fill(entry, index, *more, **named)
+
+    async with heart(tmp_path, [InRuns(FakeSource(DATA))]) as core:
+        content, entry = await after_two_runs(core)
+        monkeypatch.setattr("app.fetching.flights.Fill", fails_at_chunk_8)
+        await core.flights.run_ended(core.flights.join(content, entry, 5, until=100))
+        assert entry.bits == (1 << 8) - 1
         await core.assert_nothing_is_left_behind()

@@ -96,6 +96,23 @@ async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
     assert core.counts.corrupt[SourceKind.PEER] == 2
 
 
+async def test_forged_block_is_noticed_with_its_chunk_and_not_sent_again(tmp_path: Path, link: Link) -> None:
+    peer = FakeSource(bytes(len(DATA)), [Conduct(honest)], kind=SourceKind.PEER)
+    async with node(tmp_path, peer, FakeSource(DATA, [Conduct(sends)])) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        for start in (CHUNK - 10, CHUNK):
+            assert await core.read(content, entry, ByteRange(start, start + 10)) == bytes(10)
+        peer.data = DATA
+        await core.flights.landed(content, entry, 0)
+        assert core.flights.is_suspect(content.key)
+        assert core.counts.corrupt[SourceKind.PEER] == 1
+        assert core.reader.hold(content, entry, CHUNK - 10, CHUNK + 10) is None
+        await read(core, content, CHUNK - 10, 20)
+        link.is_quiet = True
+        await core.assert_nothing_is_left_behind()
+        assert entry.verified
+
+
 async def test_upstream_without_ranges_is_asked_for_one_block_only(tmp_path: Path) -> None:
     upstream = FakeSource(DATA, [Conduct(ignores_ranges)])
     async with node(tmp_path, upstream) as core:
