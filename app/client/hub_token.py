@@ -1,5 +1,6 @@
 """Finds the user's token for model hubs where `huggingface_hub` looks for it."""
 
+import logging
 import os
 import re
 from collections.abc import Mapping
@@ -7,6 +8,8 @@ from pathlib import Path
 from string import Template
 
 from app.errors import BadRequest
+
+log = logging.getLogger(__name__)
 
 _TOKEN = re.compile(r"[\x21-\x7e]+")
 
@@ -23,7 +26,11 @@ def hub_authorization(environment: Mapping[str, str]) -> str | None:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            raise BadRequest(f"cannot read the hub's token from {path}: {error.strerror}") from error
+            reason = f"cannot read the hub's token from {path}: {error.strerror}"
+            if environment.get("HF_TOKEN_PATH"):
+                raise BadRequest(reason) from error
+            log.warning("%s; continuing without a token", reason)
+            return None
     if token and not _TOKEN.fullmatch(token):
         raise BadRequest(f"the token in {place} has spaces or other invalid characters")
     return f"Bearer {token}" if token else None
