@@ -6,7 +6,7 @@ and `app.hub` models. `rule` has the decisions without I/O, `records` and `memor
 """
 
 from app.consent.access import Access, Staleness
-from app.consent.gate import Gate, Subject, Version
+from app.consent.gate import Gate, Inconclusive, Subject, Version
 from app.consent.outages import Outages
 from app.consent.records import Records
 from app.consent.rule import ANONYMOUS, Identity, Mode, Report, Standing
@@ -16,6 +16,7 @@ __all__ = [
     "Access",
     "Gate",
     "Identity",
+    "Inconclusive",
     "Mode",
     "Outages",
     "Records",

@@ -87,7 +87,7 @@ class Access:
         registry_hosts: Collection[str],
     ) -> None:
         self.gate = gate
-        self._outages = outages
+        self.outages = outages
         self._library = library
         self._manifests = manifests
         self._upstream = upstream
@@ -173,7 +173,7 @@ class Access:
             return Substitute(serve, staleness is Staleness.IN_OUTAGE, SILENT_IMAGE_SECONDS, is_reusable=False)
 
         request = self._hash.of(repr((str(location), location.authorization)))
-        return await self._outages.answer(request, location, ask, last_known)
+        return await self.outages.answer(request, location, ask, last_known)
 
     # Content with a digest
 

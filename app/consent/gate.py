@@ -7,7 +7,7 @@ first consent is enough. If some request gets no answer, `rule.without_upstream`
 import asyncio
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial, reduce
@@ -58,6 +58,10 @@ class WrongSize(SourceLied):
     """Upstream's consent is for something else than the content, such as a page that asks for a login."""
 
 
+class Inconclusive(PeerdError):
+    """Upstream has answered an identity, but the other one must decide. This is neither consent nor a refusal."""
+
+
 @dataclass(frozen=True, slots=True)
 class Version(Generic[T]):
     """Content that could be served for a request.
@@ -86,12 +90,14 @@ class Subject(Generic[T]):
         client: what the client has presented.
         identities: with which to ask upstream, in order; `client` is among them.
         node: returns the identity of this node's own credentials, if they count and there are any. It comes last.
-        ask: asks upstream with an identity. Raises UpstreamRefused or ContentUnknown if upstream refuses.
+        ask: asks upstream with an identity. Raises UpstreamRefused or ContentUnknown if it refuses, or Inconclusive.
         fixed: the content, if it was requested by digest. The gate then remembers consent; otherwise `ask` does.
         last_known: for other content, the version that an identity may have got before.
         stale_kind: the label for such a version in the metric.
         is_trusted: whether the host's word is enough to make the content public under all names.
         is_open_in_outage: whether all clients get it during an outage.
+        silent_seconds: how long to wait for upstream before `last_known` is served.
+        patience_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
     """
 
     location: Requested
@@ -105,6 +111,8 @@ class Subject(Generic[T]):
     stale_kind: StaleKind | None = None
     is_trusted: bool = True
     is_open_in_outage: bool = False
+    silent_seconds: float = SILENT_SECONDS
+    patience_seconds: float | None = None
 
 
 class Witnesses(Protocol):
@@ -190,13 +198,25 @@ class Gate:
             return True
         return (await self._report(subject, key)).is_shared_with_host(size)
 
+    async def is_refused(self, subject: Subject[T], key: ContentKey) -> bool:
+        """Whether this node, or one that has the content, has recorded an anonymous refusal in the subject's scope."""
+        return self._records.get(subject.scope).is_refused or (await self._report(subject, key)).scope.is_refused
+
     async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
         """Record which credentials upstream has accepted for private content on other nodes."""
         reports = await self._witnesses.reports(key, scope, host, thorough=True) if self._witnesses else ()
+        self.add_grants(key, {one: size for report in reports for one, size in report.content.grants.items()})
+
+    def grantees(self, key: ContentKey) -> tuple[str, ...]:
+        """Whom upstream has given content, as this node has recorded it."""
+        return tuple(self._records.get(key).grants)
+
+    def add_grants(self, key: ContentKey, grants: Mapping[str, int | None]) -> None:
+        """Record grants for private content that another node has recorded."""
         record = self._records.get(key) | Record(is_private=True)
-        for report in reports:
-            for grantee in report.content.grants.keys() - record.grants.keys():
-                record = record.granted(grantee, report.content.grants[grantee])
+        for grantee, size in grants.items():
+            if grantee not in record.grants:
+                record = record.granted(grantee, size)
         self._records.put(key, record)
 
     def record_refusal(self, scope: Name, key: ContentKey | None, refusal: UpstreamRefused) -> None:
@@ -233,7 +253,7 @@ class Gate:
 
     async def _ask_all(self, subject: Subject[T]) -> T:
         """Ask with one identity after the other. Raises upstream's refusal of the client, or NoAnswer."""
-        identities = subject.identities
+        identities = list(subject.identities)
         if self._is_strict or self._records.get(subject.scope).is_refused:
             identities = sorted(identities, key=lambda one: one == ANONYMOUS)
         errors: dict[Identity, PeerdError] = {}
@@ -243,6 +263,8 @@ class Gate:
                 return await self._ask(subject, identity, ANONYMOUS_SECONDS if is_hurried else None)
             except _NoConsent as failed:
                 errors[identity] = failed.error
+                if isinstance(failed.error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
+                    identities.append(ANONYMOUS)  # Once more, and this time without a hurry.
         if any(isinstance(error, UpstreamUnavailable | SourceLied) for error in errors.values()):
             raise NoAnswer(errors[subject.client], is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
         raise errors[subject.client]
@@ -312,6 +334,8 @@ class Gate:
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
                 self.record_refusal(subject.scope, subject.fixed.key if subject.fixed else None, error)
             raise
+        except Inconclusive:
+            raise
         except PeerdError as error:
             self._tally.consent("unknown", "upstream")
             if isinstance(error, SourceLied):  # Such as a page that asks for a login.
@@ -368,7 +392,7 @@ class Gate:
         """What the client gets if upstream does not answer: the version that needs the least evidence of an outage."""
         found: list[Substitute[T]] = []
         reports: dict[ContentKey, Report] = {}
-        silent_seconds = SILENT_SECONDS if subject.fixed is None else SILENT_IMAGE_SECONDS
+        silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
             seal = self._seal(subject, identity)
             if isinstance(self._memory.get(seal), PeerdError):
@@ -393,6 +417,8 @@ class Gate:
             found.append(
                 Substitute(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
             )
+        if (seconds := subject.patience_seconds) is not None:
+            found.append(Substitute(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False))
         return found[0] if found else None
 
     async def _report(self, subject: Subject[T], key: ContentKey, *, thorough: bool = True) -> Report:
@@ -453,7 +479,7 @@ async def _within(deadline: float | None, answer: Awaitable[T]) -> T:
             return await answer
     except TimeoutError:
         raise _NoConsent(UpstreamUnavailable("upstream did not answer an anonymous request in time")) from None
-    except (UpstreamRefused, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied) as error:
+    except (UpstreamRefused, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied, Inconclusive) as error:
         raise _NoConsent(error) from None
 
 
@@ -461,6 +487,10 @@ def _public(subject: Subject[T], fixed: Version[T], record: Record) -> Version[T
     """Content with a digest, if the record has consent for anonymous requests in the subject's scope."""
     grantee = next((one for one in (PUBLIC, _grantee(subject.scope)) if one in record.grants), None)
     return None if grantee is None else replace(fixed, size=record.grants[grantee])
+
+
+async def _fail(reason: PeerdError) -> T:
+    raise reason
 
 
 async def _ask_for_password(reason: PeerdError) -> T:

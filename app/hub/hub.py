@@ -10,11 +10,12 @@ A revision is first resolved to a commit, so that all files of a branch belong t
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
-from app.consent import ANONYMOUS, Access, Identity, Standing, Subject, Version
+from app.consent import ANONYMOUS, Access, Identity, Inconclusive, Standing, Subject, Version
+from app.consent.outages import SILENT_SECONDS
 from app.content.json_text import parsed
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
@@ -22,11 +23,11 @@ from app.content.names import Name, Resolution
 from app.content.source import Catalogue, Delegate
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.hub.files import HubFile, HubFiles
-from app.hub.listing import LISTING_TYPE, Listing, asked_paths
+from app.hub.listing import LISTING_TYPE, Listing, asked_paths, is_card
 from app.hub.memory import HubMemory, Stored
 from app.hub.repository import Repository
 from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
-from app.hub.source import HubSource, NeedsNoToken, Unlisted
+from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
 from app.reading.documents import Documents
 from app.reading.library import Found, Library
@@ -38,6 +39,9 @@ T = TypeVar("T")
 
 CONCURRENT_FILES = 8
 """Number of parallel requests when all files of a repository are requested."""
+
+LISTING_SECONDS = 3.0
+"""How long a client waits for a listing that no node has for it. The request for it continues in the background."""
 
 PAGES_MAX = 10_000
 """Of the list of a repository whose files are all requested."""
@@ -71,6 +75,7 @@ class Hub:
         self.library = library
         self.memory = HubMemory(source, library, documents, delegate, ttl_seconds=access.gate.ttl_seconds)
         self.files = HubFiles(source, library, access)
+        self._access = access
         self._gate = access.gate
 
     @contextlib.asynccontextmanager
@@ -142,8 +147,15 @@ class Hub:
             page = following
         raise SourceLied(f"{self.source.url}/{tree} has more than {PAGES_MAX} pages")
 
-    async def copied_files(self, tree: Target, commit: str, is_wanted: Callable[[str], bool]) -> list[HubFile]:
-        """As `all_files`, for a node without a token: from other nodes. It gives no client access.
+    async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
+        """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
+        version = await self._last_repository(tree.at(commit), None, is_private=True)
+        return () if version is None or version.key is None else self._gate.grantees(version.key)
+
+    async def copied_files(
+        self, tree: Target, commit: str, grantees: Iterable[str], is_wanted: Callable[[str], bool]
+    ) -> list[HubFile]:
+        """As `all_files`, for a node without a token: from other nodes. `grantees` count only in an outage.
 
         Raises:
             ContentUnknown, Unlisted: no node has announced the repository yet.
@@ -151,24 +163,24 @@ class Hub:
         await self.memory.last_commit(tree, is_private=True)
         if (version := await self._last_repository(tree.at(commit), None, is_private=True)) is None:
             raise ContentUnknown(f"no node knows {tree.repository} at {commit}")
+        if version.key is not None:
+            self._gate.add_grants(version.key, dict.fromkeys(grantees))
         return await _files_of(await version.open(None), tree, is_wanted)
 
     # Consent to a repository
 
     async def _repository(self, target: Target, authorization: str | None) -> Repository | None:
-        """As `_open`, but a response that is known is not delayed by the search for a listing that may not exist."""
+        """As `_open`, for a client: it waits briefly for a new listing, and not at all if its response is known."""
         if not target.is_refs and self.memory.knows_only_response(target, has_token=authorization is not None):
             return None
-        return await self._open(target.description if target.is_refs else target, authorization)
+        return await self._open(target.description if target.is_refs else target, authorization, LISTING_SECONDS)
 
-    async def _open(self, target: Target, authorization: str | None) -> Repository | None:
+    async def _open(self, target: Target, authorization: str | None, seconds: float | None = None) -> Repository | None:
         """The repository of a target, if the client may read all of it. If not, the single request gets the reason."""
 
         async def ask(identity: Identity) -> Version[Repository]:
             try:
                 return await self._current_repository(target, identity.authorization)
-            except NeedsNoToken:  # The anonymous request was too slow.
-                return await self._current_repository(target, None)
             except HubRefused as error:
                 if error.response.is_refusal:
                     raise
@@ -186,7 +198,7 @@ class Hub:
             last_known,
         )
         try:
-            return await self._gate.admit(subject)
+            return await self._gate.admit(replace(subject, patience_seconds=seconds))
         except (Unlisted, HubRefused, UpstreamUnavailable, UpstreamForbidden, SourceLied):
             return None
 
@@ -222,6 +234,8 @@ class Hub:
         self, target: Target, listing: Listing, credential: str | None, *, is_private: bool, is_current: bool
     ) -> Repository:
         return Repository(
+            url=self.source.url,
+            access=self._access,
             memory=self.memory,
             files=self.files,
             commit=target.revision,
@@ -254,8 +268,10 @@ class Hub:
                 if error.response.is_refusal:
                     raise
                 return version_of(_Admitted(target, Stored(error.response), None), None)
-            if (stored.response.is_refusal or stored.response.is_masked) and credential != authorization:
+            if stored.response.is_refusal and credential != authorization:
                 raise HubRefused(stored.response)
+            if stored.response.is_masked and credential != authorization:
+                raise Inconclusive(f"the client's token may get {target} with its hashes")
             return version_of(_Admitted(pinned, stored, credential), found)
 
         async def last_known(identity: Identity) -> Version[_Admitted] | None:
@@ -263,13 +279,22 @@ class Hub:
             pinned = await self.memory.last_commit(target, is_private=is_private)
             if pinned is None or (known := await self.memory.last_response(pinned, is_private=is_private)) is None:
                 return None
-            return version_of(_Admitted(pinned, known[0], identity.authorization), known[1])
+            version = version_of(_Admitted(pinned, known[0], identity.authorization), known[1])
+            return None if not is_private and await self._is_gated(target, subject, version.key) else version
 
         scope = Name.of_scope(f"{self.source.url}/{target.at('')}")
-        admitted = await self._gate.admit(self._subject(str(target), scope, authorization, ask, last_known))
+        subject: Subject[_Admitted] = self._subject(str(target), scope, authorization, ask, last_known)
+        # The client may already have waited for a listing.
+        admitted = await self._gate.admit(replace(subject, silent_seconds=SILENT_SECONDS - LISTING_SECONDS))
         if admitted.stored.response.status != 200:
             raise HubRefused(admitted.stored.response)
         return admitted
+
+    async def _is_gated(self, target: Target, subject: Subject[T], key: ContentKey | None) -> bool:
+        """Whether a file that was public is not any more. The refusal of any file of its repository shows that."""
+        if key is None or not target.is_file or is_card(target.path):
+            return False
+        return await self._gate.is_refused(replace(subject, scope=self._scope(target)), key)
 
     def _subject(
         self,

@@ -30,7 +30,6 @@ _CURSOR = re.compile(r"peerd-([0-9]{1,9})")
 _LIMIT = re.compile(r"[1-9][0-9]{0,8}")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _ID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
-# What the hub may show of a gated repository to all clients.
 _CARD = re.compile(
     r"(?:^|/)(?:\.|readme|licen[cs]e|notice|use_policy)[^/]*$|\.(?:md|png|jpe?g|gif|svg|webp)$", re.IGNORECASE
 )
@@ -95,7 +94,7 @@ class Listing:
     @property
     def sample(self) -> ListedFile | None:
         """A file that a gated repository would protect. The smallest, because a mirror may fetch it before it answers."""
-        files = (file for file in self.files.values() if not _CARD.search(file.path))
+        files = (file for file in self.files.values() if not is_card(file.path))
         return min(files, key=lambda file: file.size, default=None)
 
     def tree(self, target: Target) -> HubResponse:
@@ -124,6 +123,11 @@ class Listing:
         siblings = [{"rfilename": path, **(_blob(self._entries[path]) if has_blobs else {})} for path in self.files]
         name = unquote(target.repository.split("/", 2)[2])
         return HubResponse.of_json({"id": name, **known, "sha": target.revision, "siblings": siblings})
+
+
+def is_card(path: str) -> bool:
+    """Whether the hub may show a file of a gated repository to all clients."""
+    return _CARD.search(path) is not None
 
 
 def has_foreign_cursor(target: Target) -> bool:

@@ -26,7 +26,7 @@ from app.content.validator import Validator
 from app.errors import BadRequest, SourceLied, UpstreamUnavailable
 from app.hub.listing import LISTING_TYPE, ListedFile, Listing, commit_in
 from app.hub.response import HEAD_BYTES_MAX, MEDIA_TYPE, HubRefused, HubResponse, Streamed
-from app.hub.source import HubSource, NeedsNoToken, Unlisted
+from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
 from app.reading.documents import Documents, bytes_of
 from app.reading.library import Library
@@ -106,7 +106,7 @@ class HubMemory:
         self._hash = KeyedHash()
         self._files: Latest[Digest, HubResponse] = Latest(FILES_REMEMBERED)
         self._listings: Latest[Digest, Listing] = Latest(LISTINGS_REMEMBERED)
-        self._unlisted_until: Latest[bytes, float] = Latest(FILES_REMEMBERED)
+        self._unlisted: Latest[bytes, tuple[float, type[Unlisted]]] = Latest(FILES_REMEMBERED)
 
     async def resolve(self, request: HubRequest, delegate: Delegate) -> Resolution:
         """Answer another node, which asks this one as a delegate."""
@@ -204,16 +204,15 @@ class HubMemory:
     async def _listing(self, target: Target, credential: str | None, delegate: Delegate) -> Resolution:
         tree, is_private, clock = target.tree, credential is not None, asyncio.get_running_loop().time
         seal = self._hash.of(repr((str(tree), credential)))
-        if clock() < (self._unlisted_until.get(seal) or 0):
-            raise Unlisted("the hub has recently not listed its files")
+        until, kind = self._unlisted.get(seal) or (0.0, Unlisted)
+        if clock() < until:
+            raise kind("the hub has recently given this credential no list of files")
 
         async def ask() -> Resolution:
             try:
                 listing = await self._source.listing(tree, credential)
-            except NeedsNoToken:
-                raise
-            except Unlisted:
-                self._unlisted_until.put(seal, clock() + self._ttl_seconds)
+            except Unlisted as error:
+                self._unlisted.put(seal, (clock() + self._ttl_seconds, type(error)))
                 raise
             data = listing.to_bytes()
             self._listings.put(Digest.of(data), listing)
@@ -244,6 +243,10 @@ class HubMemory:
         found = await self._resolver.last_known(self._name("response", target, is_private=is_private))
         stored = await self._read(found, is_private=is_private)
         return None if found is None or stored is None else (stored, found)
+
+    def age_seconds(self, found: Resolution) -> float:
+        """How long ago the hub gave a response."""
+        return self._resolver.age_seconds(found)
 
     @contextlib.asynccontextmanager
     async def streamed(self, stored: Stored) -> AsyncIterator[Streamed]:
@@ -284,8 +287,8 @@ class HubMemory:
     ) -> HubResponse:
         """If the hub's response includes the file's bytes, they are stored in the cache."""
         known = await self._read(self._resolver.remembered(name), is_private=credential is not None)
-        if listed is not None and known is None:
-            response, data = await self._source.small_file(target, credential, listed.etag or "", listed.size)
+        if listed is not None and listed.etag is not None and known is None:
+            response, data = await self._source.small_file(target, credential, listed.etag, listed.size)
         else:
             response, data = await self._source.file(target, credential, known.response if known else None)
         if data is not None and response.digest is not None:

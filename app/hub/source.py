@@ -1,11 +1,13 @@
 """Requests to a model hub, and the interpretation of its responses."""
 
+import hashlib
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from app.consent import Inconclusive
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.errors import PeerdError, SourceLied, UpstreamUnavailable
@@ -28,7 +30,7 @@ class Unlisted(PeerdError):
     """A request cannot be answered from a listing. The hub must be asked for it."""
 
 
-class NeedsNoToken(Unlisted):
+class NeedsNoToken(Unlisted, Inconclusive):
     """The hub gives a repository to all clients, so its consent says nothing about a token."""
 
 
@@ -147,11 +149,11 @@ class HubSource:
     ) -> tuple[HubResponse, bytes | None]:
         """As `file`, for one with this ETag and size whose SHA-256 is unknown. It stays so if the file is too large."""
         if size is not None and size > BODY_BYTES_MAX:
-            return HubResponse.of_file(target.revision, etag, size, None), None
+            return HubResponse.of_file(target.revision, etag or _own_etag(target), size, None), None
         answer = await self._api.ask("GET", f"{self.url}/{target}", authorization)
         if answer.status != 200:
             raise HubRefused(HubResponse.of(answer.status, answer.headers, answer.body or b""))
-        etag = etag or _etag(answer.headers)
+        etag = etag or _etag(answer.headers) or _own_etag(target)
         if (data := answer.body) is None:
             return HubResponse.of_file(target.revision, etag, size, None), None
         if size not in (None, len(data)):
@@ -201,6 +203,11 @@ async def _chained(start: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[by
 
 def _etag(headers: Mapping[str, str]) -> str:
     return (headers.get("X-Linked-Etag") or headers.get("ETag", "")).removeprefix("W/").strip('"')
+
+
+def _own_etag(file: Target) -> str:
+    """For a file at a commit that has none. Clients store files by their ETag, so no two may share one."""
+    return hashlib.sha1(str(file).encode(), usedforsecurity=False).hexdigest()
 
 
 def _size(headers: Mapping[str, str]) -> int | None:

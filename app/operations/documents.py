@@ -140,6 +140,7 @@ class PullOrder:
         from_members: another node has everything; download from other nodes and avoid upstream.
         selection: the files of models.
         private_commits: the commits of those models that another node has downloaded with a token, by reference.
+        grantees: the fingerprints of the tokens that the hub has accepted for them on that node, by reference.
     """
 
     id: str
@@ -147,16 +148,21 @@ class PullOrder:
     from_members: bool = False
     selection: Selection = ALL_FILES
     private_commits: Mapping[str, str] = field(default_factory=dict)
+    grantees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def to_json(self) -> bytes:
-        """Encode the order."""
-        return json.dumps(asdict(self)).encode()
+        """Encode the order. Older nodes would ignore a selection and download all files, so they find no references."""
+        fields = asdict(self)
+        if self.selection != ALL_FILES:
+            fields["selected_references"] = fields.pop("references")
+        return json.dumps(fields).encode()
 
     @classmethod
     def from_json(cls, text: bytes) -> Self:
         """Decode an order; raises ValueError if it is invalid."""
         fields = _fields(text)
-        identity, references, from_members = (fields.get(name) for name in ("id", "references", "from_members"))
+        identity, from_members = fields.get("id"), fields.get("from_members")
+        references = fields.get("selected_references", fields.get("references"))
         if (
             not isinstance(identity, str)
             or not isinstance(from_members, bool)
@@ -165,12 +171,19 @@ class PullOrder:
             or not all(isinstance(one, str) for one in references)
         ):
             raise ValueError("not a valid order to download content")
-        # Older nodes send neither of these.
+        # Older nodes send none of these.
+        listed = fields.get("grantees", {})
+        if not isinstance(listed, dict) or not all(
+            isinstance(some, list) and all(isinstance(one, str) for one in some) for some in listed.values()
+        ):
+            raise ValueError("not a valid list of grantees")
+        grantees = {reference: tuple(some) for reference, some in listed.items()}
         match fields.get("selection", {"include": [], "exclude": []}), fields.get("private_commits", {}):
             case {"include": list(include), "exclude": list(exclude)}, dict(commits) if all(
                 isinstance(one, str) for one in (*include, *exclude, *commits.values())
             ):
-                return cls(identity, tuple(references), from_members, Selection((*include,), (*exclude,)), commits)
+                selection = Selection((*include,), (*exclude,))
+                return cls(identity, tuple(references), from_members, selection, commits, grantees)
         raise ValueError("not a valid selection of files")
 
 

@@ -138,7 +138,7 @@ class Preheats:
             for first in preheat.nodes[:FIRST_MAX]:
                 await self._carry_out(first, order, authorization=authorization)
                 if first.job is not None:
-                    order = replace(order, private_commits=first.job.private_commits)
+                    order = replace(order, private_commits=first.job.private_commits, grantees=first.job.grantees)
                 available |= first.progress.brought
                 if available.issuperset(wanted):
                     break

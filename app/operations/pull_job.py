@@ -13,13 +13,14 @@ class PullJob:
 
     Attributes:
         authorization: for model hubs. It is not part of the order, which other nodes receive.
-        private_commits: see `PullOrder`; those that this job has found.
+        private_commits, grantees: see `PullOrder`; those that this job has found.
     """
 
     def __init__(self, order: PullOrder, authorization: str | None = None) -> None:
         self.order = order
         self.authorization = authorization
         self.private_commits: dict[str, str] = {}
+        self.grantees: dict[str, tuple[str, ...]] = {}
         self._state: PullState = "waiting"
         self._total: int | None = None
         self._done = 0

@@ -156,11 +156,13 @@ class Puller:
         if (hub := self._hubs.get(reference.hub)) is None or tree is None:
             raise ContentUnknown(f"{reference.hub} is not a hub of this node (--hub)")
         if (commit := job.order.private_commits.get(text)) is not None:
-            files = await _when_announced(partial(hub.copied_files, tree, commit, selection.has))
+            grantees = job.order.grantees.get(text, ())
+            files = await _when_announced(partial(hub.copied_files, tree, commit, grantees, selection.has))
         else:
             files, commit = await hub.all_files(tree, job.authorization, selection.has)
             if commit is not None:
                 job.private_commits[text] = commit
+                job.grantees[text] = await hub.grantees(tree, commit)
         selection.check(reference, len(files))
         return [
             _Download(hub.files.location(file), (await hub.files.find(file)).content.size, model=(hub.files, file))
