@@ -69,6 +69,21 @@ def test_gated_model_is_copied_to_nodes_without_the_token(hub: Hub, nodes: list[
             assert not file.is_file() or b"hf_right" not in file.read_bytes()
 
 
+def test_second_preheat_gives_all_nodes_the_new_token(hub: Hub, nodes: list[Node]) -> None:
+    hub.repository("org/rotated", tokens=frozenset({"hf_old", "hf_new"})).push({"config.json": b"{4}"})
+    for token in ("hf_old", "hf_new"):
+        assert peerd(nodes[0], "preheat", "hf://org/rotated", token=token).returncode == 0
+    hub.stop()
+    try:
+        with nodes[0].program.away():
+            reply = nodes[2].ask("/hf/org/rotated/resolve/main/config.json", headers={"Authorization": "Bearer hf_new"})
+    finally:
+        hub.start()
+        for node in nodes:
+            node.program.wait_until(partial(node.sees_alive, 3), "seeing 3 members alive")
+    assert reply.body == b"{4}"
+
+
 @pytest.mark.parametrize("command", ["preheat", "pull"])
 def test_patterns_that_select_nothing_are_an_error(hub: Hub, nodes: list[Node], command: str) -> None:
     hub.repository("org/selected").push(FILES)

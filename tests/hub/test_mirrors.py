@@ -53,6 +53,23 @@ def test_large_private_file_without_sha256_is_cached(hub: Hub, nodes: list[Node]
     assert hub.copies(weights) == 1
 
 
+@pytest.mark.parametrize("etags", [("one", "two"), ("", "")], ids=["the mirror's", "none"])
+def test_large_files_without_hashes_have_different_etags(
+    origin: Origin, tmp_path: Path, etags: tuple[str, str]
+) -> None:
+    commit, size = "c" * 40, BODY_BYTES_MAX + 1
+    entries = [{"type": "file", "path": f"{number}.bin", "size": size} for number in range(2)]
+    origin.at(f"/api/models/org/m/tree/{commit}", always(response(200, json.dumps(entries).encode())))
+    targets = [f"/org/m/resolve/{commit}/{number}.bin" for number in range(2)]
+    for target, etag in zip(targets, etags, strict=True):
+        origin.at(target, always(response(200, X_Linked_Size=str(size), X_Linked_Etag=f'"{etag}"')))
+    with running_alone(tmp_path, "--hub", f"hf={origin.url}") as node:
+        found = [node.ask(f"/hf{target}", method="HEAD").headers["etag"].strip('"') for target in targets]
+        assert node.ask(f"/hf/org/m/resolve/{commit}/none", method="HEAD").headers["x-error-code"] == "EntryNotFound"
+    assert found[0] != found[1]
+    assert all(etag in ("", one) for etag, one in zip(etags, found, strict=True))
+
+
 def test_mirror_that_fetches_a_file_before_it_answers(tmp_path: Path) -> None:
     """Longer than the 30 s of a short request, and the 35 s of all attempts for a chunk."""
 

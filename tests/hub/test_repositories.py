@@ -2,6 +2,7 @@
 
 import json
 import random
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -9,10 +10,11 @@ from typing import Any
 
 import pytest
 
+from app.consent.outages import SILENT_SECONDS
 from tests.hub.conftest import options
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, contents
-from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 
 RNG = random.Random(38)
 FILES = {"config.json": b"{}", "a b/c.txt": b"c", "a b/d/e.txt": b"e", "w.bin": RNG.randbytes(200_000)}
@@ -105,6 +107,88 @@ def test_revoked_token_gets_nothing_in_an_outage(hub: Hub, nodes: list[Node], ki
     assert nodes[0].ask(by_commit, headers=RIGHT).status in (403, 404)
     with outage(hub, nodes):
         assert nodes[0].ask(by_branch, headers=RIGHT).status == 502
+
+
+def test_repository_that_is_gated_later_gives_only_its_card_in_an_outage(hub: Hub, nodes: list[Node]) -> None:
+    repository = hub.repository("org/later")
+    files = f"/hf/org/later/resolve/{repository.push({**FILES, 'README.md': b'#'})}"
+    assert [nodes[0].ask(f"{files}/{path}").status for path in ("config.json", "README.md")] == [200, 200]
+    repository.tokens = ACCEPTED
+    assert nodes[0].ask(f"{files}/w.bin").status == 401
+    with outage(hub, nodes):
+        for node in nodes:
+            assert [node.ask(f"{files}/{path}").status for path in ("config.json", "README.md")] == [502, 200]
+
+
+@contextmanager
+def delaying(hub: Hub, part: str, seconds: float) -> Iterator[None]:
+    """Requests whose target contains `part` wait for that long, or until the end of this block."""
+    ended, before = threading.Event(), hub.before
+
+    def wait(target: str, _token: str | None) -> None:
+        ended.wait(seconds if part in target else 0)
+
+    hub.before = wait
+    try:
+        yield
+    finally:
+        hub.before = before
+        ended.set()
+
+
+def test_response_of_another_node_is_served_while_the_hub_hangs(hub: Hub, nodes: list[Node]) -> None:
+    hub.repository("org/card").push({"README.md": b"# Only a card"})
+    assert nodes[0].ask("/hf/org/card/resolve/main/README.md").status == 200
+    wait_until_agreed(nodes)
+    with delaying(hub, "org/card", 600):
+        assert nodes[1].ask("/hf/org/card/resolve/main/README.md").body == b"# Only a card"
+
+
+def test_file_does_not_wait_for_the_one_that_shows_access(hub: Hub, nodes: list[Node]) -> None:
+    hub.repository("org/quants").push({"q2.gguf": b"2", "q4.gguf": b"four"})
+    with delaying(hub, "q2.gguf", 600):
+        assert nodes[0].ask("/hf/org/quants/resolve/main/q4.gguf").body == b"four"
+
+
+def test_page_of_a_slow_hub_is_not_derived(hub: Hub, nodes: list[Node]) -> None:
+    commit = hub.repository("org/slow").push(FILES)
+    assert nodes[0].ask("/hf/org/slow/resolve/main/config.json").status == 200
+    with delaying(hub, f"revision/{commit}", SILENT_SECONDS + 1):
+        assert document(nodes[0], f"org/slow/revision/{commit}")["tags"] == ["from the hub"]
+
+
+def test_derived_list_is_counted_and_continued(hub: Hub, nodes: list[Node], monkeypatch: pytest.MonkeyPatch) -> None:
+    hub.repository("org/paged").push(FILES)
+    target, stale = (
+        "org/paged/tree/main?expand=true&limit=2",
+        nodes[0].metric("peerd_stale_responses_total", kind="model"),
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(hub, "before", lambda target, _: 500 if "expand" in target else None)
+        assert [entry["path"] for entry in document(nodes[0], target)] == ["a b", "config.json"]
+    assert nodes[0].metric("peerd_stale_responses_total", kind="model") == stale + 1
+    assert [entry["path"] for entry in document(nodes[0], f"{target}&cursor=peerd-2")] == ["w.bin"]
+    assert not [asked for _, asked, _ in hub.requests if "peerd-" in asked]
+
+
+def test_invalid_token_does_not_hide_a_masked_list_from_others(tmp_path: Path) -> None:
+    with running_hub() as hub, running_alone(tmp_path, *options(hub), "--consent=upstream") as node:
+        hub.page_files, hub.before = 1000, lambda _, token: 401 if token else None
+        hub.repository("org/gated", tokens=ACCEPTED).push(FILES)
+        assert node.ask("/hf/api/models/org/gated/tree/main", headers=WRONG).status == 401
+        assert len(document(node, "org/gated/tree/main")) == 3
+
+
+def test_public_repository_is_remembered_if_the_token_is_asked_first(tmp_path: Path) -> None:
+    with running_hub() as hub, running_alone(tmp_path, *options(hub), "--consent=upstream", "--tag-ttl=0s") as node:
+        commit = hub.repository("org/open").push(FILES)
+        assert node.ask("/hf/org/open/resolve/main/w.bin", headers=RIGHT).body == FILES["w.bin"]
+        hub.requests.clear()
+        assert node.ask(f"/hf/org/open/resolve/{commit}/w.bin", headers=RIGHT).body == FILES["w.bin"]
+        assert not hub.requests
+        hub.failing = 500
+        for headers in (RIGHT, {}):
+            assert node.ask("/hf/org/open/resolve/main/w.bin", headers=headers).body == FILES["w.bin"]
 
 
 def test_token_that_gets_only_public_files_gets_no_others(hub: Hub, nodes: list[Node]) -> None:

@@ -1,5 +1,7 @@
 """The commands find the token and select files as `huggingface_hub` does."""
 
+import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -8,6 +10,7 @@ from huggingface_hub.utils import filter_repo_objects
 from app.client.hub_token import hub_authorization
 from app.client.model_reference import Selection
 from app.errors import BadRequest
+from app.operations.documents import PullOrder
 
 PATHS = ["config.json", "A.JSON", "model.bin", "onnx/model.onnx", "onnx/config.json", "a[1].txt", "a1.txt"]
 
@@ -40,6 +43,21 @@ def test_places_of_the_token(
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{name}\n")
     assert hub_authorization({"HOME": str(tmp_path), **environment}) == (token and f"Bearer {token}")
+
+
+def test_unreadable_token_is_an_error_only_if_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "token").mkdir()
+    assert hub_authorization({"HF_HOME": str(tmp_path)}) is None
+    assert "cannot read the hub's token" in caplog.text
+    with pytest.raises(BadRequest, match="cannot read the hub's token"):
+        hub_authorization({"HF_TOKEN_PATH": str(tmp_path / "token")})
+
+
+def test_older_nodes_find_no_references_in_an_order_with_a_selection() -> None:
+    whole = PullOrder("1", ("hf://org/a",), grantees={"hf://org/a": ("abc",)})
+    selected = replace(whole, selection=Selection((), ("*.bin",)))
+    assert ["references" in json.loads(order.to_json()) for order in (whole, selected)] == [True, False]
+    assert PullOrder.from_json(selected.to_json()) == selected
 
 
 def test_invalid_token_is_not_quoted() -> None:

@@ -11,7 +11,7 @@ import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -72,6 +72,7 @@ class Hub:
         offers_xet: whether it does. It has no such storage, so clients that ask it directly need False.
         page_files: entries on each page of a list.
         fetch_seconds: how long after the first request for a large file a mirror has it, and which method waits for that.
+        before: called with the target and the token of each request. It may wait, or return a status for the response.
     """
 
     def __init__(self, host: str = "127.0.0.1") -> None:
@@ -89,6 +90,7 @@ class Hub:
         self.page_files = PAGE_FILES
         self.fetch_seconds: dict[str, float] = {}
         self.fetched_at: dict[str, float] = {}
+        self.before: Callable[[str, str | None], int | None] = lambda _target, _token: None
         self.address = host, 0
         self.start()
 
@@ -166,8 +168,8 @@ class _Handler(BaseHTTPRequestHandler):
         hub.requests.append((self.command, self.path, self.token))
         path = urlsplit(self.path).path.strip("/")
         try:
-            if hub.failing is not None:
-                raise _Refused(hub.failing, "", "")
+            if (status := hub.before(self.path, self.token) or hub.failing) is not None:
+                raise _Refused(status, "", "")
             if hub.is_limiting and self.token is None and not path.startswith("storage/"):
                 self._send(429, b"", {"Retry-After": "3600"})
                 return
