@@ -268,10 +268,8 @@ class Hub:
                 if error.response.is_refusal:
                     raise
                 return version_of(_Admitted(target, Stored(error.response), None), None)
-            if stored.response.is_refusal and credential != authorization:
-                raise HubRefused(stored.response)
-            if stored.response.is_masked and credential != authorization:
-                raise Inconclusive(f"the client's token may get {target} with its hashes")
+            if credential != authorization:
+                _check_complete(stored.response)
             return version_of(_Admitted(pinned, stored, credential), found)
 
         async def last_known(identity: Identity) -> Version[_Admitted] | None:
@@ -369,6 +367,14 @@ async def _each(find: Callable[[Target], Awaitable[HubFile]], targets: Iterable[
     except* (PeerdError, OSError) as errors:
         raise errors.exceptions[0] from None
     return [task.result() for task in tasks]
+
+
+def _check_complete(response: HubResponse) -> None:
+    """Raise an error if a client's token may get more than this anonymous response."""
+    if response.is_refusal:
+        raise HubRefused(response)
+    if response.is_masked:
+        raise Inconclusive("the hub hides the hashes of files from anonymous requests")
 
 
 def _successful(file: HubFile) -> HubFile:
