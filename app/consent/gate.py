@@ -208,7 +208,7 @@ class Gate:
         self.add_grants(key, {one: size for report in reports for one, size in report.content.grants.items()})
 
     def grantees(self, key: ContentKey) -> tuple[str, ...]:
-        """Whom upstream has given content, as this node has recorded it."""
+        """The grantees of content in the record of this node."""
         return tuple(self._records.get(key).grants)
 
     def add_grants(self, key: ContentKey, grants: Mapping[str, int | None]) -> None:
