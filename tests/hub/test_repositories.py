@@ -172,16 +172,20 @@ def test_derived_list_is_counted_and_continued(hub: Hub, nodes: list[Node], monk
 
 
 def test_invalid_token_does_not_hide_a_masked_list_from_others(tmp_path: Path) -> None:
-    with running_hub() as hub, running_alone(tmp_path, *options(hub), "--consent=upstream") as node:
+    with running_hub() as hub, running_alone(tmp_path, *options(hub), "--tag-ttl=0s") as node:
         hub.page_files, hub.before = 1000, lambda _, token: 401 if token else None
         hub.repository("org/gated", tokens=ACCEPTED).push(FILES)
         assert node.ask("/hf/api/models/org/gated/tree/main", headers=WRONG).status == 401
+        hub.failing = 500
         assert len(document(node, "org/gated/tree/main")) == 3
 
 
-def test_public_repository_is_remembered_if_the_token_is_asked_first(tmp_path: Path) -> None:
-    with running_hub() as hub, running_alone(tmp_path, *options(hub), "--consent=upstream", "--tag-ttl=0s") as node:
-        commit = hub.repository("org/open").push(FILES)
+def test_repository_that_is_no_longer_gated_becomes_public_for_a_client_with_a_token(tmp_path: Path) -> None:
+    with running_hub() as hub, running_alone(tmp_path, *options(hub), "--tag-ttl=0s") as node:
+        repository = hub.repository("org/open", tokens=ACCEPTED)
+        commit = repository.push(FILES)
+        assert node.ask("/hf/org/open/resolve/main/w.bin").status == 401
+        repository.tokens = None
         assert node.ask("/hf/org/open/resolve/main/w.bin", headers=RIGHT).body == FILES["w.bin"]
         hub.requests.clear()
         assert node.ask(f"/hf/org/open/resolve/{commit}/w.bin", headers=RIGHT).body == FILES["w.bin"]
