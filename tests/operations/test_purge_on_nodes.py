@@ -15,6 +15,7 @@ from app.client import api
 from app.client.node import Node as NodeClient
 from app.client.node import NodeRefused
 from app.demo.image import Document, Image
+from app.swarm.protocol import ORDER_SIZE_MAX
 from tests.operations.images import NAME, GatedRegistry, image, layer
 from tests.support.blob_store import BlobStore
 from tests.support.made import write
@@ -201,6 +202,6 @@ def test_the_peer_listener_accepts_orders_only_from_nodes(nodes: list[Node], pus
     with Wire(*listener) as wire:
         own = {"X-MS-Peerd-RequestFromPeer": "true"}
         assert wire.ask("/orders/purge", method="POST", headers=own, body=b"no order").status == 400
-        assert wire.ask("/orders/purge", method="POST", headers=own, body=b" " * (2 << 20)).status == 400
+        assert wire.ask("/orders/purge", method="POST", headers=own, body=b" " * (ORDER_SIZE_MAX + 1)).status == 400
         assert wire.ask("/orders/purge", method="POST", headers=own, body=order).status == 200
     assert not digests(built.index) & held(nodes[0])
