@@ -1143,7 +1143,7 @@ paths:
             The `Authorization` for gated and private models. This node sends it to their hubs only. The other nodes copy such models from this
             one, and check the tokens of their own clients.
           schema: { type: string }
-          example: Bearer hf_…
+          example: Bearer hf_token
         - $ref: "#/components/parameters/CorrelationId"
       requestBody:
         required: true
