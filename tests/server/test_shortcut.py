@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from fastapi import Request
 
-from app.cache.open_file import nameless
+from app.cache.open_file import Slice, nameless
 from app.content.source import SourceKind
 from app.observability.metrics import Metrics
 from app.observability.request import RequestLog
@@ -33,15 +33,11 @@ class CachedFile:
     def __init__(self) -> None:
         self.is_cached = self.settled = self.current = True
         self.pinned = 0
-        self.distrusted: list[tuple[int, ...]] = []
+        self.unreadable: list[Slice] = []
         self.file = nameless(cast("Any", tempfile.gettempdir()))
         os.pwrite(self.file.fileno(), bytes(SIZE), 0)
-        self.entry: Any = SimpleNamespace(
-            meta=SimpleNamespace(size=SIZE, key=SimpleNamespace(text="key")),
-            file=lambda: self.file,
-            origin=lambda _index: SourceKind.CACHE,
-            distrust=lambda *chunks: self.distrusted.append(chunks),
-        )
+        meta = SimpleNamespace(size=SIZE, key=SimpleNamespace(text="key"))
+        self.entry: Any = SimpleNamespace(meta=meta, file=lambda: self.file)
 
     def is_settled(self, _entry: object) -> bool:
         return self.settled
@@ -49,13 +45,14 @@ class CachedFile:
     def is_current(self, _entry: object) -> bool:
         return self.current
 
-    def hold(self, _content: object, _entry: object, _start: int, _stop: int) -> range | None:
+    def hold(self, _content: object, _entry: object, start: int, stop: int) -> Slice | None:
         if not self.is_cached:
             return None
         self.pinned += 1
-        return range(1)
+        return Slice(self.file, start, stop - start, SourceKind.CACHE)
 
-    def release(self, _entry: object, _chunks: range) -> None:
+    def release(self, _entry: object, held: Slice, *, is_unreadable: bool) -> None:
+        self.unreadable += [held] if is_unreadable else []
         self.pinned -= 1
 
 
@@ -155,7 +152,7 @@ async def test_response_is_counted_and_shown(client: Client) -> None:
 async def test_chunks_are_checked_again_if_they_cannot_be_read(client: Client) -> None:
     with pytest.raises(BodyBrokenOff):
         await client.get(error=BodyBrokenOff())
-    assert (client.reader.pinned, client.reader.distrusted) == (0, [(0, 1)])
+    assert (client.reader.pinned, len(client.reader.unreadable)) == (0, 1)
     assert [one.state for one in client.transfers] == ["broken"]
 
 
