@@ -9,6 +9,7 @@ import errno
 import mmap
 import os
 import tempfile
+import threading
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -43,11 +44,13 @@ class OpenFile:
     already belongs to another file.
     """
 
-    __slots__ = ("__weakref__", "_closing", "_fd")
+    __slots__ = ("__weakref__", "_closing", "_fd", "_writing")
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._closing = _Closing(fd)
+        # The kernel also lets only one thread write to a file at a time, but the others spin while they wait.
+        self._writing = threading.Lock()
 
     def fileno(self) -> int:
         """The file descriptor, valid as long as this object exists."""
@@ -84,16 +87,18 @@ class OpenFile:
         space.
         """
         try:
-            self._fallocate(0, offset, length)
+            with self._writing:
+                self._fallocate(0, offset, length)
         except OSError as error:
             if error.errno not in _NOT_SUPPORTED:
                 raise
 
     def write(self, data: bytes | bytearray | memoryview, offset: int) -> None:
         """Write all of `data`. Raises OSError, also if the disk becomes full in the middle, which pwrite(2) does not report."""
-        written = os.pwrite(self._fd, data, offset)
-        while written < len(data):
-            written += os.pwrite(self._fd, memoryview(data)[written:], offset + written)
+        with self._writing:
+            written = os.pwrite(self._fd, data, offset)
+            while written < len(data):
+                written += os.pwrite(self._fd, memoryview(data)[written:], offset + written)
 
     def punch(self, offset: int, length: int) -> bool:
         """Free the disk space of the whole pages in a range, which is read as zeros afterwards.

@@ -8,6 +8,7 @@ without blocking. Only chunked bodies are read as they arrive, because nothing t
 import math
 import re
 import sys
+import threading
 import time
 from collections.abc import Callable, Mapping
 
@@ -49,6 +50,9 @@ def ask(
     connection.is_reusable = False
     connection.send(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1") + (body or b""))
     return Response(connection, silence_seconds, until)
+
+_RECEIVING = threading.Lock()
+"""Each TLS record gives up Python's global lock. Threads that read at the same time would wake each other for each."""
 
 
 class Response:
@@ -164,8 +168,9 @@ class Response:
                     self._see_whether_over()
                 else:
                     receive_into = self._connection.receive_into
-                    while self._filled < size and (count := receive_into(piece[self._filled :])):
-                        self._filled += count
+                    with _RECEIVING:
+                        while self._filled < size and (count := receive_into(piece[self._filled :])):
+                            self._filled += count
                     self.is_over = self._filled < size
         except NOT_YET:
             return False
