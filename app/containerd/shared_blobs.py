@@ -9,7 +9,7 @@ demand and not cached. Clients of this node read through the cache.
 
 containerd verified a blob when it pulled it, but data on disks can become corrupt. So the whole blob is read once
 before its first chunk is sent. If it matches its digest, the checksums of its chunks are valid, and chunks are checked
-against these from then on.
+against these from then on. A blob that came through the cache has valid checksums already.
 """
 
 import asyncio
@@ -88,6 +88,12 @@ class StoreEntry(Entry):
         """Always containerd, however often the bytes are read."""
         return SourceKind.CONTAINERD
 
+    def inherit_checksums(self, cached: Entry) -> None:
+        """Take the checksums of the cache's copy, if that was verified. Then the blob need not be read for them."""
+        if cached.owned and cached.verified and cached.is_known and cached.meta.size == self.meta.size:
+            self.checksums[:] = cached.checksums
+            self._is_verified = True
+
     async def prepare(self) -> None:
         """Read the whole blob once. Raises SourceError if it is corrupt."""
         if not self._is_verified:
@@ -138,7 +144,10 @@ class SharedBlobs:
     def _adopt(self, blobs: Iterable[SharedBlob]) -> None:
         for blob in blobs:
             if self._store.open_file(blob.digest) is not None:
-                self._cache.adopt(StoreEntry(blob, self.chunk_size, self))
+                entry = StoreEntry(blob, self.chunk_size, self)
+                if (known := self._cache.get(entry.meta.key)) is not None:
+                    entry.inherit_checksums(known)
+                self._cache.adopt(entry)
 
     def open_file(self, digest: Digest) -> OpenFile:
         """Containerd's file of a blob. Raises OSError, and stops sharing the blob if containerd has deleted the file."""

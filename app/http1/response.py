@@ -51,6 +51,7 @@ def ask(
     connection.send(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("latin-1") + (body or b""))
     return Response(connection, silence_seconds, until)
 
+
 _RECEIVING = threading.Lock()
 """Each TLS record gives up Python's global lock. Threads that read at the same time would wake each other for each."""
 

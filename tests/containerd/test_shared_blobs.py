@@ -135,3 +135,20 @@ async def test_corrupt_blob_without_other_source_fails(tmp_path: Path) -> None:
             async with asyncio.timeout(5):
                 await it.read(content, entry)
         await it.assert_nothing_is_left_behind()
+
+
+async def test_blob_that_came_through_the_cache_keeps_its_checksums(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = pattern(5 * CHUNK)
+    async with shared(tmp_path, data, verified=False) as (it, store, first, file):
+        inventory = Inventory({Digest.of(data): store.shared(Digest.of(data))})
+        store._set_shared(Inventory())
+        await it.read(*it.content(data, digest=Digest.of(data)))
+        await it.settled()
+        file.write_bytes(data[:CHUNK] + bytes(4 * CHUNK))
+        monkeypatch.setattr(store, "checksums", None)
+        store._set_shared(inventory)
+        entry = it.cache.get(first.meta.key)
+        assert not entry.owned
+        assert [await it.cache.check(entry, index) for index in (0, 1)] == [True, False]
