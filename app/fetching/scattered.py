@@ -80,6 +80,11 @@ class Distance:
         tolerance = 1.5 if self.chunks < 3 else 1.0
         return not self.chunks or self.chunk_seconds < tolerance * BLOCKS_PER_CHUNK * self.block_seconds
 
+    @property
+    def has_spare_link(self) -> bool:
+        """Whether a chunk has shown that upstream is far. Prefetching during the trial would spoil it."""
+        return self.is_far and self.chunk_seconds < BLOCKS_PER_CHUNK * self.block_seconds
+
 
 @dataclass(slots=True, eq=False)
 class _Blob:
@@ -184,7 +189,7 @@ class Scattered:
     async def _watch(self, blob: _Blob | None, fill: Fill) -> None:
         """Pause prefetching while a miss fetches a whole chunk, and learn from the time that it takes."""
         began = time.monotonic()
-        with self._pause.miss(is_far=blob is not None and blob.is_far):
+        with self._pause.miss(is_far=blob is not None and blob.is_far and blob.distance.has_spare_link):
             await fill.ended()
         if blob is not None and fill.done and fill.kept:
             blob.source = fill.kind

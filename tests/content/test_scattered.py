@@ -243,6 +243,7 @@ def test_only_a_distant_source_on_a_fast_link_is_asked_for_chunks(
     distance, seconds_per_byte = Distance(), 8e-6 / mbit_per_s
     distance.sent_block(1.0)  # With handshakes.
     for _ in range(21):
+        assert distance.has_spare_link == (is_far and distance.chunks > 0)
         if distance.is_far:
             distance.sent_chunk(delay + CHUNK * seconds_per_byte)
         else:
