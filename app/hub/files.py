@@ -1,11 +1,13 @@
 """The bytes of a hub's files: the keys under which they are cached, and waiting for mirrors that lack them."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from app.cache.hashing import pieces_of
+from app.cache.open_file import Slice
 from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -88,8 +90,12 @@ class HubFiles:
 
     async def _git_hash(self, found: Found, listed: ListedFile) -> str:
         hashed, at_nodes = listed.git_hash(), replace(found, content=replace(found.content, location=None))
+
+        def add(part: Slice) -> None:
+            for piece in pieces_of(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):
+                hashed.update(piece)
+
         async with self._library.reading(at_nodes, []) as readable, aclosing(readable.slices(None)) as slices:
             async for part in slices:
-                for piece in pieces_of(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):
-                    hashed.update(piece)
+                await asyncio.to_thread(add, part)
         return hashed.hexdigest()
