@@ -72,7 +72,7 @@ def command(*, count: int, keep: bool, image_size: int) -> None:
     if problems:
         raise NodeFailed("\n".join(problems))
     console.print(
-        "[green]All digests are correct. All nodes but the first got the image from peers, and the registry sent each blob once.[/]"
+        "[green]All digests are correct. All nodes but the first got the image from peers, and the registry sent the image once.[/]"
     )
 
 
