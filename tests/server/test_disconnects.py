@@ -1,0 +1,264 @@
+"""Clients that leave or stop reading end their response, and cause no error."""
+
+import asyncio
+import contextlib
+import os
+import socket
+import struct
+import time
+
+import pytest
+import uvloop
+from starlette.requests import Request
+
+from app.ending import ClientLeft, ClientStalled
+from tests.server.responding import Serve, app_sending, on_all_listeners
+from tests.server.serving import send_file
+
+pytestmark = pytest.mark.usefixtures("frequent_checks")
+
+
+@on_all_listeners
+async def test_stalled_client_is_disconnected(served, file, monkeypatch):
+    fd, data = file
+    monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 0.5)
+    monkeypatch.setattr("app.server.for_peers.TAKE_SECONDS", 0.5)
+    ended: list[type[BaseException]] = []
+
+    async def app(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (1 << 40))]})
+        try:
+            while True:
+                await send_file(send, fd, 0, len(data))
+        except Exception as error:
+            ended.append(type(error))
+            raise
+
+    async with served(app) as address, asyncio.timeout(30):
+        reader, writer = await served.connect(address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await reader.readexactly(1000)
+        reader._transport.pause_reading()
+        while not ended:
+            await asyncio.sleep(0.01)
+        writer.transport.abort()
+    assert ended == [ClientStalled]
+
+
+async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch):
+    """It takes longer than the time limit until the buffers have space again."""
+    fd, data = file
+    monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 1.0)
+    ended: list[BaseException] = []
+
+    async def app(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(data))]})
+        try:
+            await send_file(send, fd, 0, len(data))
+        except Exception as error:
+            ended.append(error)
+            raise
+
+    def read_slowly(address) -> None:
+        with contextlib.ExitStack() as stack:
+            client = stack.enter_context(socket.create_connection(address, 20))
+            if served.client is not None:
+                client = stack.enter_context(served.client.wrap_socket(client))
+            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+            for _ in range(50):
+                client.recv(16 << 10)
+                time.sleep(0.1)
+            assert not ended
+
+    async with served(app) as address, asyncio.timeout(30):
+        await asyncio.to_thread(read_slowly, address)
+
+
+async def test_slow_client_receives_a_whole_body_from_memory(served, monkeypatch):
+    monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 1.5)
+    body = os.urandom(16 << 20)
+
+    async def app(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
+        await send({"type": "http.response.body", "body": body})
+
+    async with served(app) as address, asyncio.timeout(60):
+        reader, writer = await served.connect(address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        received = 0
+        while piece := await reader.read(1 << 20):
+            received += len(piece)
+            await asyncio.sleep(len(piece) / (4 << 20))
+        writer.close()
+    assert received > len(body)
+
+
+@on_all_listeners
+async def test_disconnected_client_ends_the_response(served, file):
+    fd, data = file
+    ended = asyncio.Event()
+
+    async def app(scope, receive, send):
+        try:
+            await send(
+                {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (1 << 40))]}
+            )
+            while True:
+                await send_file(send, fd, 0, len(data))
+        finally:
+            ended.set()
+
+    async with served(app) as address:
+        reader, writer = await served.connect(address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await reader.readexactly(1 << 20)
+        writer.transport.abort()
+        await asyncio.wait_for(ended.wait(), 30)
+
+
+async def test_disconnect_during_a_request_is_not_an_error(served, caplog):
+    left = asyncio.Event()
+
+    async def app(scope, receive, send):
+        try:
+            await Request(scope, receive).body()
+        finally:
+            left.set()
+
+    async with served(app) as address:
+        _, writer = await served.connect(address)
+        writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf")
+        await writer.drain()
+        await asyncio.sleep(0.1)
+        writer.close()
+        await asyncio.wait_for(left.wait(), 30)
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+async def test_application_may_end_its_response_when_the_client_leaves(served, caplog):
+    """Starlette's StreamingResponse does."""
+    ended = asyncio.Event()
+
+    async def app(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b"event", "more_body": True})
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        ended.set()
+
+    async with served(app) as address, asyncio.timeout(20):
+        reader, writer = await served.connect(address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await reader.readuntil(b"event")
+        writer.close()
+        await ended.wait()
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_nothing_is_written_to_a_broken_connection():
+    """uvloop closes a transport as soon as a write fails, and raises RuntimeError for the next write."""
+    errors: list[type[BaseException]] = []
+
+    async def break_connection() -> None:
+        async def app(scope, receive, send):
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            client.close()
+            try:
+                await send({"type": "http.response.start", "status": 200, "headers": []})
+                for _ in range(3):
+                    await send({"type": "http.response.body", "body": b"piece", "more_body": True})
+            except Exception as error:
+                errors.append(type(error))
+                raise
+
+        async with Serve()(app) as address, asyncio.timeout(20):
+            client = socket.create_connection(address)
+            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+            while not errors:
+                await asyncio.sleep(0.01)
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(break_connection())
+    assert errors == [ClientLeft]
+
+
+async def test_reset_after_the_whole_body_is_not_an_error(caplog):
+    endings: list[str] = []
+
+    async def app(scope, receive, send):
+        await receive()
+        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]})
+        await send({"type": "http.response.body", "body": b"piece", "more_body": True})
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        await send({"type": "http.response.body", "body": b""})
+        endings.append("complete")
+
+    async with asyncio.timeout(20), Serve()(app) as address:
+        reader, writer = await asyncio.open_connection(*address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert (await reader.readuntil(b"piece")).startswith(b"HTTP/1.1 200 ")
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.transport.abort()
+        while not endings:
+            await asyncio.sleep(0.01)
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        pytest.param(b"GET / HTTP/1.0\r\n\r\n", id="HTTP/1.0"),
+        pytest.param(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", id="Connection: close"),
+        pytest.param(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 2 + b"GET / HTTP/1.0\r\n\r\n", id="pipelined"),
+    ],
+)
+async def test_client_that_stops_sending_gets_all_responses(file, request_):
+    fd, data = file
+
+    async def app(scope, receive, send):
+        await asyncio.sleep(0.1)
+        length = (b"content-length", b"%d" % len(data))
+        await send({"type": "http.response.start", "status": 200, "headers": [length]})
+        await send_file(send, fd, 0, len(data))
+        await send({"type": "http.response.body", "body": b""})
+
+    async with Serve()(app) as address, asyncio.timeout(20):
+        reader, writer = await asyncio.open_connection(*address)
+        writer.write(request_)
+        writer.write_eof()
+        received = await reader.read()
+        writer.close()
+    assert received.count(data) == request_.count(b"GET")
+
+
+async def test_disconnect_during_a_body_without_length_is_not_an_error(caplog):
+    left = asyncio.Event()
+
+    async def app(scope, receive, send):
+        await receive()
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b"piece", "more_body": True})
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        left.set()
+        await send({"type": "http.response.body", "body": b""})
+
+    async with asyncio.timeout(20), Serve()(app) as address:
+        reader, writer = await asyncio.open_connection(*address)
+        writer.write(b"GET / HTTP/1.0\r\n\r\n")
+        await reader.readuntil(b"piece")
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.transport.abort()
+        await left.wait()
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+async def test_disconnect_with_pipelined_requests_is_not_an_error(served, file, caplog):
+    fd, data = file
+    async with served(app_sending([(fd, 0, len(data))] * 9, 9 * len(data))) as address:
+        reader, writer = await served.connect(address)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 3)
+        await reader.readexactly(1000)
+        writer.transport.abort()
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
