@@ -10,7 +10,6 @@ import pytest
 
 from app.fetching.scattered import BLOCK_BYTES
 from tests.conftest import Cluster
-from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.overlaybd import RemoteFile
@@ -38,15 +37,9 @@ def until(condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def published(blob_store: BlobStore, name: str) -> tuple[str, bytes]:
-    data = made.content(name, SIZE)
-    (blob_store.files / name).write_bytes(data)
-    return f"{blob_store.url}/{name}", data
-
-
 def test_next_node_fetches_what_the_program_read_on_the_first(nodes: list[Node], blob_store: BlobStore) -> None:
     first, second, _ = nodes
-    url, data = published(blob_store, "in-turn")
+    url, data = blob_store.publish("in-turn", SIZE)
     start_program(first, url, data)
     until(lambda: first.metric("peerd_cache_bytes") == SIZE)
     assert next(line.count for line in blob_store.log() if line.count > 1) == BLOCK_BYTES
@@ -61,7 +54,7 @@ def test_next_node_fetches_what_the_program_read_on_the_first(nodes: list[Node],
 
 
 def test_nodes_that_start_at_once_share_blocks(nodes: list[Node], blob_store: BlobStore) -> None:
-    url, data = published(blob_store, "at-once")
+    url, data = blob_store.publish("at-once", SIZE)
     cached = [node.metric("peerd_cache_bytes") for node in nodes]
     with ThreadPoolExecutor(len(nodes)) as programs:
         list(programs.map(lambda node: start_program(node, url, data), nodes))

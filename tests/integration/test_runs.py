@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.conftest import Cluster
-from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 
@@ -19,15 +18,10 @@ def nodes(cluster: Cluster) -> list[Node]:
     return cluster(3)
 
 
-def published(blob_store: BlobStore, name: str) -> tuple[str, bytes]:
-    data = made.content(name, SIZE)
-    (blob_store.files / name).write_bytes(data)
-    return f"/blobs/{blob_store.url}/{name}", data
-
-
 def test_requests_to_upstream_and_to_a_peer_have_several_chunks(nodes: list[Node], blob_store: BlobStore) -> None:
     first, second, _ = nodes
-    target, data = published(blob_store, "alone")
+    url, data = blob_store.publish("alone", SIZE)
+    target = f"/blobs/{url}"
     assert first.ask(target).body == data
     assert max(line.count for line in blob_store.log()) > 1 << 20
     wait_until_agreed(nodes)
@@ -39,7 +33,8 @@ def test_requests_to_upstream_and_to_a_peer_have_several_chunks(nodes: list[Node
 
 def test_nodes_that_join_a_running_download_cause_no_second_copy(nodes: list[Node], blob_store: BlobStore) -> None:
     first, *others = nodes
-    target, data = published(blob_store, "joined")
+    url, data = blob_store.publish("joined", SIZE)
+    target = f"/blobs/{url}"
     with ThreadPoolExecutor(len(nodes)) as clients:
         replies = [clients.submit(first.ask, target)]
         deadline = time.monotonic() + 60

@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from tests.containerd.network import Host
+from tests.support import made
 from tests.support.ports import free_port, listens
 from tests.support.program import Program, installed, running
 from tests.support.registry import Sent
@@ -49,6 +50,12 @@ class BlobStore:
     @property
     def url(self) -> str:
         return f"http://{self.address}:{self.port}"
+
+    def publish(self, name: str, size: int) -> tuple[str, bytes]:
+        """Add a file of random bytes; returns its URL and the bytes."""
+        data = made.content(name, size)
+        (self.files / name).write_bytes(data)
+        return f"{self.url}/{name}", data
 
     def log(self) -> list[Sent]:
         """All completed requests so far."""
