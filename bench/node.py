@@ -55,7 +55,8 @@ def main() -> int:
         port = free_port()
         with (
             running_cluster(folder / "certificates", arguments.members, arguments.keys) as options,
-            running_node(folder, port, *options, "--cache-size", "25GiB") as node,
+            # No registry has these blobs, and by default the node would ask Docker Hub who may read them.
+            running_node(folder, port, *options, "--cache-size", "25GiB", "--consent", "cluster") as node,
         ):
             wait_until_known(port, arguments.members, arguments.keys)
             time.sleep(arguments.settle)
