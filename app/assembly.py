@@ -16,9 +16,8 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
 from app.consent import Access, Gate, Mode, Outages, Records
-from app.containerd.keeping import kept_mirrors
-from app.containerd.shared_blobs import SharedBlobs
-from app.containerd.store import ContainerdStore, store_for
+from app.containerd.mirrors import kept_mirrors
+from app.containerd.store import ContainerdStore, SharedBlobs, store_for
 from app.content.source import Asker, Catalogue, Nobody
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
@@ -49,7 +48,7 @@ from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
-from app.routes.shortcut import Shortcut
+from app.routes.responses import Shortcut
 from app.server.certificates import Certificates
 from app.server.for_clients import serve_clients
 from app.server.for_peers import serve_peers
@@ -58,21 +57,14 @@ from app.server.messages import App
 from app.server.restricted import hubs_only, operations_only
 from app.server.sockets import bound, listening
 from app.settings import Settings
-from app.swarm.admission import Admission
 from app.swarm.advertiser import Advertiser
+from app.swarm.client import PeerClient, Peers, RemoteNodes
 from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.guides import find_guide
 from app.swarm.joining import joined
-from app.swarm.knowledge import Knowledge
-from app.swarm.leases import Leases
-from app.swarm.members_only import MembersOnly
-from app.swarm.order_routes import OrderRoutes
-from app.swarm.orders import RemoteNodes
-from app.swarm.peer_client import PeerClient
-from app.swarm.peer_listener import PeerListener
-from app.swarm.peers import Peers
-from app.swarm.ranking import Conduct
+from app.swarm.policy import Admission, Conduct, Knowledge, Leases
 from app.swarm.replaced import ReplacedNotifier, replaced_route
+from app.swarm.server import MembersOnly, OrderRoutes, PeerListener
 from app.swarm.shared_schedule import SharedSchedule, posting, schedule_route
 from app.swarm.swarm import Swarm
 from app.swarm.witnesses import NodeWitnesses, consent_route

@@ -8,8 +8,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
-from app.containerd.mirrors import search_path
-from app.containerd.registry_tls import registry_tls
+from app.containerd.mirrors import registry_tls, search_path
 from app.server.certificates import Certificates
 from app.server.sockets import ListenError, check_addresses
 from app.settings import Settings, SettingsError

@@ -22,16 +22,16 @@ import uvloop
 
 from app.cli.authority import issue, new_authority
 from peerd_gossip import Member
-from peerd_gossip.grpc_transport import GrpcTransport
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId, split_address
 from peerd_gossip.membership.serf import tags_of
-from peerd_gossip.messages import Answer, Digest, Greeting, Message, Roster, Stamp
-from peerd_gossip.partners import Partners
-from peerd_gossip.replication import Replica
+from peerd_gossip.replication.messages import Answer, Digest, Greeting, Message, Roster, Stamp
+from peerd_gossip.replication.partners import Partners
+from peerd_gossip.replication.replicator import Replica
+from peerd_gossip.replication.store import image_of
 from peerd_gossip.simulation.shared_store import SharedStore, Truth
-from peerd_gossip.store import image_of
-from peerd_gossip.tls import TlsFiles
+from peerd_gossip.transport.grpc_transport import GrpcTransport
+from peerd_gossip.transport.tls import TlsFiles
 
 NODE = "node"
 """Name of the real node."""

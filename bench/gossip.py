@@ -17,13 +17,13 @@ import tracemalloc
 from collections.abc import Callable
 
 from bench.side_by_side import processes
-from peerd_gossip._rows import FRESH_MAX
-from peerd_gossip.bloom import Bloom
-from peerd_gossip.index import Index
+from peerd_gossip.filters.bloom import Bloom
+from peerd_gossip.filters.index import Index
+from peerd_gossip.filters.rows import FRESH_MAX
 from peerd_gossip.member import MemberId
-from peerd_gossip.messages import Answer, Delta, FilterImage, Stamp, decode_frame, encode_frame
+from peerd_gossip.replication.messages import Answer, Delta, FilterImage, Stamp, decode_frame, encode_frame
+from peerd_gossip.replication.store import FilterStore, image_of
 from peerd_gossip.simulation import SCENARIOS, Cluster
-from peerd_gossip.store import FilterStore, image_of
 
 MEMBERS, KEYS, SIZE_LOG2 = 1000, 2000, 15
 LOOKUP_P99_US_MAX = 20.0

@@ -5,7 +5,6 @@ the keys that it holds, and finds other holders with `holders`. Every member has
 lookup uses local memory only. docs/gossip.md describes the protocol.
 """
 
-from peerd_gossip.bloom import key_hash
 from peerd_gossip.errors import (
     GossipError,
     GossipUnavailable,
@@ -15,11 +14,12 @@ from peerd_gossip.errors import (
     SerfError,
     SerfUnavailable,
 )
+from peerd_gossip.filters import key_hash
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MembershipEvent, MemberState
 from peerd_gossip.membership import Membership, SerfConfig, SerfMembership, StaticMembership, read_key, read_rpc_token
 from peerd_gossip.node import Gossip, GossipConfig, GossipStatistics
-from peerd_gossip.tls import TlsFiles
+from peerd_gossip.transport import TlsFiles
 
 __all__ = [
     "Gossip",

@@ -1,6 +1,6 @@
 """Half-open byte ranges, and the chunks that they overlap.
 
-Headers have inclusive ends instead; `content_range.py` and `routes/http_range.py` convert them.
+Headers have inclusive ends instead; `content_range.py` and `routes/responses/http_range.py` convert them.
 """
 
 from dataclasses import dataclass

@@ -7,7 +7,7 @@ import datetime as dt
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.containerd.config_toml import ContainerdConfig
+from app.containerd.config import ContainerdConfig
 from app.settings import Address
 
 

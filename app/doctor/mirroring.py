@@ -1,8 +1,7 @@
 """Checks whether containerd asks this node for images, and what to do if not. Pure. `peerd serve` uses it, too."""
 
-from app.containerd.config_toml import ContainerdConfig, plugin_section
-from app.containerd.joined_path import joined_path
-from app.containerd.running import Release
+from app.containerd.config import ContainerdConfig, Release, plugin_section
+from app.containerd.mirrors import joined_path
 from app.doctor.facts import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
 from app.doctor.finding import Finding, failed, ok, warning
 

@@ -19,8 +19,7 @@ from app.api.models import Status
 from app.client import api
 from app.client.identity import NotPeerd, recognise
 from app.client.node import Node, NodeUnreachable, fault_text
-from app.containerd.hosts_toml import node_url
-from app.containerd.mirrors import mirror_url
+from app.containerd.mirrors import mirror_url, node_url
 from app.doctor.facts import (
     CertificateFacts,
     ClockFacts,

@@ -3,14 +3,28 @@
 import os
 from pathlib import Path
 
-from app.containerd import hosts_toml
-from app.containerd.config_toml import ConfigUnreadable, ContainerdConfig, is_missing, read_config
-from app.containerd.hosts_toml import HostsTomlRefused
-from app.containerd.joined_path import joined_path
-from app.containerd.lookup import entry_of, unused_files
-from app.containerd.mirrors import MirrorOptions, mirror_folder, mirror_url, mirrored_registries, search_path
-from app.containerd.registry_name import RegistryName
-from app.containerd.running import Release, VersionUnknown, version_at
+from app.containerd.config import (
+    ConfigUnreadable,
+    ContainerdConfig,
+    Release,
+    VersionUnknown,
+    is_missing,
+    read_config,
+    version_at,
+)
+from app.containerd.mirrors import (
+    HostsTomlRefused,
+    MirrorOptions,
+    RegistryName,
+    entry_of,
+    hosts_toml,
+    joined_path,
+    mirror_folder,
+    mirror_url,
+    mirrored_registries,
+    search_path,
+    unused_files,
+)
 from app.doctor.facts import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
 
 

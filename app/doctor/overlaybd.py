@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from app.containerd.hosts_toml import node_url
+from app.containerd.mirrors import node_url
 from app.doctor.facts import OverlaybdFacts
 from app.doctor.finding import Finding, Verdict, failed, ok
 from app.settings import Address

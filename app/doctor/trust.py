@@ -9,7 +9,7 @@ from app.server.certificates import Certificates
 from app.server.rejections import reason_of
 from app.settings import TlsFiles
 from app.swarm.protocol import LOAD_PATH
-from peerd_gossip.distrust import fault_of
+from peerd_gossip.transport.tls_errors import fault_of
 
 _GOSSIP = "h2"
 

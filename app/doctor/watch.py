@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 CHECK_SECONDS = 30.0
 """Longer than it takes to add peerd again to a mirror file that another program rewrote
-(`app/containerd/keeping.py`)."""
+(`app/containerd/mirrors/watcher.py`)."""
 
 _Disk = Callable[[Callable[[], MirroringFacts]], Awaitable[MirroringFacts]]
 

@@ -28,8 +28,8 @@ from app.errors import (
     UpstreamUntrusted,
 )
 from app.observability.request import correlation_id, shown_target
-from app.routes.clients import logs_in
 from app.routes.node import node_of
+from app.routes.responses import logs_in
 from app.upstream import challenges
 
 log = logging.getLogger(__name__)

@@ -15,17 +15,18 @@ from app.content.location import FileAtUrl
 from app.content.url_digest import digest_in_url
 from app.errors import BadRequest
 from app.reading.library import Found
-from app.routes.conditions import (
+from app.routes.error_responses import problem
+from app.routes.node import node_of
+from app.routes.responses import (
+    FoundContent,
+    Opener,
     if_match_holds,
     if_modified_since_holds,
     if_none_match_holds,
     if_range_holds,
     if_unmodified_since_holds,
+    parse_range,
 )
-from app.routes.error_responses import problem
-from app.routes.http_range import parse_range
-from app.routes.node import node_of
-from app.routes.sending import FoundContent, Opener
 
 _PREFIX = "/blobs/"
 _ESCAPED_URL = re.compile(r"https?(?::|%3a)%2f", re.IGNORECASE)

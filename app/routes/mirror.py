@@ -18,7 +18,7 @@ from starlette.types import Receive, Scope, Send
 
 from app import docker_hub
 from app.consent import Staleness
-from app.containerd.registry_name import RegistryName
+from app.containerd.mirrors import RegistryName
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
 from app.errors import (
@@ -34,12 +34,21 @@ from app.errors import (
 from app.observability.request import correlation_id
 from app.reading.manifests import FoundManifest
 from app.routes import reference as references
-from app.routes.clients import falls_back, is_containerd, is_ollama, logs_in, mirrors_any_registry
-from app.routes.conditions import if_match_holds, if_none_match_holds, if_range_holds
 from app.routes.error_responses import API_VERSION, oci_error
-from app.routes.http_range import parse_range
 from app.routes.node import Node, node_of
-from app.routes.sending import CACHE_STATUS, FoundContent
+from app.routes.responses import (
+    CACHE_STATUS,
+    FoundContent,
+    falls_back,
+    if_match_holds,
+    if_none_match_holds,
+    if_range_holds,
+    is_containerd,
+    is_ollama,
+    logs_in,
+    mirrors_any_registry,
+    parse_range,
+)
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from app.observability.transfers import Transfers
 from app.operations.loads import Loads
 from app.operations.preheat import Preheats
 from app.operations.purge import Purges
-from app.routes.shortcut import Shortcut
+from app.routes.responses import Shortcut
 from app.server.certificates import Certificates
 from app.settings import Settings
 from peerd_gossip import Gossip

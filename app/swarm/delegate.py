@@ -36,10 +36,8 @@ from app.hub.hub import Hub
 from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.swarm import protocol
-from app.swarm.asking import Answer
-from app.swarm.connections import NotThere
-from app.swarm.home import Roster, chunk_hash, next_home
-from app.swarm.peer_client import Declined, PeerClient
+from app.swarm.client import Declined, NotThere, PeerClient
+from app.swarm.policy import Answer, Roster, chunk_hash, next_home
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)

@@ -28,8 +28,8 @@ from app.content.source import Content, Guide, SourceKind
 from app.errors import SourceLied
 from app.fetching.scattered import BATCH_PARTS
 from app.swarm import protocol
-from app.swarm.admission import Admission
-from app.swarm.peers import ASKED_MAX, Peers
+from app.swarm.client import ASKED_MAX, Peers
+from app.swarm.policy import Admission
 from app.swarm.swarm import keys_of
 from peerd_gossip import Member
 

@@ -21,9 +21,8 @@ from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import SourceError
 from app.swarm import protocol
-from app.swarm.home import Roster, chunk_hash, homes
-from app.swarm.peer_client import PeerClient
-from app.swarm.peers import Members
+from app.swarm.client import Members, PeerClient
+from app.swarm.policy import Roster, chunk_hash, homes
 from peerd_gossip import Member, key_hash
 
 log = logging.getLogger(__name__)

@@ -21,9 +21,8 @@ from app.errors import SourceError
 from app.fetching.limit import BOOKING_SECONDS_MAX, Keeper
 from app.fetching.schedule import Booking
 from app.swarm import protocol
-from app.swarm.asking import Answer
-from app.swarm.home import Roster, chunk_hash
-from app.swarm.peer_client import Declined, PeerClient
+from app.swarm.client import Declined, PeerClient
+from app.swarm.policy import Answer, Roster, chunk_hash
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)

@@ -16,12 +16,9 @@ from app.content.key import ContentKey, common_name
 from app.content.source import Content, Offer, RunSink, Sink, Source, Want, WrappedOffer
 from app.errors import NotNow
 from app.observability.metrics import Metrics
-from app.swarm.asking import Ask, Postpone, Question, Role
-from app.swarm.home import Roster, chunk_hash, homes, roster_of
-from app.swarm.leases import HeldBy, Leases
-from app.swarm.peers import PeerOffer, Peers
-from app.swarm.race import ChunkRequest
-from app.swarm.turns import Turns
+from app.swarm.client import ChunkRequest, PeerOffer, Peers
+from app.swarm.policy import Ask, HeldBy, Leases, Postpone, Question, Role, Roster, chunk_hash, homes, roster_of
+from app.swarm.upstream_queue import Turns
 from peerd_gossip import MemberState, key_hash
 
 ROSTER_SECONDS = 0.5

@@ -21,10 +21,8 @@ from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import BadRequest, SourceError
 from app.swarm import protocol
-from app.swarm.asking import Answer
-from app.swarm.home import Roster, chunk_hash, homes
-from app.swarm.peer_client import Declined, PeerClient
-from app.swarm.peers import ASKED_MAX, Peers
+from app.swarm.client import ASKED_MAX, Declined, PeerClient, Peers
+from app.swarm.policy import Answer, Roster, chunk_hash, homes
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)

@@ -4,10 +4,10 @@ Every request passes `guard`, which decides which hosts are allowed and returns 
 use httpx on the event loop; file contents are transferred in threads. Both get their connections from `pinned`.
 """
 
-from app.upstream.challenge import challenges
+from app.upstream.auth import challenges
 from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry, normal_repository
-from app.upstream.patience import Patience
 from app.upstream.registry import ListPage
+from app.upstream.retry import Patience
 from app.upstream.settings import upstream_config
 from app.upstream.source import UpstreamSource
 

@@ -8,8 +8,8 @@ containerd's `hosts.toml`.
 from collections.abc import Awaitable, Callable, Sequence
 from enum import IntEnum
 
-from app.upstream.exchange import Answer
-from app.upstream.url import UpstreamUrl
+from app.upstream.policy import UpstreamUrl
+from app.upstream.transport import Answer
 
 _FOUND_SECONDS = 600.0
 _WANTS_LOGIN_SECONDS = 60.0

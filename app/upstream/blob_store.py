@@ -5,12 +5,10 @@ the client must answer the challenge itself. The node's credentials are never us
 """
 
 from app.content.location import FileAtUrl
-from app.upstream.exchange import Answer, Hop, Send, ask
-from app.upstream.guard import Guard
-from app.upstream.login import LogIns
-from app.upstream.patience import Waiting
-from app.upstream.token import Tokens
-from app.upstream.url import UpstreamUrl
+from app.upstream.auth import LogIns, Tokens
+from app.upstream.policy import Guard, UpstreamUrl
+from app.upstream.retry import Waiting
+from app.upstream.transport import Answer, Hop, Send, ask
 
 
 class BlobStore:

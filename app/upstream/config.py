@@ -10,10 +10,7 @@ from pathlib import Path
 from app import docker_hub
 from app.errors import BadRequest, PeerdError, UpstreamForbidden
 from app.settings.registry_tls import RegistryTls
-from app.upstream.guard import HostPattern, Policy
-from app.upstream.proxies import Proxies
-from app.upstream.trust import ReadRegistryTls
-from app.upstream.url import UpstreamUrl, literal
+from app.upstream.policy import HostPattern, Policy, Proxies, ReadRegistryTls, UpstreamUrl, literal
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,11 +11,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from app.errors import UpstreamDown, UpstreamUnavailable
-from app.upstream.body import content_encoding
-from app.upstream.control import ControlClient, StreamedAnswer
-from app.upstream.exchange import Answer, Hop, ask
-from app.upstream.guard import Guard
-from app.upstream.patience import Patience
+from app.upstream.policy import Guard
+from app.upstream.retry import Patience
+from app.upstream.transport import Answer, ControlClient, Hop, StreamedAnswer, ask, content_encoding
 
 BODY_BYTES_MAX = 32 << 20
 """Of a response that is held in memory; the list of a repository with 100,000 files fits."""

@@ -23,17 +23,22 @@ from app.content.manifest_document import (
 from app.content.source import ManifestStat
 from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.api_root import ApiRoots, Sign, api_roots
-from app.upstream.body import content_length, refuse_encoded
+from app.upstream.auth import Asker, LogIns, Tokens
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
-from app.upstream.control import ControlClient
-from app.upstream.exchange import Answer, Hop, Send, ask, failure, refusal_text
-from app.upstream.first_look import RANGE_OF_ONE_BYTE
-from app.upstream.guard import Guard
-from app.upstream.login import LogIns
-from app.upstream.not_found import RecentFailures, needs_login
-from app.upstream.patience import Patience, Waiting
-from app.upstream.token import Asker, Tokens
-from app.upstream.url import RegistryAt, UpstreamUrl
+from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
+from app.upstream.probe import RANGE_OF_ONE_BYTE
+from app.upstream.retry import Patience, RecentFailures, Waiting, needs_login
+from app.upstream.transport import (
+    Answer,
+    ControlClient,
+    Hop,
+    Send,
+    ask,
+    content_length,
+    failure,
+    refusal_text,
+    refuse_encoded,
+)
 
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 # A server without ranges sends the whole file. Up to this size it is read, to keep the connection.

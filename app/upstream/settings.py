@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from app import docker_hub
 from app.settings import Settings
 from app.upstream.config import UpstreamConfig
-from app.upstream.proxies import Proxies
+from app.upstream.policy import Proxies
 
 
 def upstream_config(settings: Settings, environ: Mapping[str, str]) -> UpstreamConfig:

@@ -24,26 +24,31 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.http1 import Response
-from app.upstream.attempts import attempts
+from app.upstream.auth import CredentialFile, Login, Seal, Tokens
 from app.upstream.blob_store import BlobStore
-from app.upstream.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body
 from app.upstream.config import RegistryNames, UpstreamConfig, policy
-from app.upstream.connections import ByteConnections
-from app.upstream.control import ControlClient
-from app.upstream.credentials import CredentialFile
-from app.upstream.exchange import Answer, Hop, Send, failure
-from app.upstream.first_look import first_look
-from app.upstream.guard import Guard, Resolve, resolve
 from app.upstream.hub_api import HubApi
-from app.upstream.locations import Locations
-from app.upstream.not_found import RecentFailures, is_unknown
-from app.upstream.patience import Patience, Waiting
+from app.upstream.policy import Guard, Resolve, resolve
+from app.upstream.probe import first_look
+from app.upstream.redirects import Locations
 from app.upstream.registry import Registry
-from app.upstream.remembered import Remembered
 from app.upstream.replicas import Replicas
-from app.upstream.seal import Seal
-from app.upstream.token import Login, Tokens
-from app.upstream.transport import open_clients
+from app.upstream.retry import Patience, RecentFailures, Waiting, attempts, is_unknown
+from app.upstream.transport import (
+    REFUSES_RANGES,
+    Accepts,
+    Answer,
+    ByteConnections,
+    ControlClient,
+    Hop,
+    Send,
+    check_part,
+    check_whole,
+    copy_body,
+    failure,
+    open_clients,
+)
+from app.upstream.ttl_cache import Remembered
 
 # A server without ranges answers the first request with the whole file. Up to this size it is read, to keep the connection.
 _FIRST_LOOK_BYTES_MAX = 64 * 1024

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from app.swarm.home import Rendezvous, Roster, chunk_hash
+from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
 from bench.simulation.network import (

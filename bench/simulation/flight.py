@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from app.swarm.asking import Answer, Question, Role
-from app.swarm.hedging import Watch
+from app.swarm.policy.hedging import Watch
+from app.swarm.policy.source_selection import Answer, Question, Role
 from bench.simulation.network import SimulatedContent, Transfer
 
 if TYPE_CHECKING:

@@ -1,13 +1,13 @@
-"""The answering side of a simulated node, corresponding to `app/swarm/peer_listener.py`."""
+"""The answering side of a simulated node, corresponding to `app/swarm/server/peer_listener.py`."""
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from app.server.for_peers import TAKE_SECONDS
-from app.swarm.admission import SENDING_AT_ONCE, Admission
-from app.swarm.asking import Answer, Role
-from app.swarm.leases import Granted, HeldBy, Leases
+from app.swarm.policy.admission import SENDING_AT_ONCE, Admission
+from app.swarm.policy.leases import Granted, HeldBy, Leases
+from app.swarm.policy.source_selection import Answer, Role
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
 from bench.simulation.flight import Holding, NodeStatus, Request

@@ -12,12 +12,12 @@ from functools import partial
 from app.cache.advertised import STRETCH_SIZE_BYTES
 from app.fetching.prefetch import CHUNKS_AT_ONCE, busy_seconds
 from app.fetching.slots import SlotQueue
-from app.swarm.asking import Answer, Ask, Postpone, Question, Role
-from app.swarm.hedging import HEDGES_MAX, LOOK_SECONDS, Verdict, Watch
-from app.swarm.home import Rendezvous, Roster
-from app.swarm.knowledge import Knowledge
-from app.swarm.ranking import Conduct
-from app.swarm.window import Window
+from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.hedging import HEDGES_MAX, LOOK_SECONDS, Verdict, Watch
+from app.swarm.policy.home import Rendezvous, Roster
+from app.swarm.policy.ranking import Conduct
+from app.swarm.policy.source_selection import Answer, Ask, Postpone, Question, Role
+from app.swarm.policy.window import Window
 from bench.simulation.choices import Choices
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
 from bench.simulation.interface import ClusterInterface

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peerd_gossip.bloom import Bloom
-from peerd_gossip.index import Index
+from peerd_gossip.filters import Bloom, Index
 from peerd_gossip.member import MemberId
-from peerd_gossip.messages import Delta, FilterImage, Stamp
-from peerd_gossip.store import FilterStore
+from peerd_gossip.replication import Delta, FilterImage, FilterStore, Stamp
 
 LOG_VERSIONS = 64  # a real store also keeps a limited number of deltas
 

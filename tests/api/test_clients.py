@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.routes.clients import falls_back
+from app.routes.responses.clients import falls_back
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from app.routes.sending import _Patience
+from app.routes.responses.sending import _Patience
 
 
 async def test_progress_at_the_moment_of_the_timeout_is_too_late() -> None:

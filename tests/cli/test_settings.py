@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from app.settings import Address, JoinTarget, SettingsError, distributions, load_settings, misspelt_variables
-from peerd_gossip.bloom import FP_RATE_MAX
+from peerd_gossip.filters.bloom import FP_RATE_MAX
 
 LOOPBACK = {"peer_addr": "127.0.0.1:0", "gossip_addr": "127.0.0.1:0", "membership": "static"}
 

@@ -3,7 +3,7 @@
 from app.consent.memory import ConsentMemory, Granted
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
-from app.upstream.seal import Seal
+from app.upstream.auth.request_hash import Seal
 
 DIGEST = Digest.of(b"content")
 YES = Granted(None, 7)

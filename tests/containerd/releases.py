@@ -8,7 +8,7 @@ from functools import cache
 
 import pytest
 
-from app.containerd.running import Release
+from app.containerd.config.version import Release
 from tests.support.go_programs import folder_of
 
 

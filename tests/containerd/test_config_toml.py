@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd import mirrors as mirrors_module
-from app.containerd.config_toml import (
+from app.containerd.config.config_toml import (
     USUAL_MIRROR_FOLDER,
     ConfigUnreadable,
     ContainerdConfig,
     plugin_section,
     read_config,
 )
-from app.containerd.mirrors import mirror_folder
-from app.containerd.running import Release
+from app.containerd.config.version import Release
+from app.containerd.mirrors import install as mirrors_module
+from app.containerd.mirrors.install import mirror_folder
 from app.doctor import Verdict
 from app.doctor.mirroring import check_config
 from app.doctor.observe_mirroring import observe_config

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from app.cli import main
-from app.containerd import mirrors
+from app.containerd.mirrors import install as mirrors
 from tests.support.program import UNPRIVILEGED
 
 

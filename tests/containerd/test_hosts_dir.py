@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from app.containerd import hosts_dir, hosts_toml
-from app.containerd.hosts_dir import HostsDir, HostsDirRefused, MirrorFile
-from app.containerd.originals import Outcome
-from app.containerd.registry_name import RegistryName
+from app.containerd.mirrors import hosts_dir, hosts_toml
+from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFile
+from app.containerd.mirrors.originals import Outcome
+from app.containerd.mirrors.registry_name import RegistryName
 from tests.containerd.hosts_texts import hosts_texts
 
 URL = "http://127.0.0.1:5000"

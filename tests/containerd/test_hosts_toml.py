@@ -8,7 +8,16 @@ import tomlkit
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from app.containerd.hosts_toml import HostsTomlRefused, Mirror, hosts, install, is_installed, node_url, rebase, remove
+from app.containerd.mirrors.hosts_toml import (
+    HostsTomlRefused,
+    Mirror,
+    hosts,
+    install,
+    is_installed,
+    node_url,
+    rebase,
+    remove,
+)
 from tests.containerd.hosts_texts import hosts_texts
 
 URL = "http://127.0.0.1:5000"

@@ -10,9 +10,9 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from app.cli.authority import issue, new_authority
-from app.containerd.hosts_dir import HostsDir
-from app.containerd.hosts_toml import node_url
-from app.containerd.registry_name import RegistryName
+from app.containerd.mirrors.hosts_dir import HostsDir
+from app.containerd.mirrors.hosts_toml import node_url
+from app.containerd.mirrors.registry_name import RegistryName
 from tests.containerd.daemon import Containerd
 from tests.containerd.oci import build_image
 from tests.containerd.registry import tiny_registry

@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from app.containerd import keeping, mirrors
-from app.containerd.keeping import MirrorKeeper, kept_mirrors
-from app.containerd.mirrors import Done, install_mirrors, restore_mirrors
-from app.containerd.originals import Outcome
+from app.containerd.mirrors import install as mirrors
+from app.containerd.mirrors import watcher as keeping
+from app.containerd.mirrors.install import Done, install_mirrors, restore_mirrors
+from app.containerd.mirrors.originals import Outcome
+from app.containerd.mirrors.watcher import MirrorKeeper, kept_mirrors
 from app.settings.values import Address
 from tests.containerd.test_hosts_dir import snapshot
 from tests.containerd.test_mirrors import Options, mirrored, two_folders

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import tomlkit
 
-from app.containerd.mirrors import Done, install_mirrors, keep_mirrors, restore_mirrors
-from app.containerd.originals import Outcome
-from app.containerd.running import Release
+from app.containerd.config.version import Release
+from app.containerd.mirrors.install import Done, install_mirrors, keep_mirrors, restore_mirrors
+from app.containerd.mirrors.originals import Outcome
 from app.doctor.observe_mirroring import observe_mirrors
 from app.settings.values import Address, MirroredRegistry, RegistryLocation
 

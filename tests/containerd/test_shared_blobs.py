@@ -11,10 +11,10 @@ import pytest
 from app.cache.chunk_cache import TRUST_SECONDS
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
-from app.containerd.image import ShareRule
-from app.containerd.inventory import Change, Inventory, SharedBlob
-from app.containerd.shared_blobs import SharedBlobs
-from app.containerd.store import ContainerdStore
+from app.containerd.store.content_store import ContainerdStore
+from app.containerd.store.image import ShareRule
+from app.containerd.store.inventory import Change, Inventory, SharedBlob
+from app.containerd.store.shared_blobs import SharedBlobs
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey

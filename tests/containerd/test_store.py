@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from app.cache.hashing import checksum_of
-from app.containerd.image import ShareRule
-from app.containerd.inventory import Change, SharedBlob
-from app.containerd.store import ContainerdStore, Timing
+from app.containerd.store.content_store import ContainerdStore, Timing
+from app.containerd.store.image import ShareRule
+from app.containerd.store.inventory import Change, SharedBlob
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey

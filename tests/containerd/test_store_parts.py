@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from app.cache import advertised
 from app.cache.hashing import checksum_of
-from app.containerd.advertise import added_keys, removed_keys, resolutions
-from app.containerd.checksums import ChunkChecksums
-from app.containerd.events import Coalescer
-from app.containerd.inventory import Change, Inventory, SharedBlob, difference
+from app.containerd.store.advertise import added_keys, removed_keys, resolutions
+from app.containerd.store.checksums import ChunkChecksums
+from app.containerd.store.events import Coalescer
+from app.containerd.store.inventory import Change, Inventory, SharedBlob, difference
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
 

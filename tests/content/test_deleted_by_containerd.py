@@ -6,7 +6,7 @@ from typing import cast
 
 import pytest
 
-from app.containerd.inventory import Inventory
+from app.containerd.store.inventory import Inventory
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry
 from app.content.manifest_document import BlobDescriptor

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd import mirrors
+from app.containerd.mirrors import install as mirrors
 from app.doctor import watch
 from app.doctor.finding import Finding, Verdict
 from app.doctor.mirroring import examine_mirroring

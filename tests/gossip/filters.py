@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peerd_gossip.bloom import Bloom, probes
+from peerd_gossip.filters.bloom import Bloom, probes
 
 
 def may_hold(bloom: Bloom, key: int) -> bool:

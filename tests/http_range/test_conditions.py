@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.routes.conditions import (
+from app.routes.responses.conditions import (
     if_match_holds,
     if_modified_since_holds,
     if_none_match_holds,

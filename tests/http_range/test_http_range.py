@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
 from app.errors import BadRequest, RangeNotSatisfiable
-from app.routes.http_range import RANGES_MAX, parse_range, resolve
+from app.routes.responses.http_range import RANGES_MAX, parse_range, resolve
 
 SIZES = st.integers(0, 300)
 POSITIONS = st.integers(0, 400)

@@ -45,7 +45,7 @@ pytestmark = [pytest.mark.xdist_group("metrics")]
 MIB = 1 << 20
 
 FREEZE_SECONDS = 0.45
-"""Long enough for a hedged request to another node, and too short to count as a stall (app/swarm/hedging.py)."""
+"""Long enough for a hedged request to another node, and too short to count as a stall (app/swarm/policy/hedging.py)."""
 
 # The alerts that each test below triggers.
 DECAY_ALERTS = {

@@ -192,5 +192,5 @@ def test_refusal_reasons_match_the_code() -> None:
     )
     assert sorted(upstream) == sorted(UPSTREAM_REFUSALS)
     gossip = literals("peerd_gossip", lambda call: call.args[0] if function_name(call) == "MessageRefused" else None)
-    # Reasons for whole filters (peerd_gossip/index.py) and for members (peerd_gossip/roster.py).
+    # Reasons for whole filters (peerd_gossip/filters/index.py) and for members (peerd_gossip/roster.py).
     assert sorted(gossip | {"claims_everything", "index_full", "member"}) == sorted(FILTER_REFUSALS)

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.containerd import mirrors
+from app.containerd.mirrors import install as mirrors
 from tests.containerd.test_hosts_dir import Tree, snapshot
 from tests.helm.chart import Document, containers, environment, only, peerd_of, render, serve_of
 from tests.platforms.test_platforms import FOLDER, PLATFORMS, Platform

@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.containerd import mirrors
-from app.containerd.keeping import MirrorKeeper
-from app.containerd.running import Release
+from app.containerd.config.version import Release
+from app.containerd.mirrors import install as mirrors
+from app.containerd.mirrors.watcher import MirrorKeeper
 from app.doctor import Finding, Verdict, observe_mirroring
 from app.doctor.mirroring import examine_mirroring
 from app.settings import load_settings

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd.keeping import MirrorKeeper
+from app.containerd.mirrors.watcher import MirrorKeeper
 from app.settings import Settings, load_settings
 from tests.containerd.kubelet import pull_image
 from tests.containerd.oci import OciImage, build_image

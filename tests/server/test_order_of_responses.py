@@ -23,8 +23,8 @@ from app.observability.request import RequestLog
 from app.observability.transfers import Transfers
 from app.reading.library import Found
 from app.reading.reader import Reading
-from app.routes.sending import FoundContent
-from app.routes.shortcut import Shortcut
+from app.routes.responses.sending import FoundContent
+from app.routes.responses.shortcut import Shortcut
 from app.server.listener import Listener
 from tests.content.core import CHUNK, Conduct, FakeSource, Heart, heart, pattern
 from tests.server.serving import for_clients

@@ -5,7 +5,7 @@ from starlette.responses import PlainTextResponse
 
 from app.server.messages import CLIENT_NAMES
 from app.server.rejections import LOG_SECONDS, REASONS_MAX, Rejections, names_in
-from app.swarm.members_only import MembersOnly
+from app.swarm.server.members_only import MembersOnly
 
 
 class Clock:

@@ -18,9 +18,9 @@ from app.observability.request import RequestLog
 from app.observability.transfers import Transfers
 from app.reading.library import Found
 from app.reading.reader import Reader
-from app.routes import shortcut
-from app.routes.sending import FoundContent
-from app.routes.shortcut import Shortcut
+from app.routes.responses import shortcut
+from app.routes.responses.sending import FoundContent
+from app.routes.responses.shortcut import Shortcut
 from app.server.messages import SLICE, BodyBrokenOff
 
 SIZE = 1000

@@ -17,13 +17,14 @@ from app.content.byte_range import ByteRange
 from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
-from app.swarm import peer_client, protocol
-from app.swarm.connections import CONNECT_SECONDS, HANDSHAKE_SECONDS, NotThere
-from app.swarm.knowledge import Knowledge
-from app.swarm.peer_client import PeerClient
-from app.swarm.peers import PeerOffer, Peers
-from app.swarm.race import BufferSink, ChunkRequest, Lane
-from app.swarm.ranking import Conduct
+from app.swarm import protocol
+from app.swarm.client import peer_client
+from app.swarm.client.connections import CONNECT_SECONDS, HANDSHAKE_SECONDS, NotThere
+from app.swarm.client.peer_client import PeerClient
+from app.swarm.client.peers import PeerOffer, Peers
+from app.swarm.client.race import BufferSink, ChunkRequest, Lane
+from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.ranking import Conduct
 from peerd_gossip import Member
 from peerd_gossip.member import join_address, split_address
 from tests.support.certificates import written

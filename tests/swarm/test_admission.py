@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.swarm.admission import ALTERNATES_MAX, Admission
+from app.swarm.policy.admission import ALTERNATES_MAX, Admission
 from tests.swarm.members import Clock
 
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from app.swarm.asking import PATIENCE_SECONDS, Answer, Ask, AskUpstream, Postpone, Question, Role
-from app.swarm.home import Roster, chunk_hash, homes, roster_of
+from app.swarm.policy.home import Roster, chunk_hash, homes, roster_of
+from app.swarm.policy.source_selection import PATIENCE_SECONDS, Answer, Ask, AskUpstream, Postpone, Question, Role
 from peerd_gossip import Member
 from tests.swarm.members import members
 

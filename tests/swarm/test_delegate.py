@@ -21,10 +21,10 @@ from app.reading.library import Library
 from app.reading.manifests import FoundManifest
 from app.reading.manifests import Manifests as RealManifests
 from app.swarm import delegate
-from app.swarm.asking import Answer
+from app.swarm.client.peer_client import Declined, NodeStatus, PeerClient
 from app.swarm.delegate import NameDelegate, NameRoutes
-from app.swarm.home import Rendezvous, Roster, chunk_hash
-from app.swarm.peer_client import Declined, NodeStatus, PeerClient
+from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
+from app.swarm.policy.source_selection import Answer
 from peerd_gossip import Member
 
 TAG = ManifestInRegistry("reg.test", "team/app", "v1")

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from app.swarm.hedging import (
+from app.swarm.policy.hedging import (
     ANSWER_SECONDS,
     LOOK_SECONDS,
     LOOK_SECONDS_MAX,

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.swarm.home import Rendezvous, chunk_hash, homes, next_home, roster_of
+from app.swarm.policy.home import Rendezvous, chunk_hash, homes, next_home, roster_of
 from tests.swarm.members import members
 
 CHUNKS = [chunk_hash("sha256:x", chunk) for chunk in range(500)]

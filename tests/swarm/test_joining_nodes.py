@@ -15,13 +15,13 @@ from app.content.source import Content, Offer, Sink, SourceKind, Stat, Want
 from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm import swarm as swarm_module
-from app.swarm.knowledge import Knowledge
-from app.swarm.leases import Leases
-from app.swarm.peer_client import PeerClient
-from app.swarm.peers import Peers
-from app.swarm.ranking import Conduct
+from app.swarm.client.peer_client import PeerClient
+from app.swarm.client.peers import Peers
+from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.leases import Leases
+from app.swarm.policy.ranking import Conduct
+from app.swarm.policy.window import AT_ONCE_FIRST
 from app.swarm.swarm import Swarm, _ClusterView
-from app.swarm.window import AT_ONCE_FIRST
 from peerd_gossip import Member, MemberState
 from tests.swarm.members import Clock, members
 

@@ -1,6 +1,6 @@
 """Tests of `leases`: the first asker gets the lease for a chunk, and all others are referred to it."""
 
-from app.swarm.leases import LEASES_MAX, Granted, HeldBy, Leases
+from app.swarm.policy.leases import LEASES_MAX, Granted, HeldBy, Leases
 
 
 def test_the_first_asker_gets_the_lease_and_others_are_referred_to_it() -> None:

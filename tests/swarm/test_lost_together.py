@@ -9,11 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm import protocol
-from app.swarm.asking import COMING_SECONDS
-from app.swarm.hedging import ANSWER_SECONDS
-from app.swarm.knowledge import Knowledge
-from app.swarm.peers import ASKED_MAX, Peers
-from app.swarm.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Conduct
+from app.swarm.client.peers import ASKED_MAX, Peers
+from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.hedging import ANSWER_SECONDS
+from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Conduct
+from app.swarm.policy.source_selection import COMING_SECONDS
 from peerd_gossip import Member
 from tests.swarm.members import Clock, Gossip, members
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from starlette.responses import PlainTextResponse
 
-from app.swarm.members_only import MembersOnly
+from app.swarm.server.members_only import MembersOnly
 
 
 @pytest.mark.parametrize(

@@ -13,9 +13,9 @@ from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
 from app.swarm import protocol
-from app.swarm.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
-from app.swarm.leases import Leases
-from app.swarm.peer_listener import PeerListener
+from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
+from app.swarm.policy.leases import Leases
+from app.swarm.server.peer_listener import PeerListener
 from tests.content.core import Clock, FakeSource, Heart, heart, pattern
 
 CHUNK = 4096
@@ -24,7 +24,7 @@ CHUNK = 4096
 
 @pytest.fixture(autouse=True)
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.swarm.peer_listener.RUN_CHECK_SECONDS", 20.0)
+    monkeypatch.setattr("app.swarm.server.peer_listener.RUN_CHECK_SECONDS", 20.0)
 
 
 def listener_of(it: Heart, admission: Admission | None = None) -> PeerListener:

@@ -14,7 +14,7 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.source import Abandoned
 from app.errors import SourceLied, SourceUnavailable
-from app.swarm.race import ChunkRequest, Lane, Race
+from app.swarm.client.race import ChunkRequest, Lane, Race
 from tests.swarm.members import member
 
 DATA = bytes(range(256)) * 4

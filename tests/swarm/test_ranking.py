@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from app.swarm.ranking import (
+from app.swarm.policy.ranking import (
     DENIAL_SECONDS,
     FAILURE_SECONDS,
     FAILURE_SECONDS_MAX,

@@ -8,8 +8,8 @@ import pytest
 from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.swarm.home import roster_of
-from app.swarm.peer_client import PeerClient
+from app.swarm.client.peer_client import PeerClient
+from app.swarm.policy.home import roster_of
 from app.swarm.replaced import ReplacedNotifier
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import Gossip, members

@@ -11,9 +11,9 @@ from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
 from app.fetching.limit import Limit, OwnSchedule
 from app.swarm import protocol
-from app.swarm.asking import Answer
-from app.swarm.home import Rendezvous, Roster
-from app.swarm.peer_client import Declined, NodeStatus
+from app.swarm.client.peer_client import Declined, NodeStatus
+from app.swarm.policy.home import Rendezvous, Roster
+from app.swarm.policy.source_selection import Answer
 from app.swarm.shared_schedule import KEY, SharedSchedule, schedule_route
 from peerd_gossip import Member
 from tests.content.test_limit import MIB, now, receive_many

@@ -10,8 +10,8 @@ from starlette.requests import Request
 
 from app.content.digest import Digest
 from app.swarm import protocol
+from app.swarm.client.peer_client import QUESTION_SECONDS
 from app.swarm.delegate import ASK_AGAIN_SECONDS, _answering
-from app.swarm.peer_client import QUESTION_SECONDS
 from tests.conftest import Cluster
 from tests.support.origin import Origin, file
 from tests.support.virtual_time import in_virtual_time

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from app.content.source import Want
-from app.swarm.turns import Turns
+from app.swarm.upstream_queue import Turns
 
 
 class Fetches:

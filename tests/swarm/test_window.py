@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.swarm.window import AT_ONCE_FIRST, AT_ONCE_MAX, IDLE_SECONDS, TOGETHER, Window
+from app.swarm.policy.window import AT_ONCE_FIRST, AT_ONCE_MAX, IDLE_SECONDS, TOGETHER, Window
 
 
 def room(window: Window, others: int = 0) -> int:

@@ -9,7 +9,7 @@ from app.content.location import FileAtUrl, Location
 from app.content.source import Abandoned, Content, Stat
 from app.content.validator import Validator
 from app.upstream.config import UpstreamConfig
-from app.upstream.patience import Patience
+from app.upstream.retry.backoff import Patience
 from app.upstream.source import UpstreamSource
 
 LOOPBACK = UpstreamConfig(allow=("127.0.0.1:*",))

@@ -2,7 +2,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from app.upstream.addresses import is_allowed_by_name, is_private, is_public
+from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from app.errors import PeerdError, UpstreamUnavailable
 from app.upstream.api_root import api_roots
 from app.upstream.config import UpstreamConfig
-from app.upstream.url import UpstreamUrl
+from app.upstream.policy.url import UpstreamUrl
 from tests.upstream.conversation import Asked, Script, Wire, response, upstream
 from tests.upstream.reading import VirtualTime, content, fetch
 from tests.upstream.registry import BLOB, MANIFEST, Registry, TokenServer, blob, manifest

@@ -2,7 +2,7 @@ import time
 
 import pytest
 
-from app.upstream.challenge import Challenge, challenges
+from app.upstream.auth.challenge import Challenge, challenges
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,8 @@ import pytest
 from app.content.byte_range import ByteRange
 from app.errors import SourceUnavailable, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
-from app.upstream.proxies import Proxies
-from app.upstream.url import Address
+from app.upstream.policy.proxies import Proxies
+from app.upstream.policy.url import Address
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Serve, Wire, listening, part, response, upstream
 from tests.upstream.reading import BytesSink, content, etag, fetch, file

@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from app.upstream.connection_limits import ConnectionLimits
-from app.upstream.exchange import Answer
+from app.upstream.policy.url import Origin
 from app.upstream.source import UpstreamSource
-from app.upstream.url import Origin
+from app.upstream.transport.connection_limits import ConnectionLimits
+from app.upstream.transport.exchange import Answer
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from app.upstream import credential_helpers
-from app.upstream.credential_helpers import CACHE_SECONDS, CredentialHelpers
-from app.upstream.credentials import Credential, CredentialFile
+from app.upstream.auth import credential_helpers
+from app.upstream.auth.credential_helpers import CACHE_SECONDS, CredentialHelpers
+from app.upstream.auth.credentials import Credential, CredentialFile
 from tests.upstream.reading import VirtualTime
 
 InstallHelper = Callable[..., Path]

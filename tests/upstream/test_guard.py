@@ -5,9 +5,9 @@ from ipaddress import ip_address
 import pytest
 
 from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
-from app.upstream.guard import Guard, HostPattern, HostRule, Policy, resolve
-from app.upstream.proxies import Proxies, Proxy
-from app.upstream.url import Address, UpstreamUrl
+from app.upstream.policy.guard import Guard, HostPattern, HostRule, Policy, resolve
+from app.upstream.policy.proxies import Proxies, Proxy
+from app.upstream.policy.url import Address, UpstreamUrl
 
 
 def patterns(*texts: str) -> tuple[HostPattern, ...]:

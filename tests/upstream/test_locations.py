@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from app.content.location import FileAtUrl
-from app.upstream import locations
-from app.upstream.exchange import Answer, Hop
-from app.upstream.locations import Locations
-from app.upstream.url import UpstreamUrl
+from app.upstream import redirects as locations
+from app.upstream.policy.url import UpstreamUrl
+from app.upstream.redirects import Locations
+from app.upstream.transport.exchange import Answer, Hop
 from tests.upstream.reading import VirtualTime
 
 FILE = FileAtUrl("http://store.test/x", authorization="Bearer OWN")

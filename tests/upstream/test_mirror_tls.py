@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from app.configured import opened_upstream
-from app.containerd.registry_tls import registry_tls
+from app.containerd.mirrors.registry_tls import registry_tls
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
 from app.settings import load_settings
 from app.settings.registry_tls import RegistryTls
-from app.upstream import trust
 from app.upstream.config import UpstreamConfig
+from app.upstream.policy import trust
+from app.upstream.policy.url import Origin, RegistryAt
 from app.upstream.source import UpstreamSource
-from app.upstream.url import Origin, RegistryAt
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import listening, response, upstream
 from tests.upstream.reading import VirtualTime, content, fetch

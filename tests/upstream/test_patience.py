@@ -5,8 +5,8 @@ from email.utils import format_datetime
 import pytest
 
 from app.errors import UpstreamUnavailable
-from app.upstream.exchange import Answer
 from app.upstream.source import UpstreamSource
+from app.upstream.transport.exchange import Answer
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
 

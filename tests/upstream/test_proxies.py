@@ -1,7 +1,7 @@
 import pytest
 
-from app.upstream.proxies import Proxies, Proxy
-from app.upstream.url import Origin, UpstreamUrl
+from app.upstream.policy.proxies import Proxies, Proxy
+from app.upstream.policy.url import Origin, UpstreamUrl
 
 PROXY = Proxy(Origin("http", "proxy.example", 3128))
 

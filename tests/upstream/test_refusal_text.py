@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.upstream.exchange import Answer, failure
+from app.upstream.transport.exchange import Answer, failure
 
 TOKEN = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJzdWIiOiJtZSJ9"
 

@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from app.upstream.remembered import Remembered
+from app.upstream.ttl_cache import Remembered
 
 
 async def test_put_get_forget() -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from app.content.location import BlobInRegistry
 from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.config import UpstreamConfig
-from app.upstream.credentials import Credential, CredentialFile
 from app.upstream.source import UpstreamSource
 from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import Asked, Wire, response, upstream

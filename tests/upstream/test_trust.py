@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from app.upstream.config import UpstreamConfig
-from app.upstream.trust import Trust
+from app.upstream.policy.trust import Trust
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, part, upstream
 from tests.upstream.reading import file

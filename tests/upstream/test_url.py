@@ -1,7 +1,7 @@
 import pytest
 
 from app.errors import BadRequest, UpstreamForbidden
-from app.upstream.url import URL_LENGTH_MAX, Origin, UpstreamUrl
+from app.upstream.policy.url import URL_LENGTH_MAX, Origin, UpstreamUrl
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,7 @@ import click
 
 from app.cli.help import ExampleCommand
 from app.cli.settings_options import settings_options
-from app.containerd.hosts_dir import HostsDir
-from app.containerd.mirrors import Done, former_folders, install_mirrors, mirror_folder, restore_mirrors
+from app.containerd.mirrors import Done, HostsDir, former_folders, install_mirrors, mirror_folder, restore_mirrors
 from app.doctor import Verdict
 from app.doctor.mirroring import check_config, examine_mirroring
 from app.doctor.observe_mirroring import observe_config, observe_containerd, observe_mirroring

@@ -13,9 +13,8 @@ import pytest
 
 from peerd_gossip import Gossip, GossipConfig, Member, MemberState, StaticMembership, key_hash
 from peerd_gossip.errors import MessageRefused
-from peerd_gossip.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
 from peerd_gossip.membership.static import StaticTiming
-from peerd_gossip.messages import (
+from peerd_gossip.replication.messages import (
     BUCKETS,
     Answer,
     Delta,
@@ -31,7 +30,8 @@ from peerd_gossip.messages import (
     encode_frame,
     encode_greeting,
 )
-from peerd_gossip.store import image_of
+from peerd_gossip.replication.store import image_of
+from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
 
 Until = Callable[..., Awaitable[None]]
 MUTANTS = 10_000

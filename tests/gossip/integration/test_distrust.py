@@ -13,9 +13,9 @@ import pytest
 
 from app.cli.authority import Credentials, issue, new_authority
 from peerd_gossip import Member, PeerUnavailable, TlsFiles
-from peerd_gossip.distrust import REFUSED_S, REPEAT_S, WARNINGS_MAX, Distrust
-from peerd_gossip.grpc_transport import GrpcTransport
-from peerd_gossip.messages import Digest
+from peerd_gossip.replication.messages import Digest
+from peerd_gossip.transport.grpc_transport import GrpcTransport
+from peerd_gossip.transport.tls_errors import REFUSED_S, REPEAT_S, WARNINGS_MAX, Distrust
 from tests.gossip.integration.test_transport import RecordingHandler
 
 NOW = dt.datetime.now(dt.UTC)

@@ -9,7 +9,7 @@ import pytest
 
 from peerd_gossip import PeerUnavailable
 from peerd_gossip.member import join_address
-from peerd_gossip.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNED_MAX, Outages
+from peerd_gossip.transport.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNED_MAX, Outages
 from tests.gossip.integration.test_transport import running_transport
 from tests.support.ports import free_port
 from tests.swarm.members import Clock

@@ -26,9 +26,9 @@ from peerd_gossip import (
     TlsFiles,
     key_hash,
 )
-from peerd_gossip.grpc_transport import GrpcTransport
 from peerd_gossip.membership.static import StaticTiming
-from peerd_gossip.messages import Digest
+from peerd_gossip.replication.messages import Digest
+from peerd_gossip.transport.grpc_transport import GrpcTransport
 from tests.gossip.integration.test_transport import RecordingHandler
 
 INCARNATIONS = itertools.count(1_700_000_000_000)

@@ -11,10 +11,20 @@ import grpc.aio
 import pytest
 
 from peerd_gossip.errors import PeerUnavailable
-from peerd_gossip.grpc_transport import SERVICE, GrpcTransport
-from peerd_gossip.link import QUEUE_BYTES_MAX
 from peerd_gossip.member import Member, MemberId, MemberState
-from peerd_gossip.messages import Answer, Delta, Digest, Greeting, Hello, Message, Roster, Stamp, encode_frame
+from peerd_gossip.replication.messages import (
+    Answer,
+    Delta,
+    Digest,
+    Greeting,
+    Hello,
+    Message,
+    Roster,
+    Stamp,
+    encode_frame,
+)
+from peerd_gossip.transport.grpc_transport import SERVICE, GrpcTransport
+from peerd_gossip.transport.link import QUEUE_BYTES_MAX
 
 Until = Callable[..., Awaitable[None]]
 LARGE = Answer(

@@ -8,9 +8,9 @@ import hypothesis.strategies as st
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from peerd_gossip._rows import FRESH_MAX, RowTable
-from peerd_gossip.bloom import Bloom, probes
-from peerd_gossip.index import Index
+from peerd_gossip.filters.bloom import Bloom, probes
+from peerd_gossip.filters.index import Index
+from peerd_gossip.filters.rows import FRESH_MAX, RowTable
 from peerd_gossip.member import MemberId
 from tests.gossip.filters import may_hold
 

@@ -10,11 +10,11 @@ import hypothesis.strategies as st
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from peerd_gossip.index import Index
+from peerd_gossip.filters.index import Index
 from peerd_gossip.member import MemberId
-from peerd_gossip.messages import Message, decode_frame, encode_frame
-from peerd_gossip.replication import Replica
-from peerd_gossip.store import FilterStore
+from peerd_gossip.replication.messages import Message, decode_frame, encode_frame
+from peerd_gossip.replication.replicator import Replica
+from peerd_gossip.replication.store import FilterStore
 
 REPLICAS = 4
 _RNG = random.Random(11)

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from peerd_gossip.bloom import PROBES, SIZE_LOG2_MAX, Bloom, capacity, key_hash, probes, size_log2_for
+from peerd_gossip.filters.bloom import PROBES, SIZE_LOG2_MAX, Bloom, capacity, key_hash, probes, size_log2_for
 from tests.gossip.filters import may_hold
 
 

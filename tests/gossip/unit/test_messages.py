@@ -9,10 +9,10 @@ from collections import Counter
 import pytest
 
 from peerd_gossip._pb import gossip_pb2 as pb
-from peerd_gossip.bloom import key_hash
 from peerd_gossip.errors import MessageRefused
+from peerd_gossip.filters.bloom import key_hash
 from peerd_gossip.member import Member, MemberId, MemberState
-from peerd_gossip.messages import (
+from peerd_gossip.replication.messages import (
     BUCKETS,
     DELTA_KEYS_MAX,
     EPOCH_MAX,
@@ -38,7 +38,7 @@ from peerd_gossip.messages import (
     encode_greeting,
     encode_roster,
 )
-from peerd_gossip.store import image_of
+from peerd_gossip.replication.store import image_of
 
 ME = Member("me", 1_700_000_000_000, "127.0.0.1:5001", "127.0.0.1:5002", "zone-1", "1.0")
 STAMPS = tuple(Stamp(MemberId(random.Random(i).getrandbits(64)), i + 1, i * i) for i in range(20))

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from peerd_gossip.bloom import capacity
+from peerd_gossip.filters.bloom import capacity
 from peerd_gossip.member import MemberId
-from peerd_gossip.messages import DELTA_KEYS_MAX, Delta, FilterImage, Stamp
-from peerd_gossip.publisher import KEYS_MAX, Publisher
+from peerd_gossip.replication.messages import DELTA_KEYS_MAX, Delta, FilterImage, Stamp
+from peerd_gossip.replication.publisher import KEYS_MAX, Publisher
 
 ME = MemberId(7)
 

@@ -6,13 +6,13 @@ import random
 
 import pytest
 
-from peerd_gossip import store
-from peerd_gossip.bloom import Bloom
-from peerd_gossip.events import Departed, FilterLearned, FilterRefused
-from peerd_gossip.index import Index
+from peerd_gossip.filters.bloom import Bloom
+from peerd_gossip.filters.index import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId
-from peerd_gossip.messages import (
+from peerd_gossip.replication import store
+from peerd_gossip.replication.events import Departed, FilterLearned, FilterRefused
+from peerd_gossip.replication.messages import (
     BUCKETS,
     EPOCH_MAX,
     Answer,
@@ -25,8 +25,8 @@ from peerd_gossip.messages import (
     Versions,
     Want,
 )
-from peerd_gossip.replication import Replica
-from peerd_gossip.store import FilterStore, image_of
+from peerd_gossip.replication.replicator import Replica
+from peerd_gossip.replication.store import FilterStore, image_of
 
 ME, A, B, C = (MemberId(i) for i in (1, 2, 3, 4))
 KEY = 0x0123456789ABCDEF

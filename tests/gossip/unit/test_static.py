@@ -16,7 +16,7 @@ import pytest
 from peerd_gossip.errors import PeerUnavailable
 from peerd_gossip.member import Member, MemberState
 from peerd_gossip.membership.static import StaticMembership
-from peerd_gossip.messages import Roster
+from peerd_gossip.replication.messages import Roster
 from tests.support.virtual_time import in_virtual_time
 
 ME = Member("me", 1, "10.0.0.1:5001", "10.0.0.1:5002")

@@ -1,0 +1,278 @@
+"""Reads the settings for mirror files from containerd's own `config.toml`. Never writes it.
+
+The section of the CRI plugin, which pulls for the kubelet, depends on the file's `version` and on the release of
+containerd:
+
+    containerd   version                section                              in several files
+    1.x          1, or none             plugins.cri                          the last one replaces the others
+    1.x          2 and higher           plugins."io.containerd.grpc.v1.cri"  the last one replaces the others
+    2.x          1, 2                   the same two, with either version    merged key by key
+    2.x          3 and higher           plugins."io.containerd.cri.v1.images"  merged key by key
+
+2.x moves settings from older sections to newer ones, up to its own format: version 3, and 4 from 2.3 on. containerd
+reports no error for a section that it ignores, so peerd does (`LoadConfig`, `mergeConfig` and the plugins'
+`ConfigMigration`; tested against `containerd config dump`).
+"""
+
+import codecs
+import os
+import tomllib
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from app.containerd.config.version import Release
+from app.errors import PeerdError
+
+_OLDEST, _OLDER, _NEWEST = "cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
+_PLUGINS = (_OLDEST, _OLDER, _NEWEST)
+# Settings that containerd 2 moves from the older section of the CRI plugin, and from `containerd` in it
+# (`migrateConfig`).
+_MOVED_SETTINGS = ("registry", "max_concurrent_downloads", "image_pull_with_sync_fs")
+_MOVED_UP = ("disable_snapshot_annotations", "discard_unpacked_layers")
+_BYTE_ORDER_MARK = "\ufeff"
+# containerd itself has no limit, but reads each file only once.
+_FILES_MAX = 100
+
+USUAL_MIRROR_FOLDER = Path("/etc/containerd/certs.d")
+"""As in containerd's documentation and in all installers."""
+
+DEFAULT_MIRROR_FOLDERS = (USUAL_MIRROR_FOLDER, Path("/etc/docker/certs.d"))
+"""The default of `config_path` from containerd 2.2 on. EKS and Bottlerocket set the same."""
+
+_HAS_TRANSFERS = Release(2, 1)
+_HAS_DEFAULT_FOLDERS = Release(2, 2)
+_HAS_VERSION_4 = Release(2, 3)
+# From these releases on, a relative pattern starts at the folder of the file that contains it.
+_FIXED_IN_1_6, _FIXED_IN_1_7 = Release(1, 6, 30), Release(1, 7, 16)
+
+
+class ConfigUnreadable(PeerdError):
+    """The file, or one that it imports, is missing or invalid; containerd could not start with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerdConfig:
+    """The settings that matter for mirrors.
+
+    Attributes:
+        version: of the file's format.
+        config_path: folders of mirror files; empty if containerd reads none.
+        mirrors: registries whose mirrors are in `config.toml` itself, which is deprecated.
+        tls: registries whose certificates are there, too (`registry.configs.….tls`), if this keeps containerd from
+            reading mirror files.
+        ignored: headers of sections that configure registries, but that this containerd ignores.
+        drop_ins: the folder from which the file imports all `*.toml`, if they are merged key by key.
+        is_joined: whether containerd treats several folders in `config_path` as a single one (`joined_path`).
+    """
+
+    version: int = 1
+    config_path: tuple[Path, ...] = ()
+    mirrors: tuple[str, ...] = ()
+    tls: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+    drop_ins: Path | None = None
+    is_joined: bool = False
+
+
+def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
+    """Read the file and everything that it imports, as the release `running` does. Raises ConfigUnreadable.
+
+    If the release is unknown, files of version 3 or higher are read as by containerd 2.x, others as by 1.x.
+    """
+    has_defaults = running is not None and running >= _HAS_DEFAULT_FOLDERS
+    documents = [] if has_defaults and is_missing(path) else list(_documents(path, running))
+    version = _version(documents[0]) if documents else 3
+    is_modern = running.major >= 2 if running else version >= 3
+    name, images = _pull_settings_2(documents, running) if is_modern else _pull_settings_1(path, documents)
+    registry = _table(images, "registry")
+    text = registry.get("config_path", "")
+    # containerd runs in / as a service.
+    folders = tuple(Path("/", part) for part in text.split(":") if part) if isinstance(text, str) else ()
+    mirrors = tuple(_table(registry, "mirrors"))
+    if has_defaults and not folders and not mirrors:
+        folders = DEFAULT_MIRROR_FOLDERS
+    configs = _table(registry, "configs")
+    tls = tuple(host for host in configs if _table(_table(configs, host), "tls"))
+    return ContainerdConfig(
+        version=version,
+        config_path=folders,
+        mirrors=mirrors,
+        tls=() if is_modern and folders else tls,
+        ignored=() if registry else tuple(_sections(documents, other_than=name)),
+        drop_ins=_drop_ins(path, documents) if is_modern else None,
+        is_joined=len(folders) > 1
+        and running is not None
+        and running >= _HAS_TRANSFERS
+        and not _pulls_without_transfer_service(images),
+    )
+
+
+def is_missing(path: Path) -> bool:
+    """Whether there is no such file. One in a folder that this process cannot open may exist."""
+    try:
+        return not path.exists()
+    except PermissionError:
+        return False
+
+
+def plugin_section(version: int, running: Release | None = None) -> str:
+    """The header of the section for `config_path` in a file of this version."""
+    if version >= 3 and (running is None or running.major >= 2):
+        return _header(_NEWEST)
+    return _header(_OLDER if version >= 2 else _OLDEST)
+
+
+def _header(plugin: str) -> str:
+    return f"[plugins.{plugin}.registry]" if plugin == _OLDEST else f'[plugins."{plugin}".registry]'
+
+
+def _pull_settings_1(path: Path, documents: list[dict[str, Any]]) -> tuple[str, dict[str, Any]]:
+    """Name and settings of the plugin that configures pulls in containerd 1.x."""
+    version = 1
+    plugins: dict[str, Any] = {}
+    for document in documents:
+        version = _version(document, version)
+        plugins |= _table(document, "plugins")
+    if version >= 2 and (short := [name for name in plugins if "." not in name]):
+        raise ConfigUnreadable(
+            f"{path} cannot be read by containerd 1.x: [plugins.{short[0]}] belongs to version 1 of its format, and the file has version {version}"
+        )
+    name = _OLDEST if version < 2 else _OLDER
+    return name, _table(plugins, name)
+
+
+def _pull_settings_2(documents: list[dict[str, Any]], running: Release | None) -> tuple[str, dict[str, Any]]:
+    """The same for containerd 2.x.
+
+    Up to 2.2 it merges the files first, and uses the last version that any of them names for all.
+    """
+    if running is not None and running < _HAS_VERSION_4:
+        version = 1
+        for document in documents:
+            version = _version(document, version)
+        plugins = _migrated(_merged(_table(document, "plugins") for document in documents), version, 3)
+    else:
+        plugins = _merged(_migrated(_table(document, "plugins"), _version(document), 4) for document in documents)
+    return _NEWEST, _table(plugins, _NEWEST)
+
+
+def _migrated(plugins: dict[str, Any], version: int, target_version: int) -> dict[str, Any]:
+    """The plugins' settings, with those of the CRI plugin moved to where the format `target_version` has them."""
+    migrated = dict(plugins)
+    if version < 2 and _OLDEST in migrated:
+        migrated[_OLDER] = migrated.pop(_OLDEST)
+    if version < target_version:
+        older = _table(migrated, _OLDER)
+        images = {key: older[key] for key in _MOVED_SETTINGS if key in older}
+        images |= {key: value for key, value in _table(older, "containerd").items() if key in _MOVED_UP}
+        if images:
+            migrated[_NEWEST] = _table(migrated, _NEWEST) | images
+    return migrated
+
+
+def _merged(tables: Iterable[dict[str, Any]]) -> dict[str, Any]:
+    """Merge tables key by key. The last table with a key wins."""
+    merged: dict[str, Any] = {}
+    for table in tables:
+        for key, value in table.items():
+            previous = merged.get(key)
+            if isinstance(value, dict) and isinstance(previous, dict):
+                merged[key] = _merged([previous, value])
+            else:
+                merged[key] = value
+    return merged
+
+
+def _drop_ins(path: Path, documents: list[dict[str, Any]]) -> Path | None:
+    imports = documents[0].get("imports") if documents else None
+    patterns = [Path(one) for one in imports if isinstance(one, str)] if isinstance(imports, list) else []
+    return next((path.absolute().parent / one.parent for one in patterns if one.name == "*.toml"), None)
+
+
+def _pulls_without_transfer_service(images: dict[str, Any]) -> bool:
+    """Whether a setting makes the CRI plugin pull without the transfer service (`CheckLocalImagePullConfigs`)."""
+    return (
+        any(images.get(name) for name in ("use_local_image_pull", "discard_unpacked_layers", "image_pull_with_sync_fs"))
+        or images.get("disable_snapshot_annotations") is False
+        or images.get("max_concurrent_downloads", 3) != 3
+        or any(_table(_table(images, "registry"), name) for name in ("configs", "auths", "mirrors"))
+    )
+
+
+def _sections(documents: Iterable[dict[str, Any]], *, other_than: str) -> Iterator[str]:
+    """Headers of all sections that configure registries, except `other_than`."""
+    for name in _PLUGINS:
+        if name != other_than and any(_table(_table(_table(one, "plugins"), name), "registry") for one in documents):
+            yield _header(name)
+
+
+def _documents(path: Path, running: Release | None) -> Iterator[dict[str, Any]]:
+    """The file and its imports, in containerd's order: later ones take precedence."""
+    pending, seen = [path.absolute()], set[Path]()
+    while pending:
+        file = pending.pop(0)
+        if file in seen:
+            continue
+        seen.add(file)
+        if len(seen) > _FILES_MAX:
+            raise ConfigUnreadable(f"{path} imports more than {_FILES_MAX} files")
+        document = _load(file, running)
+        yield document
+        imports = document.get("imports", [])
+        for pattern in imports if isinstance(imports, list) else []:
+            pending += _imported(file, str(pattern), running)
+
+
+def _imported(file: Path, pattern: str, running: Release | None) -> list[Path]:
+    """The files that `pattern` in `file` imports. A path without an asterisk must exist.
+
+    Both are relative to `file`. But older releases start a relative pattern at containerd's working directory, which is
+    / for a service.
+    """
+    if "*" not in pattern:
+        imported = Path(os.path.normpath(file.parent.absolute() / pattern))
+        if is_missing(imported):
+            raise ConfigUnreadable(f"{file} cannot be read: it imports {imported}, which does not exist")
+        return [imported]
+    is_fixed = running is None or running >= _FIXED_IN_1_7 or _FIXED_IN_1_6 <= running < Release(1, 7)
+    folder = file.parent.absolute() if is_fixed else Path("/")
+    # Go's patterns have no `**`, match hidden files, and negate a class with `^`.
+    python_pattern = os.path.normpath(folder / pattern).replace("**", "*").replace("[^", "[!")
+    return sorted(Path("/").glob(python_pattern.lstrip("/")))
+
+
+def _load(file: Path, running: Release | None) -> dict[str, Any]:
+    # containerd 1.x accepts a byte-order mark, and a comment in a legacy encoding.
+    is_strict = running is not None and running.major >= 2
+    try:
+        data = file.read_bytes()
+        is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        text = data.decode("utf-8", "strict" if is_strict or is_utf_16 else "replace")
+        if is_strict and text.startswith(_BYTE_ORDER_MARK):
+            raise ConfigUnreadable(
+                f"{file} cannot be read: containerd 2 accepts no byte-order mark; save it as UTF-8 without one"
+            )
+        document = tomllib.loads(text.removeprefix(_BYTE_ORDER_MARK))
+    except UnicodeDecodeError as error:
+        raise ConfigUnreadable(
+            f"{file} cannot be read: it is not saved as UTF-8; save it with this encoding"
+        ) from error
+    except OSError as error:
+        raise ConfigUnreadable(f"{file} cannot be read: {error.strerror}") from error
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigUnreadable(f"{file} cannot be read: {error}") from error
+    if not isinstance(document.get("version", 0), int):
+        raise ConfigUnreadable(f"{file} cannot be read: its version must be a number, as in version = 2")
+    return document
+
+
+def _version(document: dict[str, Any], previous: int = 1) -> int:
+    """The version that a file names; without one, `previous`, the version of the files before it."""
+    return document.get("version") or previous
+
+
+def _table(table: Any, key: str) -> dict[str, Any]:
+    found = table.get(key) if isinstance(table, dict) else None
+    return found if isinstance(found, dict) else {}

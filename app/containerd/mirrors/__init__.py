@@ -1,0 +1,41 @@
+"""containerd's mirror files (`hosts.toml`): adds peerd to them, keeps it there, and restores them."""
+
+from app.containerd.mirrors.hosts_dir import HostsDir
+from app.containerd.mirrors.hosts_toml import HostsTomlRefused, node_url
+from app.containerd.mirrors.install import (
+    Done,
+    MirrorOptions,
+    former_folders,
+    install_mirrors,
+    mirror_folder,
+    mirror_url,
+    mirrored_registries,
+    restore_mirrors,
+    search_path,
+)
+from app.containerd.mirrors.joined_path import joined_path
+from app.containerd.mirrors.lookup import entry_of, unused_files
+from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.registry_tls import registry_tls
+from app.containerd.mirrors.watcher import kept_mirrors
+
+__all__ = [
+    "Done",
+    "HostsDir",
+    "HostsTomlRefused",
+    "MirrorOptions",
+    "RegistryName",
+    "entry_of",
+    "former_folders",
+    "install_mirrors",
+    "joined_path",
+    "kept_mirrors",
+    "mirror_folder",
+    "mirror_url",
+    "mirrored_registries",
+    "node_url",
+    "registry_tls",
+    "restore_mirrors",
+    "search_path",
+    "unused_files",
+]

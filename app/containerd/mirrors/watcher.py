@@ -1,0 +1,165 @@
+"""Keeps the mirror files of a running node, and installs peerd again if another program rewrites them.
+
+k3s and RKE2 delete and rewrite their files at each start, while pods continue to run. What such a program wrote becomes
+the original that `peerd hosts restore` restores.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from app.concurrency.tasks import Tasks
+from app.containerd.config import ConfigUnreadable, read_config, release_at
+from app.containerd.mirrors import hosts_toml
+from app.containerd.mirrors.hosts_dir import HostsDir
+from app.containerd.mirrors.install import Done, MirrorOptions, install_mirrors, keep_mirrors, mirror_folder, mirror_url
+from app.containerd.mirrors.managed_list import KeptList
+from app.containerd.mirrors.originals import Outcome
+from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
+
+log = logging.getLogger(__name__)
+
+_CHECK_SECONDS = 10.0
+"""A change is handled after two checks have found it, when its author has finished: within 20 seconds."""
+
+_Disk = Callable[[Callable[[], Any]], Awaitable[Any]]
+_Stamps = frozenset[tuple[Path, int, int, int]]
+
+
+@asynccontextmanager
+async def kept_mirrors(options: MirrorOptions, disk: _Disk) -> AsyncIterator[None]:
+    """Write the mirror files of `--hosts`, and keep them within this block. `disk` calls a function in a thread.
+
+    A node without `--hosts` leaves all files alone, because `peerd hosts` manages them.
+    """
+    if not options.hosts:
+        yield
+        return
+    keeper = MirrorKeeper(options)
+    for done in await disk(keeper.start):
+        if done.refusal is not None:
+            log.warning("the mirror file of %s is left as it was: %s", done.name, done.refusal)
+        elif done.outcome is not Outcome.UNCHANGED:
+            log.info("the mirror file of %s: %s", done.name, done.outcome)
+    try:
+        async with Tasks() as tasks:
+            tasks.create_task(_check(keeper, disk), name="keeping mirror files")
+            yield
+    finally:
+        await disk(keeper.close)
+
+
+async def _check(keeper: "MirrorKeeper", disk: _Disk) -> None:
+    while True:
+        await asyncio.sleep(_CHECK_SECONDS)
+        for done in await disk(keeper.check):
+            if done.refusal is not None:
+                log.warning(
+                    "another program changed the mirror file of %s, and it is left so: %s", done.name, done.refusal
+                )
+            else:
+                log.warning("another program changed the mirror file of %s: peerd is its first host again", done.name)
+
+
+class MirrorKeeper:
+    """The mirror files of `--hosts`, from a node's start to its end. All methods block."""
+
+    def __init__(self, options: MirrorOptions) -> None:
+        self._options = options
+        self._folder: HostsDir
+        self._kept: KeptList | None = None
+        self._handled_stamps: _Stamps | None = None
+        self._last_stamps: _Stamps | None = None
+
+    def start(self) -> list[Done]:
+        """Write the files."""
+        self._folder = mirror_folder(self._options)
+        done = keep_mirrors(self._options, self._folder)
+        self._write_list(RegistryName(one.name) for one in self._options.hosts)
+        return done
+
+    def check(self) -> list[Done]:
+        """Install peerd again where another program removed it and has finished. Returns what was done, if anything."""
+        if self._kept is not None and self._kept.is_replaced:
+            self.close()  # Permanently: `peerd hosts restore` can only notify the node that started last.
+        if self._kept is None or not self._kept.registries():
+            return []
+        stamps = self._stamps()
+        if stamps == self._handled_stamps:
+            return []
+        if stamps != self._last_stamps:
+            self._last_stamps = stamps
+            return []
+        before, self._folder = self._folder, self._current_folder()
+        done = install_mirrors(self._options, self._folder, only=self._is_kept)
+        is_lost = self._kept.is_deleted or self._folder.path != before.path
+        if is_lost and (remaining := self._kept.registries()):
+            self._write_list(remaining)
+        if all(one.outcome is not Outcome.INSTALLED for one in done):
+            self._handled_stamps = stamps  # Otherwise, check again: more may have changed meanwhile.
+        return [one for one in done if one.outcome not in (Outcome.UNCHANGED, Outcome.NOT_INSTALLED)]
+
+    def close(self) -> None:
+        """Leave the files as they are."""
+        kept, self._kept = self._kept, None
+        if kept is not None:
+            kept.close()
+
+    def _current_folder(self) -> HostsDir:
+        """The folder that containerd searches first. It stays the same until containerd can read its configuration."""
+        options = self._options
+        try:
+            read_config(options.containerd_config, release_at(options.containerd_socket))
+        except ConfigUnreadable:
+            return self._folder
+        return mirror_folder(options)
+
+    def _write_list(self, registries: Iterable[RegistryName]) -> None:
+        """Write the list of kept registries.
+
+        If that fails, keep none, because `peerd hosts restore` could not stop it.
+        """
+        self.close()
+        try:
+            self._kept = KeptList(self._folder.path, registries)
+        except OSError as error:
+            log.warning(
+                "mirror files in %s are not restored if another program changes them: %s", self._folder.path, error
+            )
+
+    def _is_kept(self, registry: RegistryName) -> bool:
+        """Whether to install the mirror of a registry again: not after `restore`, nor if it belongs to another node."""
+        kept = self._kept.registries() if self._kept else set()
+        if registry not in kept:
+            listed = {RegistryName(one.name) for one in self._options.hosts}
+            # Files that are only needed because of a kept `_default` are kept with it.
+            return registry not in listed and RegistryName(DEFAULT) in kept
+        folder = self._folder.folder(registry)
+        file = folder / "hosts.toml" if folder else None
+        text = file.read_bytes().decode() if file and file.exists() else ""
+        return not hosts_toml.is_installed(text) or mirror_url(self._options) in hosts_toml.hosts(text)
+
+    def _stamps(self) -> _Stamps:
+        """Everything on which mirror files depend, with the time of its last change.
+
+        This includes containerd's socket, because containerd creates a new one when it starts.
+        """
+        options = self._options
+        return frozenset(_stamped([options.containerd_config, options.containerd_socket, *self._entries()]))
+
+    def _entries(self) -> Iterator[Path]:
+        for root in (self._folder.path, *self._folder.later):
+            with suppress(OSError):
+                for entry in root.iterdir():
+                    if entry.is_dir():
+                        yield from (entry, *entry.iterdir())
+
+
+def _stamped(paths: Iterable[Path]) -> Iterator[tuple[Path, int, int, int]]:
+    for path in paths:
+        with suppress(OSError):
+            status = path.stat()
+            yield path, status.st_ino, status.st_mtime_ns, status.st_size

@@ -1,0 +1,122 @@
+"""Which content of containerd is shared, and how that changes. Pure.
+
+Taking an inventory is cheap however many images there are. It lists images and complete blobs, with one call each, and
+reads only new manifests. Manifests are content-addressed, so their references are remembered for as long as the blob
+exists.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from app.containerd.store.image import Image, ImageName, ShareRule
+from app.content.digest import Digest
+from app.content.manifest_document import BlobDescriptor
+from app.content.names import Name
+
+
+@dataclass(frozen=True, slots=True)
+class HeldBlob:
+    """A complete blob in containerd.
+
+    Attributes:
+        size: in bytes.
+        protects: the blobs that containerd's garbage collector keeps for as long as this one.
+    """
+
+    size: int
+    protects: frozenset[Digest] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class SharedBlob:
+    """A complete blob in containerd that belongs to a shared image. `size` is in bytes."""
+
+    digest: Digest
+    size: int
+    media_type: str
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """Everything that is shared at one moment.
+
+    Attributes:
+        blobs: by digest.
+        tags: digests by `registry/repository:tag`.
+        updated_at: when containerd stored each tag, in seconds since the epoch.
+        repositories: the blobs of each repository's images, by `Name.of_scope`.
+    """
+
+    blobs: Mapping[Digest, SharedBlob] = field(default_factory=dict)
+    tags: Mapping[str, Digest] = field(default_factory=dict)
+    updated_at: Mapping[str, float] = field(default_factory=dict)
+    repositories: Mapping[Name, set[Digest]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The difference between two inventories. A tag that now has another digest is only in `tags_added`."""
+
+    added: tuple[SharedBlob, ...] = ()
+    removed: tuple[Digest, ...] = ()
+    tags_added: Mapping[str, Digest] = field(default_factory=dict)
+    tags_removed: tuple[str, ...] = ()
+    repositories_added: tuple[Name, ...] = ()
+    repositories_removed: tuple[Name, ...] = ()
+
+    def __bool__(self) -> bool:
+        return self != Change()
+
+
+def difference(before: Inventory, after: Inventory) -> Change:
+    """The change from one inventory to the other."""
+    return Change(
+        added=tuple(blob for digest, blob in after.blobs.items() if before.blobs.get(digest) != blob),
+        removed=tuple(digest for digest in before.blobs if digest not in after.blobs),
+        tags_added={tag: digest for tag, digest in after.tags.items() if before.tags.get(tag) != digest},
+        tags_removed=tuple(tag for tag in before.tags if tag not in after.tags),
+        repositories_added=tuple(name for name in after.repositories if name not in before.repositories),
+        repositories_removed=tuple(name for name in before.repositories if name not in after.repositories),
+    )
+
+
+async def take_inventory(
+    images: Iterable[Image],
+    held: Mapping[Digest, HeldBlob],
+    rule: ShareRule,
+    children_of: Callable[[BlobDescriptor], Awaitable[tuple[BlobDescriptor, ...]]],
+) -> Inventory:
+    """List all available blobs of the images that `rule` allows.
+
+    Missing blobs are normal: containerd fetches only one platform of an index, and with `discard_unpacked_layers` its
+    garbage collector deletes layers. Such layers are left out even before they are deleted, so that this node's cache
+    keeps its copy. A descriptor whose size differs from that of the blob is ignored.
+
+    Args:
+        images: all images of the namespace.
+        held: all complete blobs.
+        rule: which names are shared.
+        children_of: returns what a manifest refers to.
+    """
+    blobs: dict[Digest, SharedBlob] = {}
+    tags: dict[str, Digest] = {}
+    updated_at: dict[str, float] = {}
+    repositories: dict[Name, set[Digest]] = {}
+    for image in images:
+        name = ImageName.parse(image.name)
+        if name is None or not rule.allows(image.name):
+            continue
+        found = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), set())
+        pending = [image.target]
+        while pending:
+            descriptor = pending.pop()
+            blob = held.get(descriptor.digest)
+            if blob is None or blob.size != descriptor.size or descriptor.digest in found:
+                continue
+            found.add(descriptor.digest)
+            blobs.setdefault(descriptor.digest, SharedBlob(descriptor.digest, blob.size, descriptor.media_type))
+            if descriptor.is_document:
+                pending.extend(child for child in await children_of(descriptor) if child.digest in blob.protects)
+        if name.reference is not None and image.target.digest in blobs:
+            tags[name.reference], updated_at[name.reference] = image.target.digest, image.updated_at
+    return Inventory(blobs, tags, updated_at, repositories)

@@ -1,0 +1,286 @@
+"""Adds containerd's blobs to this node's content, without a copy of their bytes.
+
+A complete blob in containerd gets an entry in the chunk cache whose file is containerd's own. Readers, the peer
+listener and the lists treat it like any other entry. It does not count for the quota, is never evicted, and is removed
+when containerd deletes the blob. The cache deletes its own copy of the blob, so that no node stores it twice.
+
+If the content folder is not readable, the bytes come through containerd's API. Chunks for other nodes are then read on
+demand and not cached. Clients of this node read through the cache.
+
+containerd verified a blob when it pulled it, but data on disks can become corrupt. So the whole blob is read once
+before its first chunk is sent. If it matches its digest, the checksums of its chunks are valid, and chunks are checked
+against these from then on. A blob that came through the cache has valid checksums already.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from app.cache.advertised import HeldListener
+from app.cache.chunk_cache import ChunkCache
+from app.cache.entry import Entry
+from app.cache.hashing import hash_of
+from app.cache.layout import GONE, PRESENT, Meta
+from app.cache.open_file import OpenFile
+from app.concurrency.tasks import Tasks
+from app.containerd.store.advertise import added_keys, removed_keys
+from app.containerd.store.content_store import ContainerdStore
+from app.containerd.store.inventory import Change, SharedBlob
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.key import ContentKey, common_name
+from app.content.manifest_document import is_document_type
+from app.content.names import Name, Resolution
+from app.content.source import Content, Offer, Sink, SourceKind, WrappedOffer
+from app.errors import BadRequest, SourceError, SourceUnavailable
+
+log = logging.getLogger(__name__)
+
+READS_MAX = 8
+"""How many reads through containerd's API may run at a time for other nodes, because each is held in memory."""
+
+
+class StoreEntry(Entry):
+    """A complete blob in containerd, read from containerd's file and never written."""
+
+    owned = False
+
+    def __init__(self, blob: SharedBlob, chunk_size: int, shared_blobs: "SharedBlobs") -> None:
+        super().__init__(_meta(blob, chunk_size), None)
+        self._digest = blob.digest
+        self._shared_blobs = shared_blobs
+        self._is_verified = False
+        self.states = bytearray([PRESENT]) * self.meta.chunks
+        self.bits = (1 << self.meta.chunks) - 1
+        self.present = self.meta.chunks
+        self.held_bytes = self.meta.size
+
+    def file(self) -> OpenFile:
+        """Containerd's file. Raises OSError."""
+        held = self._file() if self._file is not None else None
+        if held is None:
+            held = self._shared_blobs.open_file(self._digest)
+            self._hold(held)
+        return held
+
+    def is_deleted(self) -> bool:
+        """Whether containerd has deleted the file. Then all chunks are missing, and come from other sources."""
+        with suppress(OSError):
+            self.file()  # Withdraws the blob if the file was deleted.
+        return not self.present
+
+    def detach(self) -> None:
+        """Let clients that read this entry finish: with the file if it is still open, otherwise from other sources."""
+        with suppress(OSError):
+            if self._is_verified:  # Otherwise, the store would have to hash it, and does not share it any more.
+                self._kept_open = self.file()
+                return
+        self._lose_all()
+
+    def _lose_all(self) -> None:
+        if not self._is_verified:  # The checksums were not computed yet, so other sources cannot be compared with them.
+            self.states = bytearray(self.meta.chunks)
+        super()._lose_all()
+
+    def origin(self, index: int) -> SourceKind:  # noqa: ARG002 -- all of it is containerd's
+        """Always containerd, however often the bytes are read."""
+        return SourceKind.CONTAINERD
+
+    def inherit_checksums(self, cached: Entry) -> None:
+        """Take the checksums of the cache's copy, if that was verified. Then the blob need not be read for them."""
+        if cached.owned and cached.verified and cached.is_known and cached.meta.size == self.meta.size:
+            self.checksums[:] = cached.checksums
+            self._is_verified = True
+
+    async def prepare(self) -> None:
+        """Read the whole blob once. Raises SourceError if it is corrupt."""
+        if not self._is_verified:
+            self.checksums[:] = b"".join(await self._shared_blobs.verify(self._digest, self.meta.chunk_size))
+            self._is_verified = True
+
+    def drop(self, chunks: range) -> None:
+        """Stop sharing containerd's blob, because a chunk is corrupt. Its file stays as it is.
+
+        Clients that read this entry get these chunks from other sources.
+        """
+        self._shared_blobs.reject(self._digest)
+        for index in chunks:
+            self.states[index] = GONE
+        self._was_sent.update(chunks)
+
+
+class SharedBlobs:
+    """Adds containerd's blobs to this node's content, and removes them. A `Source` of chunks with their checksums.
+
+    `changed` must receive the changes of `store`.
+    """
+
+    def __init__(self, cache: ChunkCache, store: ContainerdStore, advertiser: HeldListener, *, tasks: Tasks) -> None:
+        self._cache = cache
+        self._store = store
+        self._advertiser = advertiser
+        self._tasks = tasks
+        self._verifications: dict[Digest, asyncio.Future[tuple[bytes, ...]]] = {}
+        self._read_slots = asyncio.Semaphore(READS_MAX)
+
+    @property
+    def chunk_size(self) -> int:
+        """The chunk size of the cache."""
+        return self._cache.chunk_size
+
+    def changed(self, change: Change) -> None:
+        """Apply a change of containerd's content. To be called on the event loop."""
+        self._advertiser.gone(removed_keys(change))
+        self._advertiser.held(added_keys(change))
+        for digest in change.removed:
+            self._verifications.pop(digest, None)
+            entry = self._cache.get(ContentKey.of_digest(digest))
+            if isinstance(entry, StoreEntry):
+                self._cache.forget(entry)
+        self._adopt(change.added)
+
+    def _adopt(self, blobs: Iterable[SharedBlob]) -> None:
+        for blob in blobs:
+            if self._store.open_file(blob.digest) is not None:
+                entry = StoreEntry(blob, self.chunk_size, self)
+                if (known := self._cache.get(entry.meta.key)) is not None:
+                    entry.inherit_checksums(known)
+                self._cache.adopt(entry)
+
+    def open_file(self, digest: Digest) -> OpenFile:
+        """Containerd's file of a blob. Raises OSError, and stops sharing the blob if containerd has deleted the file."""
+        file = self._store.open_file(digest)
+        if file is None:
+            self._store.withdraw_deleted(digest)
+            raise FileNotFoundError(f"containerd has no readable file of {digest} any more")
+        return file
+
+    def reject(self, digest: Digest) -> None:
+        """Stop sharing a blob that is corrupt."""
+        self._store.reject(digest)
+
+    def remembered(self, name: Name) -> Resolution | None:
+        """What a tag resolves to in containerd."""
+        return self._store.remembered(name)
+
+    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
+        """See `Source.offers`."""
+        if content.digest is not None:
+            for offer in self._store.offers(content, chunk):
+                yield _VerifiedOffer(offer, self, content.digest, chunk)
+
+    # For other nodes, if containerd's files cannot be read
+
+    def find(self, key: str) -> tuple[int, str] | None:
+        """Size and media type of a blob that containerd shares."""
+        blob = self._blob_of(key)
+        return None if blob is None else (blob.size, blob.media_type)
+
+    def hashed_bytes(self, key: str) -> int:
+        """How much of a blob was read so far to verify it. Grows until the blob's first chunk is available."""
+        blob = self._blob_of(key)
+        return 0 if blob is None else self._store.hashed_bytes(blob.digest)
+
+    async def vouched(self, key: str) -> None:
+        """Return when chunks of a blob can be lent. The first call reads the whole blob, even if it is cancelled."""
+        blob = self._blob_of(key)
+        if blob is not None:
+            with suppress(SourceError):  # `lend` reports it.
+                await self.verify(blob.digest, self.chunk_size)
+
+    async def lend(self, key: str, span: ByteRange) -> Entry | None:
+        """The chunks that cover `span` of a blob, read into memory, as an entry that claims to have all chunks.
+
+        None if containerd does not share the blob, or no longer does.
+        """
+        blob = self._blob_of(key)
+        if blob is None or span.stop > blob.size:
+            return None
+        try:
+            checksums = await self.verify(blob.digest, self.chunk_size)
+            async with self._read_slots:
+                return await self._read(blob, span.chunks(self.chunk_size), checksums)
+        except (SourceError, OSError) as error:
+            # Only for debugging, as there may be one for each chunk. The store logs the reason.
+            log.debug("%s is not sent to a peer: %s", blob.digest, error)
+            return None
+
+    async def _read(self, blob: SharedBlob, chunks: range, checksums: Sequence[bytes]) -> Entry:
+        entry = Entry(_meta(blob, self.chunk_size), None)
+        file, start = entry.file(), entry.span(chunks.start).start
+        data = await self._store.read(blob.digest, ByteRange(start, entry.span(chunks.stop - 1).stop))
+
+        def write_chunks() -> bool:
+            """Write the chunks to their positions. Returns False if one has changed since the blob was hashed."""
+            with open(file.fileno(), "wb", closefd=False) as opened:
+                opened.seek(start)
+                opened.write(data)
+            return all(hash_of(file.fileno(), entry.span(index)) == checksums[index] for index in chunks)
+
+        if not await asyncio.to_thread(write_chunks):
+            self.reject(blob.digest)
+            raise SourceUnavailable("it has changed since it was hashed")
+        for index in chunks:
+            entry.commit(index, checksums[index], self._cache.clock())
+        entry.bits = (1 << entry.meta.chunks) - 1
+        return entry
+
+    def _blob_of(self, key: str) -> SharedBlob | None:
+        """The blob that containerd shares under a key. Other sources that the key names are ignored."""
+        try:
+            return self._store.shared(Digest.parse(common_name(key)))
+        except BadRequest:
+            return None
+
+    async def verify(self, digest: Digest, chunk_size: int) -> tuple[bytes, ...]:
+        """The checksum of each chunk, once the digest of the whole blob was verified. Raises SourceError.
+
+        All callers share one reading of the blob. It continues if they stop waiting, and serves the next caller.
+        """
+        result = self._verifications.get(digest)
+        if result is None:
+            result = self._verifications[digest] = asyncio.get_running_loop().create_future()
+            self._tasks.create_task(self._verify(digest, chunk_size, result), name=f"vouch for {digest}")
+        return await asyncio.shield(result)
+
+    async def _verify(self, digest: Digest, chunk_size: int, result: "asyncio.Future[tuple[bytes, ...]]") -> None:
+        try:
+            checksums = await self._store.checksums(digest, chunk_size)
+        except BaseException as error:
+            if self._verifications.get(digest) is result:
+                del self._verifications[digest]
+            result.set_exception(error if isinstance(error, SourceError) else SourceUnavailable(str(error)))
+            result.exception()  # Callers may have stopped waiting.
+            if not isinstance(error, SourceError):
+                raise
+        else:
+            result.set_result(checksums)
+
+
+@dataclass(frozen=True, slots=True)
+class _VerifiedOffer(WrappedOffer):
+    """containerd's offer of a chunk, with the checksum that the chunk must have."""
+
+    shared_blobs: SharedBlobs
+    digest: Digest
+    chunk: int
+
+    async def fetch(self, span: ByteRange, sink: Sink) -> None:
+        checksums = await self.shared_blobs.verify(self.digest, self.shared_blobs.chunk_size)
+        sink.expect_checksum(checksums[self.chunk])
+        await self.offer.fetch(span, sink)
+
+
+def _meta(blob: SharedBlob, chunk_size: int) -> Meta:
+    return Meta(
+        ContentKey.of_digest(blob.digest),
+        blob.size,
+        chunk_size,
+        blob.digest,
+        verified=True,
+        media_type=blob.media_type,
+        kind="manifest" if is_document_type(blob.media_type) else "blob",
+        source="containerd",
+    )

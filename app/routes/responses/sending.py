@@ -1,0 +1,271 @@
+"""Sends content, or ranges of it, as an HTTP response.
+
+Owns the response's head (200, 206, multipart). A response reports success only when the first bytes are available.
+"""
+
+import asyncio
+import itertools
+import logging
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, contextmanager
+from dataclasses import dataclass
+from typing import Any, Literal, Protocol
+
+from starlette.responses import Response
+
+from app.cache.open_file import Slice
+from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
+from app.content.source import SourceKind
+from app.ending import ClientLeft
+from app.errors import PeerdError, Unobtainable
+from app.fetching.uncached import UncachedResponse
+from app.observability.request import CORRELATION_ID
+from app.observability.transfers import Transfer, Transfers
+from app.reading.library import Found, Readable
+from app.routes.responses.clients import falls_back
+from app.routes.responses.http_range import RequestedRange, resolve
+from app.routes.responses.multipart import ByteRanges
+from app.server.messages import BodyBrokenOff, Send, send_slice
+
+log = logging.getLogger(__name__)
+
+CACHE_STATUS = {
+    SourceKind.CACHE: "peerd; hit",
+    SourceKind.CONTAINERD: "peerd; fwd=miss; detail=containerd",
+    SourceKind.PEER: "peerd; fwd=miss; detail=peer",
+    SourceKind.UPSTREAM: "peerd; fwd=miss; detail=upstream",
+}
+
+
+class ContentAnswer(Response):
+    """A response whose body comes from slices of files.
+
+    `parts` are sent in order, and each is taken when the one before was sent. A part is either bytes (the text around
+    the ranges of a multipart body) or the slices of one range. `first` is the first slice of the first range, which is
+    available already. `life` is closed when the response has ended.
+    """
+
+    def __init__(
+        self,
+        status: int,
+        headers: Mapping[str, str],
+        *,
+        first: Slice | None,
+        parts: Iterable[bytes | AsyncGenerator[Slice, None]],
+        transfer: Transfer,
+        transfers: Transfers,
+        life: AsyncExitStack,
+    ) -> None:
+        super().__init__(status_code=status, headers=dict(headers))
+        if "content-length" not in headers and "Content-Length" not in headers:
+            del self.headers["content-length"]
+        self._first = first
+        self._parts = parts
+        self._transfer = transfer
+        self._transfers = transfers
+        self._life = life
+
+    async def __call__(self, _scope: Any, _receive: Any, send: Any) -> None:
+        """Send the response. Raises BodyBrokenOff if the rest of the body cannot be obtained."""
+        async with self._life:
+            try:
+                await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+                for part in self._parts:
+                    if isinstance(part, bytes):
+                        await send({"type": "http.response.body", "body": part, "more_body": True})
+                        continue
+                    async with aclosing(part) as slices:
+                        try:
+                            if self._first is not None:
+                                await self._send(self._first, send)
+                                self._first = None
+                            async for piece in slices:
+                                await self._send(piece, send)
+                        except BodyBrokenOff as error:  # The reader then checks the chunks of the slice again.
+                            await slices.athrow(error)
+                            raise
+                await send({"type": "http.response.body", "body": b"", "more_body": False})
+            except (ClientLeft, BodyBrokenOff):
+                raise
+            except (PeerdError, OSError) as error:
+                raise broken_off(self._transfer, error) from error
+
+    async def _send(self, piece: Slice, send: Send) -> None:
+        await send_slice(piece, send, lambda count: self._transfers.sent(self._transfer, piece.kind, count))
+
+
+def broken_off(transfer: Transfer, error: Exception) -> BodyBrokenOff:
+    """Log that the rest of a body cannot be obtained, and return the exception to raise."""
+    log.warning("response %s broken off after %d bytes: %s", transfer.id, transfer.done, error)
+    return BodyBrokenOff(str(error))
+
+
+async def first_slice(
+    slices: AsyncGenerator[Slice, None], progress: Callable[[], int], patience_seconds: float | None
+) -> Slice | None:
+    """Wait for the first bytes. Raises Unobtainable if there is no progress for `patience_seconds`."""
+    if patience_seconds is None:
+        return await anext(slices, None)
+    try:
+        async with asyncio.timeout(None) as limit:
+            with _Patience(limit, progress, patience_seconds).extended():
+                return await anext(slices, None)
+    except TimeoutError as error:
+        if not limit.expired():
+            raise
+        raise Unobtainable(f"no source made progress for {patience_seconds:g} s") from error
+
+
+class _Patience:
+    """Ends a time limit when there was no progress for `seconds`.
+
+    It checks immediately before it ends the limit, because received data does not always wake the event loop. This is an
+    object and not a closure: a closure that refers to itself would keep the content's file open until the garbage
+    collector runs.
+    """
+
+    def __init__(self, limit: asyncio.Timeout, progress: Callable[[], int], seconds: float) -> None:
+        self._limit = limit
+        self._progress = progress
+        self._seconds = seconds
+        self._loop = asyncio.get_running_loop()
+        self._seen = progress()
+        self._seen_at = self._loop.time()
+        self._timer: asyncio.TimerHandle | None = None
+
+    @contextmanager
+    def extended(self) -> Iterator[None]:
+        """Check for progress periodically within this block."""
+        self._look_again()
+        try:
+            yield
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+
+    def _look_again(self) -> None:
+        if self._limit.expired():  # The limit has cancelled the reader, which has not run since.
+            return
+        now, at = self._progress(), self._loop.time()
+        if now != self._seen:
+            self._seen, self._seen_at = now, at
+        elif at >= self._seen_at + self._seconds:
+            self._limit.reschedule(at)
+            return
+        self._timer = self._loop.call_later(self._seconds / 10, self._look_again)
+
+
+class Opener(Protocol):
+    """Opens content that was found."""
+
+    def reading(self, found: Found, wanted: Sequence[ByteRange]) -> AbstractAsyncContextManager[Readable]:
+        """See app.reading.library."""
+
+
+@dataclass(frozen=True, slots=True)
+class FoundContent:
+    """A blob or file that a route has found, and how to respond with it.
+
+    Attributes:
+        headers: of every response.
+        timeout_seconds: how long clients that can fall back to the registry wait without progress; None for files.
+    """
+
+    found: Found
+    headers: Mapping[str, str]
+    media_type: str
+    kind: Literal["blob", "file"]
+    library: Opener
+    transfers: Transfers
+    timeout_seconds: float | None = None
+
+    async def respond(self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any]) -> Response:
+        """Respond to the request of this ASGI scope with all of the content, or with the requested ranges.
+
+        Raises:
+            PeerdError: the first byte cannot be obtained, or no range can be satisfied; nothing was sent.
+        """
+        content = self.found.content
+        async with AsyncExitStack() as stack:
+            size, ranges = content.stat.size, None
+            if requested is not None and size is not None:
+                ranges = resolve(requested, size)
+            readable = await stack.enter_async_context(self.library.reading(self.found, ranges or []))
+            if requested is not None and isinstance(readable, UncachedResponse) and size is None:
+                # Upstream does not send the size. Read to the end to find out which bytes are requested.
+                size = await readable.measured()
+                ranges = resolve(requested, size)
+            transfer = stack.enter_context(
+                self.transfers.transfer(
+                    content.key.text,
+                    kind=self.kind,
+                    door="files" if self.kind == "file" else "mirror",
+                    total=size if ranges is None else sum(map(len, ranges)),
+                    correlation_id=scope[CORRELATION_ID],
+                )
+            )
+            return await _answer(
+                readable,
+                size=size,
+                ranges=ranges,
+                headers=dict(self.headers),
+                media_type=self.media_type,
+                patience_seconds=self.timeout_seconds if falls_back(scope["headers"]) else None,
+                transfer=transfer,
+                transfers=self.transfers,
+                life=stack,
+            )
+
+
+async def _answer(
+    readable: Readable,
+    *,
+    size: int | None,
+    ranges: Sequence[ByteRange] | None,
+    headers: dict[str, str],
+    media_type: str,
+    patience_seconds: float | None,
+    transfer: Transfer,
+    transfers: Transfers,
+    life: AsyncExitStack,
+) -> Response:
+    """Respond with 200, 206 or a multipart 206, for `ranges` of content of `size` bytes. `size` is None if unknown.
+
+    `life` holds what the response needs until its end. The response takes it over.
+
+    Raises:
+        PeerdError: the first byte cannot be obtained; nothing was sent.
+    """
+    wanted: Sequence[ByteRange | None] = _whole(size) if ranges is None else ranges
+    first: Slice | None = None
+    parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
+    if wanted:
+        slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
+        first = await first_slice(slices, readable.progress, patience_seconds)
+        parts = itertools.chain([slices], (readable.slices(part) for part in wanted[1:]))
+    if first is not None:
+        headers["Cache-Status"] = CACHE_STATUS[first.kind]
+    if ranges is not None and len(ranges) > 1 and size is not None:
+        multipart = ByteRanges(ranges, media_type, size)
+        headers["Content-Type"] = multipart.content_type
+        headers["Content-Length"] = str(multipart.content_length)
+        parts = multipart.around(parts)
+    else:
+        headers["Content-Type"] = media_type
+        if ranges is not None:
+            headers["Content-Range"] = str(ContentRange(ranges[0], size))
+            headers["Content-Length"] = str(len(ranges[0]))
+        elif size is not None:
+            headers["Content-Length"] = str(size)
+    status = 200 if ranges is None else 206
+    return ContentAnswer(
+        status, headers, first=first, parts=parts, transfer=transfer, transfers=transfers, life=life.pop_all()
+    )
+
+
+def _whole(size: int | None) -> list[ByteRange | None]:
+    if size == 0:
+        return []
+    return [None if size is None else ByteRange(0, size)]

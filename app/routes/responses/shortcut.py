@@ -1,0 +1,242 @@
+"""Responds to repeated requests without FastAPI.
+
+Clients that read a layer or a file in ranges request the same target again and again, and FastAPI's routing costs
+several times as much as sending a cached range. So a route that has found content calls `remember`, which stores how to
+respond: a *plan*. For one second, the plan covers GET requests for the same target with the same credential, and the
+ASGI middleware `in_front_of` responds to them.
+
+Requests with a condition, with several ranges or an unsatisfiable one, and HEAD always use the route. So does the first
+request after that second, and the route then stores a new plan. A response is therefore never based on a decision of
+the route that is older than one second, such as which version is current and whether the client may read it.
+"""
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Literal, NamedTuple
+
+from fastapi import Request
+from starlette.responses import Response
+
+from app.cache.entry import Entry
+from app.cache.open_file import OpenFile
+from app.ending import Ending
+from app.errors import PeerdError
+from app.observability.metrics import Metrics
+from app.observability.request import CORRELATION_ID
+from app.observability.transfers import Transfers
+from app.reading.manifests import FoundManifest
+from app.reading.reader import Reader
+from app.routes.responses.clients import LIBRARY_HEADER
+from app.routes.responses.http_range import parse_range
+from app.routes.responses.sending import CACHE_STATUS, FoundContent
+from app.server.messages import App, BodyBrokenOff, Send, send_slice
+
+PLAN_SECONDS = 1.0
+PLANS_MAX = 1024
+"""Maximum number of plans. Requests for more targets use the routes, which is fast enough then."""
+
+_RANGE = re.compile(rb"bytes=(\d{1,18})-(\d{0,18})")
+# Headers that no plan covers: they mean a condition, a body or another protocol.
+_NOT_COVERED = frozenset(
+    (
+        b"if-match",
+        b"if-none-match",
+        b"if-range",
+        b"if-modified-since",
+        b"if-unmodified-since",
+        b"content-length",
+        b"transfer-encoding",
+        b"expect",
+        b"upgrade",
+    )
+)
+# A plan covers only requests in which these headers are the same.
+_CLIENT = frozenset((b"authorization", b"oci-namespace", b"user-agent", LIBRARY_HEADER))
+_CACHE_STATUS = {kind: text.encode() for kind, text in CACHE_STATUS.items()}
+
+Headers = Sequence[tuple[bytes, bytes]]
+"""Of a request, with names in lower case."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """How to respond to requests for a target.
+
+    Attributes:
+        content: None for a manifest, which is only sent from the cache.
+        file: the content's file, which the plan keeps open.
+        headers: of every response.
+        client: those headers of the request on which the response depends.
+    """
+
+    content: FoundContent | None
+    entry: Entry
+    file: OpenFile
+    headers: list[tuple[bytes, bytes]]
+    kind: Literal["blob", "manifest", "file"]
+    client: frozenset[tuple[bytes, bytes]]
+
+
+class Shortcut:
+    """The plans of a node. A target is a path and a query, as they were sent."""
+
+    def __init__(self, reader: Reader, transfers: Transfers, metrics: Metrics) -> None:
+        self._reader = reader
+        self._transfers = transfers
+        self._metrics = metrics
+        self._plans: dict[bytes, _Plan] = {}
+
+    def remember(self, request: Request, content: FoundContent) -> None:
+        """Plan to respond with `content` to requests like this one."""
+        self._remember(request, content.found.entry, content.headers, content.media_type, content.kind, content)
+
+    def remember_manifest(self, request: Request, found: FoundManifest, headers: Mapping[str, str]) -> None:
+        """Plan to respond with `found` to requests like this one. `headers` are those of every response."""
+        if self._reader.is_settled(found.entry):
+            self._remember(request, found.entry, headers, found.media_type, "manifest")
+
+    def _remember(
+        self,
+        request: Request,
+        entry: Entry | None,
+        headers: Mapping[str, str],
+        media_type: str,
+        kind: Literal["blob", "manifest", "file"],
+        content: FoundContent | None = None,
+    ) -> None:
+        target = _target(request.scope)
+        if entry is None or (len(self._plans) >= PLANS_MAX and target not in self._plans):
+            return
+        lines = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in headers.items()]
+        lines.append((b"content-type", media_type.encode("latin-1")))
+        try:
+            file = entry.file()
+        except OSError:  # The route meets the same error, and reports it.
+            return
+        client = frozenset(pair for pair in request.scope["headers"] if pair[0] in _CLIENT)
+        plan = self._plans[target] = _Plan(content, entry, file, lines, kind, client)
+        asyncio.get_running_loop().call_later(PLAN_SECONDS, self._forget, target, plan)
+
+    def _forget(self, target: bytes, plan: _Plan) -> None:
+        if self._plans.get(target) is plan:
+            del self._plans[target]
+
+    def _find(self, target: bytes, headers: Headers) -> "tuple[_Plan, _Asked, int, int] | None":
+        """The plan for a GET request, and the first and last byte to send."""
+        plan = self._plans.get(target)
+        if plan is None or not self._reader.is_current(plan.entry):
+            return None
+        asked = _read(headers, has_ranges=plan.kind != "manifest")
+        if asked is None or asked.client != plan.client:
+            return None
+        first, last = 0, plan.entry.meta.size - 1
+        if asked.range is not None:
+            requested = _RANGE.fullmatch(asked.range)
+            if requested is None:
+                return None
+            first, last = int(requested[1]), min(int(requested[2] or last), last)
+        return None if first > last else (plan, asked, first, last)
+
+    def in_front_of(self, app: App, answer_error: Callable[[Request, PeerdError], Response]) -> App:
+        """Respond without `app` to requests that a plan covers.
+
+        `answer_error` creates the response if an error occurs before the first byte.
+        """
+
+        async def respond(scope: Any, receive: Any, send: Any) -> None:
+            planned = self._find(_target(scope), scope["headers"]) if scope["method"] == "GET" else None
+            if planned is None:
+                await app(scope, receive, send)
+                return
+            plan, asked, first, last = planned
+            began = time.perf_counter()
+            status = await self._send_cached(plan, first, last, 200 if asked.range is None else 206, scope, send)
+            if status is None:
+                response = await fetched(plan, asked, scope)
+                if response is None:
+                    await app(scope, receive, send)
+                    return
+                await response(scope, receive, send)
+                status = response.status_code
+            self._metrics.request_ended("files" if plan.kind == "file" else "oci", status, time.perf_counter() - began)
+
+        async def fetched(plan: _Plan, asked: _Asked, scope: Any) -> Response | None:
+            if plan.content is None:
+                return None
+            try:
+                requested = None if asked.range is None else parse_range(asked.range.decode("ascii"))
+                return await plan.content.respond(requested, scope)
+            except PeerdError as error:
+                self._forget(_target(scope), plan)  # The next request uses the route.
+                return answer_error(Request({**scope, "app": app}), error)
+            except OSError:  # A disk error, or too many open files. The route reports it.
+                self._forget(_target(scope), plan)
+                return None
+
+        return respond
+
+    async def _send_cached(self, plan: _Plan, first: int, last: int, status: int, scope: Any, send: Send) -> int | None:
+        """Send these bytes and return `status` if they are cached. Raises ClientLeft, BodyBrokenOff."""
+        entry, count = plan.entry, last + 1 - first
+        held = self._reader.hold(None if plan.content is None else plan.content.found.content, entry, first, last + 1)
+        if held is None:
+            return None
+        kind, is_unreadable = held.kind, False
+        headers = [*plan.headers, (b"content-length", b"%d" % count), (b"cache-status", _CACHE_STATUS[kind])]
+        if status == 206:
+            headers.append((b"content-range", b"bytes %d-%d/%d" % (first, last, entry.meta.size)))
+        transfer = self._transfers.begin(  # Not a `with` block, which would add a twentieth to the cost.
+            entry.meta.key.text,
+            kind=plan.kind,
+            door="files" if plan.kind == "file" else "mirror",
+            total=count,
+            correlation_id=scope[CORRELATION_ID],
+        )
+        ending = Ending.WHOLE
+        try:
+            await send({"type": "http.response.start", "status": status, "headers": headers})
+            await send_slice(held, send, partial(self._transfers.sent, transfer, kind))
+            await send({"type": "http.response.body"})
+        except BaseException as error:
+            ending = Ending.by(error)
+            is_unreadable = isinstance(error, BodyBrokenOff)
+            raise
+        finally:
+            self._reader.release(entry, held, is_unreadable=is_unreadable)
+            self._transfers.end(transfer, ending)
+        return status
+
+
+def _target(scope: Mapping[str, Any]) -> bytes:
+    path: bytes = scope["raw_path"]
+    query: bytes = scope["query_string"]
+    return path + b"?" + query if query else path
+
+
+class _Asked(NamedTuple):
+    """The relevant headers of a request. `client` are those that must be the same as in the plan."""
+
+    client: frozenset[tuple[bytes, bytes]]
+    range: bytes | None
+
+
+def _read(headers: Headers, *, has_ranges: bool) -> _Asked | None:
+    """Return None if no plan can cover the request."""
+    range_ = None
+    client = []
+    for pair in headers:
+        name = pair[0]
+        if name in _NOT_COVERED or (name == b"range" and range_ is not None):
+            return None
+        if name == b"range":
+            range_ = pair[1] if has_ranges else None
+        elif name in _CLIENT:
+            client.append(pair)
+    distinct = frozenset(client)
+    if len(distinct) != len(client):  # The route refuses repeated headers.
+        return None
+    return _Asked(distinct, range_)

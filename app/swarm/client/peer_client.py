@@ -1,0 +1,239 @@
+"""The requesting side of the peer protocol, over persistent connections with mutual TLS. Blocking, for use in threads.
+
+This module checks responses. `peers` and `ranking` decide which nodes to ask.
+"""
+
+import json
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Protocol
+
+from app.content import manifest_document
+from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
+from app.content.key import ContentKey
+from app.content.source import Sink
+from app.errors import SourceLied, SourceUnavailable
+from app.http1 import Response
+from app.server.certificates import Certificates
+from app.swarm import protocol
+from app.swarm.client.connections import Connections
+from app.swarm.policy import Answer, read_bits
+from peerd_gossip import Member
+
+DOCUMENT_SECONDS = 1.0
+"""Time-out for a node's metadata about a blob or name."""
+
+SILENCE_SECONDS = 30.0
+"""A thread closes its connection after this time without a byte. For chunks, `hedging` decides earlier and wakes the thread."""
+
+ORDER_SECONDS = 5.0
+"""Time-out for the response to an order; the node may have to read all its manifests first."""
+
+QUESTION_SECONDS = 2.0
+"""Time-out for a node that asks upstream on our behalf; after that, this node asks upstream itself."""
+
+WHOLE_SECONDS = 5.0
+"""Time-out from the first to the last byte of a small response, in addition to the silence before it."""
+
+MANIFEST_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
+"""Size limit in bytes for a manifest with its media type."""
+
+PROGRESS_SECONDS = 1.0
+"""On a slow link, received bytes are written after this time, because `--mirror-timeout` requires progress."""
+
+_JSON = {"Content-Type": "application/json"}
+_ANSWERS = {202: Answer.COMING, 404: Answer.LACKS, 409: Answer.LEASE, 423: Answer.TAKEN, 503: Answer.BUSY}
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """What a node reports about itself with each response; None or 0 if it does not.
+
+    Attributes:
+        chunks: which chunks of the blob it has.
+        uploads: how many chunks it is sending or about to send.
+        received: how many bytes of the blob it has, if it is fetching the chunk.
+    """
+
+    chunks: int | None
+    uploads: int | None
+    received: int
+
+
+class Declined(SourceUnavailable):
+    """The node responded, but not with the chunk.
+
+    Attributes:
+        answer: the answer instead.
+        alternates: nodes that a busy node named.
+        status: what the node reported about itself.
+    """
+
+    def __init__(self, answer: Answer, alternates: Sequence[str], status: NodeStatus) -> None:
+        super().__init__(f"its answer is `{answer.value}`")
+        self.answer = answer
+        self.alternates = alternates
+        self.status = status
+
+
+class ChunkSink(Sink, Protocol):
+    """A sink that is informed of received bytes before they are written.
+
+    Attributes:
+        pending: set to a function that returns how many more bytes have arrived. Any thread may call it.
+    """
+
+    pending: Callable[[], int]
+
+    def count_received(self, count: int) -> None:
+        """`count` more bytes have arrived. Raises Abandoned."""
+
+
+class PeerClient:
+    """Sends requests to other nodes."""
+
+    def __init__(self, me: str, certificates: Certificates | None) -> None:
+        self._headers = {protocol.FROM_PEER_HEADER: "true", protocol.NODE_HEADER: me}
+        self._connections = Connections(certificates)
+
+    def close(self) -> None:
+        """Close all connections and wake their threads, so that none keeps running after the node has stopped."""
+        self._connections.close()
+
+    def abort(self, sink: object) -> None:
+        """Abort the request whose chunk would be written to `sink`. Any thread may call this."""
+        self._connections.abort(sink)
+
+    def get_document(self, member: Member, path: str) -> bytes:
+        """Return a small document. Raises SourceError."""
+        with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS) as response:
+            return _document(response, path)
+
+    def post_order(self, member: Member, path: str, order: bytes) -> bytes:
+        """Send an order and return the response. Raises SourceError."""
+        with self._answer(member, path, _JSON, body=order, silence_seconds=ORDER_SECONDS) as response:
+            return _document(response, path)
+
+    def post_question(self, member: Member, path: str, question: bytes) -> bytes:
+        """Send a request for which the node may have to ask upstream, and return the response. Raises SourceError."""
+        with self._answer(member, path, _JSON, body=question, silence_seconds=QUESTION_SECONDS) as response:
+            return _document(response, path, MANIFEST_SIZE_MAX)
+
+    def get_chunk(
+        self,
+        member: Member,
+        key: ContentKey,
+        chunk: ByteRange,
+        span: ByteRange,
+        sink: ChunkSink,
+        lease: Mapping[str, object] | None = None,
+    ) -> NodeStatus:
+        """Write `span` to `sink`. With a `lease` document, ask the node as the chunk's home.
+
+        `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its checksum covers the
+        whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
+
+        Returns what the node reported about itself. Raises Declined, SourceError, and the exceptions of the sink.
+        """
+        headers = {"Range": f"bytes={chunk.start}-{chunk.stop - 1}"}
+        if span.stop > chunk.stop:
+            headers[protocol.RUN_HEADER] = str(span.stop)
+        path, body = protocol.content_path(key), None
+        if lease is not None:
+            path, body = protocol.lease_path(key), json.dumps(lease).encode()
+        with self._answer(member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink) as response:
+            sent = ContentRange.parse(response.headers.get("Content-Range"))
+            run = sent.span if response.status == 206 and sent is not None else None
+            if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
+                raise SourceLied(f"sent status {response.status} and {sent or 'no valid range'} for {headers['Range']}")
+            sizes = [min(len(chunk), run.stop - start) for start in range(run.start, run.stop, len(chunk))]
+            checksums = protocol.parse_checksums(response.headers.get(protocol.CHECKSUM_HEADER))
+            if len(checksums) != len(sizes):
+                raise SourceLied("sent no checksum for the chunk")
+            for checksum in checksums:
+                sink.expect_checksum(checksum)
+            sink.pending = response.pending_bytes
+            for place, size in enumerate(sizes):
+                _receive(response, size, 0 if place else span.start - chunk.start, sink)
+            return _status_in(response)
+
+    @contextmanager
+    def _answer(
+        self,
+        member: Member,
+        path: str,
+        headers: Mapping[str, str] | None = None,
+        *,
+        body: bytes | None = None,
+        silence_seconds: float,
+        asker: object = None,
+    ) -> Iterator[Response]:
+        """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
+
+        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, and SourceUnavailable.
+        """
+        declined: Declined | None = None
+        with self._connections.answer(
+            member,
+            "GET" if body is None else "POST",
+            path,
+            body=body,
+            headers={**self._headers, **(headers or {})},
+            silence_seconds=silence_seconds,
+            whole_seconds=silence_seconds + WHOLE_SECONDS if asker is None else math.inf,
+            asker=asker,
+        ) as response:
+            if response.status in _ANSWERS:
+                response.read(protocol.DOCUMENT_SIZE_MAX)
+                alternates = response.headers.get(protocol.ALTERNATES_HEADER, "")
+                declined = Declined(
+                    _ANSWERS[response.status], alternates.split(",") if alternates else (), _status_in(response)
+                )
+            elif response.status not in (200, 206):
+                raise SourceLied(f"sent status {response.status}")
+            else:
+                yield response
+                if response.read(1):
+                    raise SourceLied("sent more data than requested")
+        if declined is not None:
+            raise declined
+
+
+def _receive(response: Response, size: int, skip: int, sink: ChunkSink) -> None:
+    """Write the next `size` bytes of a body to the sink, without the first `skip` bytes. Raises SourceUnavailable if it ends early."""
+    position = 0
+
+    def write(piece: memoryview) -> None:
+        nonlocal position
+        sink.count_received(len(piece))
+        if needed := piece[max(0, skip - position) :]:
+            sink.write(needed)
+        position += len(piece)
+
+    response.copy_to(write, size, seconds_max=PROGRESS_SECONDS)
+    if position < size:
+        raise SourceUnavailable(f"ended {size - position} bytes early")
+
+
+def _status_in(response: Response) -> NodeStatus:
+    """Read what the node reports about itself; invalid headers are ignored."""
+    try:
+        chunks = read_bits(response.headers.get(protocol.CHUNKS_HEADER, ""))
+    except ValueError:
+        chunks = None
+    uploads, received = (
+        protocol.parse_count(response.headers.get(name)) for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER)
+    )
+    return NodeStatus(chunks, uploads, received or 0)
+
+
+def _document(response: Response, path: str, size_max: int = protocol.DOCUMENT_SIZE_MAX) -> bytes:
+    document = response.read(size_max + 1)
+    if len(document) > size_max:
+        raise SourceLied(f"sent more than {size_max} bytes at {path}")
+    if response.length:  # The rest of the body is missing.
+        raise SourceUnavailable(f"ended {response.length} bytes early")
+    return document

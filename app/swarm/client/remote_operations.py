@@ -1,0 +1,84 @@
+"""The requesting side of orders: operations on other nodes, through their peer listeners.
+
+Requests use separate threads, so that a node that responds slowly to an order does not delay chunks.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Self, TypeVar
+
+from app.errors import SourceLied, SourceUnavailable
+from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.other_nodes import OtherNode
+from app.swarm import protocol
+from app.swarm.client.peer_client import Declined, PeerClient
+from app.swarm.client.peers import Members
+from app.swarm.policy import Answer
+from peerd_gossip import MemberState
+
+AT_ONCE = 8
+
+Document = TypeVar("Document")
+
+
+class RemoteNodes:
+    """The other live nodes. `async with` stops its threads."""
+
+    def __init__(self, gossip: Members, client: PeerClient) -> None:
+        self._gossip = gossip
+        self._client = client
+        self._threads = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="order")
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._threads.shutdown(wait=False, cancel_futures=True)
+
+    def live(self) -> Sequence[OtherNode]:
+        """Return the live nodes that have a peer listener."""
+        return [
+            OtherNode(member.name, member.zone)
+            for member, state in self._gossip.members()
+            if state is MemberState.ALIVE and member.peer_addr and member.name != self._gossip.me.name
+        ]
+
+    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
+        """See `OtherNodes.purge`."""
+        return await self._ask(name, protocol.PURGE_PATH, order.to_json(), PurgeResult.from_json)
+
+    async def pull(self, name: str, order: PullOrder) -> None:
+        """See `OtherNodes.pull`."""
+        await self._ask(name, protocol.PULL_PATH, order.to_json(), PullProgress.from_json)
+
+    async def progress(self, name: str, identity: str) -> PullProgress:
+        """See `OtherNodes.progress`."""
+        try:
+            return await self._ask(name, protocol.progress_path(identity), None, PullProgress.from_json)
+        except Declined as error:
+            if error.answer is not Answer.LACKS:
+                raise
+            raise SourceUnavailable(f"{name} does not know the order; it has probably restarted") from error
+
+    async def load(self, name: str) -> Load:
+        """See `OtherNodes.load`."""
+        return await self._ask(name, protocol.LOAD_PATH, None, Load.from_json)
+
+    async def _ask(self, name: str, path: str, order: bytes | None, read: Callable[[bytes], Document]) -> Document:
+        member = self._gossip.member(name)
+        if member is None:
+            raise SourceUnavailable(f"{name} is no longer a member")
+        loop = asyncio.get_running_loop()
+        try:
+            if order is None:
+                text = await loop.run_in_executor(self._threads, self._client.get_document, member, path)
+            else:
+                text = await loop.run_in_executor(self._threads, self._client.post_order, member, path, order)
+            return read(text)
+        except Declined as error:
+            if error.answer is not Answer.BUSY:
+                raise
+            raise SourceUnavailable(f"{name} is running too many orders; try again later") from error
+        except ValueError as error:
+            raise SourceLied(f"{name} sent an invalid response to {path}: {error}") from error

@@ -1,0 +1,221 @@
+"""Decides in which order nodes are asked for a chunk, based on their earlier behaviour.
+
+Nodes of the same zone come first; among them, those that are not known to be slow, and then those with the least load, by their latest
+reports and this node's own requests. Otherwise the order is random, so that requests are spread over all nodes. Nodes that failed are
+avoided for a while.
+"""
+
+import random
+from collections.abc import Callable, Hashable, Iterable
+from dataclasses import dataclass
+
+from app.swarm.policy.hedging import ANSWER_SECONDS
+from peerd_gossip import Member
+
+FAILURE_SECONDS = 2.0
+"""How long a node is avoided after a failure; doubled with each consecutive failure, up to FAILURE_SECONDS_MAX."""
+
+FAILURE_SECONDS_MAX = 60.0
+LIE_SECONDS = 60.0
+DENIAL_SECONDS = 5.0
+"""How long a node that turned out not to have an item is not asked for it again."""
+
+DENIALS_MAX = 10_000
+CONSIDERED_MAX = 16
+"""Number of nodes that are compared. If there are more, this many are chosen at random: a thousand nodes may have a popular chunk."""
+
+SLOW_SHARE = 0.4
+"""A node that is slower than this share of the usual speed is asked after the others."""
+
+SPEED_BYTES_MIN = 256 << 10
+"""Smaller transfers are not used to measure speed, because they mostly show the latency."""
+
+SAMPLES_MAX = 16
+"""The usual speed follows about this number of recent chunks."""
+
+SPEED_SECONDS = 30.0
+"""How long a measured speed is used."""
+
+LOAD_SECONDS = 0.2
+"""The time over which a reported load loses its influence."""
+
+OWN_WEIGHT = 2
+"""Weight of this node's own requests to the other node, which did not know of them when it reported its load."""
+
+SILENCE_SHARE = 0.25
+ANSWER_SECONDS_MIN = 0.25
+"""Nodes of a failed rack or zone time out one after the other. Each consecutive one gets only SILENCE_SHARE of the previous time-out, but at
+least ANSWER_SECONDS_MIN, so that a few of them together take little longer than one."""
+
+LOADS_KEPT_MAX = 64
+FAILED_KEPT_MAX = 256
+SPEEDS_KEPT_MAX = 256
+
+
+@dataclass(frozen=True, slots=True)
+class _Failures:
+    in_a_row: int
+    asked_again_at: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Speed:
+    bytes_per_s: float
+    believed_until: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Load:
+    uploads: int
+    reported_at: float
+
+
+class Conduct:
+    """What this node remembers about the behaviour of others. It is forgotten over time."""
+
+    def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
+        self._clock = clock
+        self._rng = rng
+        self._under_way: dict[str, int] = {}
+        self._failures: dict[str, _Failures] = {}
+        self._denials: dict[tuple[str, Hashable], float] = {}
+        self._speeds: dict[str, _Speed] = {}
+        self._usual_speed = 0.0
+        self._samples = 0
+        self._loads: dict[str, _Load] = {}
+        self._usual_load = 0.0
+        self._silent_in_a_row = 0
+
+    def order(self, members: Iterable[Member], what: Hashable, *, zone: str, across: bool = True) -> list[Member]:
+        """Return the best nodes to ask for `what`, the best first. Nodes of other zones come last, or not at all."""
+        near: list[Member] = []
+        far: list[Member] = []
+        for member in members:
+            (near if member.zone == zone else far).append(member)
+        return self._best(near, what) + (self._best(far, what) if across else [])
+
+    def failing(self) -> frozenset[str]:
+        """Return the nodes that are currently avoided."""
+        if not self._failures:
+            return frozenset()
+        now = self._clock()
+        return frozenset(name for name, failures in self._failures.items() if failures.asked_again_at > now)
+
+    def begin(self, member: Member) -> None:
+        """A request to the node has started."""
+        self._under_way[member.name] = self._under_way.get(member.name, 0) + 1
+
+    def end(self, member: Member) -> None:
+        """A request to the node has ended."""
+        if (left := self._under_way[member.name] - 1) > 0:
+            self._under_way[member.name] = left
+        else:
+            del self._under_way[member.name]
+
+    def served(self, member: Member) -> None:
+        """The node sent what was requested, or correctly reported that it does not have it."""
+        self._failures.pop(member.name, None)
+        self._silent_in_a_row = 0
+
+    def reported_load(self, member: Member, uploads: int) -> None:
+        """The node reported how many chunks it is sending or about to send."""
+        self._usual_load += (uploads - self._usual_load) / 32
+        self._loads.pop(member.name, None)
+        self._loads[member.name] = _Load(uploads, self._clock())
+        if len(self._loads) > LOADS_KEPT_MAX:
+            del self._loads[next(iter(self._loads))]
+
+    def sent(self, member: Member, size: int, seconds: float) -> None:
+        """The node sent `size` bytes in `seconds`."""
+        if size < SPEED_BYTES_MIN:
+            return
+        now, speed = self._clock(), size / max(seconds, 1e-6)
+        # A geometric mean, so that neither a few chunks on an idle link nor those of a freezing node dominate it.
+        self._samples = min(self._samples + 1, SAMPLES_MAX)
+        weight = 1 / self._samples
+        self._usual_speed = self._usual_speed ** (1 - weight) * speed**weight
+        known = self._speeds.get(member.name)
+        if known is not None and known.believed_until > now:
+            speed = (speed + known.bytes_per_s) / 2
+        self._remember_speed(member, speed)
+
+    def usual_seconds(self, size: int) -> float | None:
+        """Return how long nodes usually take to send `size` bytes, or None if it is unknown."""
+        return size / self._usual_speed if self._samples else None
+
+    def lags(self, member: Member, size: int, seconds: float) -> None:
+        """The node has sent at most `size` bytes in `seconds` and is not done; others are preferred from now on."""
+        self._remember_speed(member, size / max(seconds, 1e-6))
+
+    def failed(self, member: Member) -> None:
+        """The node was unreachable, aborted its response, or stalled. Concurrent requests fail together and count only once."""
+        known = self._failures.get(member.name)
+        if known is not None and known.asked_again_at > self._clock():
+            return
+        times = known.in_a_row if known is not None else 0
+        self._shun(member, times + 1, min(FAILURE_SECONDS * 2 ** min(times, 10), FAILURE_SECONDS_MAX))
+
+    def silent(self, member: Member) -> None:
+        """The node did not respond in time. Requests that were in flight together count once."""
+        self._silent_in_a_row += member.name not in self.failing()
+        self.failed(member)
+
+    def answer_seconds(self) -> float:
+        """Return the time-out for the beginning of the next node's response."""
+        return max(ANSWER_SECONDS * SILENCE_SHARE ** min(self._silent_in_a_row, 8), ANSWER_SECONDS_MIN)
+
+    def sent_false_data(self, member: Member) -> None:
+        """The node sent false data."""
+        known = self._failures.get(member.name)
+        self._shun(member, known.in_a_row if known is not None else 0, LIE_SECONDS)
+
+    def rejoined(self, member: Member) -> None:
+        """The node is back, possibly as a new incarnation; its earlier failures no longer count."""
+        self._failures.pop(member.name, None)
+
+    def denied(self, member: Member, what: Hashable) -> None:
+        """The node does not have `what`, although its filter matched."""
+        if len(self._denials) >= DENIALS_MAX:
+            now = self._clock()
+            self._denials = {key: until for key, until in self._denials.items() if until > now}
+            if len(self._denials) >= DENIALS_MAX:
+                self._denials.clear()
+        self._denials[member.name, what] = self._clock() + DENIAL_SECONDS
+
+    def _shun(self, member: Member, in_a_row: int, seconds: float) -> None:
+        self._failures.pop(member.name, None)
+        self._failures[member.name] = _Failures(in_a_row, self._clock() + seconds)
+        if len(self._failures) > FAILED_KEPT_MAX:
+            del self._failures[next(iter(self._failures))]
+
+    def _remember_speed(self, member: Member, bytes_per_s: float) -> None:
+        self._speeds.pop(member.name, None)
+        self._speeds[member.name] = _Speed(bytes_per_s, self._clock() + SPEED_SECONDS)
+        if len(self._speeds) > SPEEDS_KEPT_MAX:
+            del self._speeds[next(iter(self._speeds))]
+
+    def _best(self, members: list[Member], what: Hashable) -> list[Member]:
+        if len(members) > CONSIDERED_MAX:
+            members = self._rng.sample(members, CONSIDERED_MAX)
+        if self._failures or self._denials:
+            now, failing = self._clock(), self.failing()
+            members = [
+                member
+                for member in members
+                if member.name not in failing and self._denials.get((member.name, what), 0.0) <= now
+            ]
+        if len(members) < 2:
+            return members
+        now = self._clock()
+        return sorted(members, key=lambda member: self._cost(member.name, now))
+
+    def _cost(self, name: str, now: float) -> tuple[bool, float, float]:
+        """Return the sort key: own requests plus the reported load, whose influence decreases with its age."""
+        load = self._usual_load + OWN_WEIGHT * self._under_way.get(name, 0)
+        if (report := self._loads.get(name)) is not None and (age := now - report.reported_at) < LOAD_SECONDS:
+            load += (report.uploads - self._usual_load) * (1 - age / LOAD_SECONDS)
+        speed = self._speeds.get(name)
+        is_slow = (
+            speed is not None and speed.bytes_per_s < SLOW_SHARE * self._usual_speed and speed.believed_until > now
+        )
+        return is_slow, load, self._rng.random()

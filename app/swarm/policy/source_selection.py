@@ -1,0 +1,385 @@
+"""Decides which node to ask next for a chunk, given the previous answers. It does no I/O, and simulations use the same code.
+
+The steps, in the order of their cost for the cluster:
+
+1. Nodes of this zone that have the chunk: first those that reported it (`knowledge`), then those that may have the whole blob according to
+   their filters.
+2. The *home* of the chunk in this zone. A home does not download the chunk for others. It grants the first node that asks a *lease* for the
+   next step, and refers all others to this *lease holder*.
+3. A node with a lease of its zone's home may use other zones: it asks nodes there that have the chunk, then the home over all zones.
+4. A node with a lease of the home over all zones asks nodes that may still have the chunk: the one that was its home before this node
+   joined, and nodes that have neighbouring chunks. Then it asks upstream.
+5. It also asks upstream if every home that it tried has failed, so that peerd never makes a pull fail.
+
+A busy node does not queue requests. It names *alternates*, nodes that recently received the chunk from it, and a few of them are asked. If
+no client waits for the chunk, it is postponed after that and another chunk is fetched. If a client waits, or this node has the lease and
+others wait for it, the steps are repeated after a pause. The answer `COMING` means that the node is fetching the chunk itself.
+
+If a lease holder fails, or turns out not to have the chunk, the asker reports it to the home, which grants the lease to the next node.
+"""
+
+import random
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Protocol
+
+from app.swarm.policy.home import Roster, homes
+
+ALTERNATES_DEPTH_MAX = 3
+"""How many alternates are asked in each round of the steps. Each may be busy too, and name others."""
+
+HOLDERS_NEAR_MAX = 3
+"""How many nodes of this zone with the chunk are asked before its home."""
+
+HOLDERS_FAR_MAX = 2
+"""How many nodes of other zones are asked by a node that may use other zones."""
+
+HOLDERS_LAST_MAX = 4
+"""How many nodes that may still have the chunk are asked before upstream."""
+
+HOMES_MAX = 3
+"""How many homes may fail before this node asks upstream without a lease."""
+
+ROUND_SECONDS = 0.02
+"""Pause before the steps are repeated for the first time. It doubles each time, up to one of the next two limits."""
+
+BUSY_ROUND_SECONDS_MAX = 0.08
+"""Limit if some node has the chunk: a busy node has free places again after the time for a few chunks."""
+
+COMING_ROUND_SECONDS_MAX = 0.4
+"""Limit if no node has the chunk yet: a thousand nodes may be asking the one that fetches it."""
+
+PATIENCE_SECONDS = 15.0
+"""If no other node reports progress with the chunk for this time, this node asks upstream without a lease."""
+
+COMING_PATIENCE_SECONDS = 3.0
+"""A lease holder that is fetching the chunk but makes no progress for this time counts as failed, and the next node gets the lease."""
+
+HOME_PATIENCE_SECONDS = 2 * COMING_PATIENCE_SECONDS
+"""The same for a home that is fetching the chunk itself: it may first have to wait for a failed lease holder in the same way. If this were
+shorter, all nodes that wait for the home would ask upstream at the same time."""
+
+COMING_SECONDS = 0.15
+"""How long a node keeps a peer waiting for a blob that it is still hashing, before it answers that it is busy.
+
+Less than the shortest time that any peer waits for the first byte of a response (`ranking.ANSWER_SECONDS_MIN`).
+"""
+
+
+class Role(Enum):
+    """The role in which a node is asked."""
+
+    HOLDER = "holder"
+    HOME = "home"
+
+
+@dataclass(frozen=True, slots=True)
+class Ask:
+    """Ask this node after `delay` seconds."""
+
+    member: str
+    role: Role
+    delay: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class AskUpstream:
+    """Ask upstream: this node has the lease, or no other node could help."""
+
+
+@dataclass(frozen=True, slots=True)
+class Postpone:
+    """Fetch another chunk: no client waits for this one, and the nodes that have it are busy."""
+
+
+Step = Ask | AskUpstream | Postpone
+
+
+class Answer(Enum):
+    """The answer of a node that did not send the chunk."""
+
+    BUSY = "busy"
+    COMING = "coming"
+    LACKS = "lacks"
+    FAILED = "failed"
+    LEASE = "lease"
+    """From a home: the asker has the lease for the next step. An alternate, if given, has a lease in another zone."""
+
+    TAKEN = "taken"
+    """From a home: another node has the lease; it is the alternate."""
+
+
+class ClusterView(Protocol):
+    """What a `Question` knows about the cluster. No method does I/O."""
+
+    def roster(self) -> Roster:
+        """Return this node and the other live nodes."""
+
+    def failing(self) -> frozenset[str]:
+        """Return nodes that failed recently, whatever the request was; they are not used as homes for now."""
+
+    def known_holders(self, chunk: int) -> Iterable[str]:
+        """Return nodes that reported to have the chunk."""
+
+    def whole_holders(self, chunk: int) -> Iterable[str]:
+        """Return nodes that may have the whole blob according to their filters, and have not reported otherwise."""
+
+    def near_holders(self, chunk: int) -> Iterable[str]:
+        """Return nodes that may have neighbouring chunks according to their filters, and have not reported otherwise."""
+
+    def lease_holder(self, chunk: int) -> str | None:
+        """Return the live node to which this node, as the chunk's home, has granted the lease; None if no other node has it.
+
+        For a block, this node takes its place in the tree of those that need it, and the result is its parent.
+        """
+
+    def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
+        """Return the nodes that can be asked now, the best first: by zone, earlier behaviour, load and chance.
+
+        Nodes of other zones are included only if `across`.
+        """
+
+
+class _Stage(Enum):
+    """The part of a round in which a holder is asked; each has its own limit."""
+
+    NEAR = "near"
+    FAR = "far"
+    LAST = "last"
+
+    @property
+    def asked_max(self) -> int:
+        """How many nodes are asked in this part."""
+        match self:
+            case _Stage.NEAR:
+                return HOLDERS_NEAR_MAX
+            case _Stage.FAR:
+                return HOLDERS_FAR_MAX
+            case _Stage.LAST:
+                return HOLDERS_LAST_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class _Turn:
+    """The node that must be asked before upstream, in which role, and whether this node may ask other zones meanwhile."""
+
+    member: str
+    role: Role
+    across: bool
+
+
+@dataclass(slots=True)
+class Question:
+    """Finds the sources for one chunk. `next` returns the next step; `answered` takes the answer to it.
+
+    `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not asked either.
+    Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more than a second copy.
+    """
+
+    view: ClusterView
+    chunk: int
+    chunk_hash: int
+    rng: random.Random
+    awaited: Callable[[], bool]
+    upstream_allowed: bool = True
+    is_thorough: bool = True
+    _leases_of: set[str] = field(default_factory=set)
+    _lease_holders: dict[str, str] = field(default_factory=dict)
+    _far_lease_holder: str | None = None
+    _failed: frozenset[str] = frozenset()
+    _homes_failed: int = 0
+    _hedged: set[str] = field(default_factory=set)
+    _rounds: int = 0
+    _paused: float = 0.0
+    _progressed_at: float = 0.0
+    _most_received: int = 0
+    _progress: dict[str, tuple[int, float]] = field(default_factory=dict)
+    # State of the current round:
+    _asked: dict[str, Role] = field(default_factory=dict)
+    _stages: list[_Stage] = field(default_factory=list)
+    _busy: set[str] = field(default_factory=set)
+    _alternates: list[str] = field(default_factory=list)
+    _followed: int = 0
+    _is_held: bool = False
+    _is_coming: bool = False
+    _pause: float = 0.0
+
+    def next(self) -> Step:
+        """Return the next step. AskUpstream is always the last one."""
+        while True:
+            step = self._next_member()
+            if step is not None:
+                return step
+            # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
+            own_turn = self.upstream_allowed and self._turn() is None
+            waited = self._paused - self._progressed_at
+            if not (self._is_held or (self._is_coming and not own_turn)) or waited >= PATIENCE_SECONDS:
+                return AskUpstream()
+            if not self.awaited() and not self._leases_of:
+                return Postpone()
+            self._begin_round()
+
+    def hedge(self) -> str | None:
+        """Return another node that has the chunk, to ask in addition to a slow one, or None. Never returns upstream."""
+        turn = self._turn()
+        across = turn is None or turn.across
+        for find in (self.view.known_holders, self.view.whole_holders):
+            # Nodes that were busy may have capacity again. Otherwise the only option would be to wait until the slow node is given up.
+            others = (
+                member
+                for member in find(self.chunk)
+                if member not in self._hedged and (member in self._busy or self._may_ask(member))
+            )
+            for member in self.view.in_order(others, across=across):
+                self._hedged.add(member)
+                return member
+        return None
+
+    def answered(self, member: str, answer: Answer, alternates: Sequence[str] = (), received: int = 0) -> None:
+        """Process the answer of a node that did not send the chunk.
+
+        `received` must grow while the node fetches (COMING) or hashes (BUSY) the blob.
+        """
+        match answer:
+            case Answer.LEASE:
+                self._leases_of.add(member)
+                self._far_lease_holder = next(iter(alternates), None)
+            case Answer.TAKEN:
+                lease_holder = next(iter(alternates), "")
+                if lease_holder in {"", member, self._lease_holders.get(member)} | self._failed:
+                    # The home names no other node, although it was sent the names of the failed ones.
+                    self.failed(member)
+                    return
+                self._is_coming = True
+                self._lease_holders[member] = lease_holder
+                del self._asked[member]  # The home is asked again as soon as the lease holder fails.
+            case Answer.BUSY:
+                self._is_held = True
+                self._busy.add(member)
+                self._alternates = list(alternates)
+                self._note_progress(received)
+            case Answer.COMING:
+                self._is_coming = True
+                self._check_progress(member, received)
+            case Answer.LACKS if self._asked.get(member) is Role.HOLDER and not self._is_lease_holder(member):
+                pass  # It may have it by the next round.
+            case Answer.LACKS | Answer.FAILED:
+                self.failed(member)
+
+    def _note_progress(self, received: int) -> None:
+        if received > self._most_received:
+            self._most_received, self._progressed_at = received, self._paused
+
+    def _check_progress(self, member: str, received: int) -> None:
+        self._note_progress(received)
+        before, since = self._progress.get(member, (-1, 0.0))  # Each node has its own time limit.
+        if received > before:
+            self._progress[member] = received, self._paused
+        elif self._paused - since >= (
+            HOME_PATIENCE_SECONDS if self._asked.get(member) is Role.HOME else COMING_PATIENCE_SECONDS
+        ):
+            self.failed(member)
+
+    def without(self) -> frozenset[str]:
+        """Return the nodes that failed, for a home that may have granted one of them the lease."""
+        return self._failed | self.view.failing()
+
+    def failed(self, member: str) -> None:
+        """The node failed, or as a home cannot provide the chunk."""
+        if member not in self._failed:
+            self._failed |= {member}
+            self._homes_failed += self._asked.get(member) is Role.HOME
+
+    def _begin_round(self) -> None:
+        pause_max = BUSY_ROUND_SECONDS_MAX if self._is_held else COMING_ROUND_SECONDS_MAX
+        self._pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
+        self._paused += self._pause
+        self._rounds += 1
+        self._asked.clear()
+        self._stages.clear()
+        self._busy.clear()
+        self._alternates = []
+        self._followed = 0
+        self._is_held = self._is_coming = False
+
+    def _next_member(self) -> Ask | None:
+        view = self.view
+        turn = self._turn()
+        home = turn.member if turn is not None and turn.role is Role.HOME else None
+        across = turn is None or turn.across
+        if (step := self._next_alternate(home, across=across)) is not None:
+            return step
+        for stage in (_Stage.NEAR, _Stage.FAR) if across else (_Stage.NEAR,):
+            for find in (view.known_holders, view.whole_holders):
+                if (step := self._next_holder(find, stage, home)) is not None:
+                    return step
+        if turn is not None:
+            return None if turn.member in self._asked else self._ask(turn.member, turn.role)
+        if not self.is_thorough:
+            return None
+        return self._next_holder(self._former_homes, _Stage.LAST) or self._next_holder(view.near_holders, _Stage.LAST)
+
+    def _turn(self) -> "_Turn | None":
+        """Return the node that must be asked before upstream, or None if it is this node's turn.
+
+        This is the home of the zone, and then the home over all zones, until they have granted the lease. If another node has the lease, it
+        is that node until it fails, also if this node is the home that granted the lease.
+        """
+        if not self.upstream_allowed or self._homes_failed >= HOMES_MAX:
+            return None
+        view = self.view
+        me, gone = view.roster().me, self._failed | view.failing()
+        for home in homes(view.roster(), self.chunk_hash, without=gone):
+            across = home.zone != me.zone
+            if home.name == me.name:
+                lease_holder = view.lease_holder(self.chunk)
+            elif home.name in self._leases_of:
+                continue
+            else:
+                lease_holder = self._lease_holders.get(home.name)
+            if lease_holder is not None and lease_holder not in gone:
+                return _Turn(lease_holder, Role.HOLDER, across)
+            if home.name != me.name:
+                return _Turn(home.name, Role.HOME, across)
+        if self._far_lease_holder is not None and self._far_lease_holder not in gone:
+            return _Turn(self._far_lease_holder, Role.HOLDER, across=True)
+        return None
+
+    def _is_lease_holder(self, member: str) -> bool:
+        return member == self._far_lease_holder or member in self._lease_holders.values()
+
+    def _former_homes(self, _chunk: int) -> Iterable[str]:
+        """The chunk's home before this node joined: it may have fetched the chunk, and its filter may be outdated."""
+        roster = self.view.roster()
+        order = roster.members.order(self.chunk_hash, zone=None)
+        return [member.name for member in order if member != roster.me][:1]
+
+    def _next_alternate(self, home: str | None, *, across: bool) -> Ask | None:
+        if not self._alternates or self._followed >= ALTERNATES_DEPTH_MAX:
+            return None
+        for member in self.view.in_order(filter(self._may_ask, self._alternates), across=across):
+            self._followed += 1
+            return self._ask_holder(member, home)
+        return None
+
+    def _next_holder(self, find: Callable[[int], Iterable[str]], stage: _Stage, home: str | None = None) -> Ask | None:
+        if self._stages.count(stage) >= stage.asked_max:
+            return None
+        members = filter(self._may_ask, find(self.chunk))
+        for member in self.view.in_order(members, across=stage is not _Stage.NEAR):
+            self._stages.append(stage)
+            return self._ask_holder(member, home)
+        return None
+
+    def _ask_holder(self, member: str, home: str | None) -> Ask:
+        """Ask the home in its role as home even if it reported to have the chunk, because it may have lost it."""
+        return self._ask(member, Role.HOME if member == home else Role.HOLDER)
+
+    def _ask(self, member: str, role: Role) -> Ask:
+        self._asked[member] = role
+        pause, self._pause = self._pause, 0.0
+        return Ask(member, role, pause)
+
+    def _may_ask(self, member: str) -> bool:
+        return member not in self._asked and member not in self._failed

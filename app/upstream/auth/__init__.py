@@ -1,0 +1,9 @@
+"""Credentials for upstreams, and the tokens that registries give for them."""
+
+from app.upstream.auth.challenge import challenges
+from app.upstream.auth.credentials import CredentialFile
+from app.upstream.auth.login import LogIns
+from app.upstream.auth.request_hash import Seal
+from app.upstream.auth.token import Asker, Login, Tokens
+
+__all__ = ["Asker", "CredentialFile", "LogIns", "Login", "Seal", "Tokens", "challenges"]

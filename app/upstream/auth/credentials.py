@@ -1,0 +1,172 @@
+"""Credentials for registries, from the file of `--registry-auth`.
+
+This module decides which entries of the file apply to a repository. The rules are kubelet's, so an image pull secret that works for pods also works
+here. The file is read again for each login, which is rare, so a rotated secret needs no restart.
+"""
+
+import logging
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Self
+
+from app import docker_hub
+from app.upstream.auth.credential_helpers import CredentialHelpers, is_installed, program
+from app.upstream.auth.docker_config import DockerConfig, read_docker_config
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Credential:
+    """A name and password, or an identity token for a token server. Hidden in `repr`."""
+
+    username: str = field(repr=False)
+    password: str = field(repr=False)
+    identity_token: str | None = field(default=None, repr=False)
+
+    @property
+    def basic(self) -> str:
+        """The value of `Authorization` for this name and password (RFC 7617)."""
+        return "Basic " + b64encode(f"{self.username}:{self.password}".encode(errors="surrogateescape")).decode()
+
+    @classmethod
+    def from_basic(cls, authorization: str | None) -> Self | None:
+        """Parse the name and password in a value of `Authorization`; None for another scheme or an invalid value."""
+        scheme, _, encoded = (authorization or "").partition(" ")
+        pair = _decoded_pair(encoded.strip()) if scheme.lower() == "basic" else None
+        return cls(*pair) if pair else None
+
+
+class CredentialFile:
+    """The file of `--registry-auth`, or none."""
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._helpers = CredentialHelpers()
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether there is no file, so that `find` finds nothing."""
+        return self._path is None
+
+    def check(self) -> None:
+        """Read the file once and warn about entries that cannot be used; raises ValueError for a file that cannot. Blocks on the disk."""
+        if self._path is None:
+            return
+        config = read_docker_config(self._path)
+        for name in sorted({*config.helpers.values(), *filter(None, [config.store])}):
+            if not is_installed(name):
+                _log.warning("%s names the credential helper %s, which is not in PATH", self._path, program(name))
+        for key, entry in config.entries.items():
+            self._credential(_Scope.of_key(key), entry)
+
+    def find(self, registry: str, repository: str) -> list[Credential]:
+        """All credentials for `registry`/`repository`, in the order to try them: longest path first.
+
+        Blocks on the disk. A file that cannot be read now is a warning: public images can still be pulled.
+        """
+        if self._path is None:
+            return []
+        try:
+            config = read_docker_config(self._path)
+        except ValueError as error:
+            _log.warning("registry credentials are not used for now: %s", error)
+            return []
+        wanted = _Scope.of_key(f"{registry}/{repository}")
+        entries = {**config.entries, **self._helper_entry(config, wanted)}
+        scopes = ((_Scope.of_key(key), entry) for key, entry in entries.items())
+        matching = [(scope, entry) for scope, entry in scopes if scope.covers(wanted)]
+        matching.sort(key=lambda match: (-len(match[0].path), match[0].host != wanted.host))
+        found = (self._credential(scope, entry) for scope, entry in matching)
+        return list(dict.fromkeys(credential for credential in found if credential is not None))
+
+    def _helper_entry(self, config: DockerConfig, wanted: "_Scope") -> Mapping[str, object]:
+        """The credential helper's entry for the host of `wanted`. As in Docker, it takes precedence over the file's own entry."""
+        host = replace(wanted, path=())
+        helper = next((name for key, name in config.helpers.items() if _Scope.of_key(key).covers(host)), config.store)
+        if helper is None:
+            return {}
+        entry = self._helpers.get(helper, docker_hub.HELPER_KEY if host.host == docker_hub.NAME else str(host))
+        return {} if entry is None else {str(host): entry}
+
+    def _credential(self, scope: "_Scope", entry: object) -> Credential | None:
+        try:
+            return _credential(entry)
+        except ValueError as error:
+            _log.warning("%s: the entry for %s cannot be used: %s", self._path, scope, error)
+            return None
+
+
+@dataclass(frozen=True, slots=True)
+class _Scope:
+    """The parsed key of an entry: a host, optionally with wildcards, its port, and a prefix of the repository."""
+
+    host: str
+    port: str
+    path: tuple[str, ...]
+
+    @classmethod
+    def of_key(cls, key: str) -> Self:
+        """`https://index.docker.io/v1/`, `ghcr.io`, `http://host:5000/v2/`, `*.azurecr.io` or `quay.io/team`."""
+        netloc, *path = re.sub(r"^[a-z]+://", "", key.strip(), flags=re.IGNORECASE).split("/")
+        host, _, port = netloc.rpartition("@")[2].lower().partition(":")
+        if path and path[0] in ("v1", "v2"):
+            del path[0]
+        return cls(
+            docker_hub.NAME if host in docker_hub.IN_CREDENTIALS else host,
+            "" if port == "443" else port,
+            tuple(filter(None, path)),
+        )
+
+    def covers(self, other: "_Scope") -> bool:
+        """Whether an entry for this place also applies to `other`. As in kubelet, a wildcard matches one label of the host name."""
+        labels, others = self.host.split("."), other.host.split(".")
+        return (
+            self.port == other.port
+            and self.path == other.path[: len(self.path)]
+            and len(labels) == len(others)
+            and all(fnmatchcase(label, pattern) for pattern, label in zip(labels, others, strict=True))
+        )
+
+    def __str__(self) -> str:
+        return "/".join((f"{self.host}:{self.port}" if self.port else self.host, *self.path))
+
+
+def _credential(entry: object) -> Credential | None:
+    """Parse an entry, with the base64 of name and password in `auth`, or both in plain text. None if a credential helper has the password.
+
+    Raises ValueError with a message that contains nothing of the entry.
+    """
+    if not isinstance(entry, Mapping):
+        raise ValueError("it is not an object")  # noqa: TRY004 -- the file is wrong, not an argument
+    # Go, and so Docker and kubelet, ignores the case of names.
+    fields = {str(name).lower(): value for name, value in entry.items()}
+    auth, identity_token = fields.get("auth"), fields.get("identitytoken")
+    username, password = fields.get("username"), fields.get("password")
+    pair = _decoded_pair(auth) if isinstance(auth, str) else None
+    if pair is None and isinstance(username, str) and isinstance(password, str) and username:
+        pair = username, password
+    if isinstance(identity_token, str) and identity_token:
+        return Credential(pair[0] if pair else "", "", identity_token)
+    if pair is not None:
+        return Credential(*pair)
+    if auth or username or password:
+        raise ValueError('expected "auth" with the base64 of name:password, or "username" and "password"')
+    return None
+
+
+def _decoded_pair(encoded: str) -> tuple[str, str] | None:
+    """Name and password in the base64 of `name:password`, with or without padding and line breaks, in either alphabet."""
+    text = "".join(encoded.split()).rstrip("=").replace("-", "+").replace("_", "/")
+    try:
+        # Keep the bytes unchanged, whatever their encoding.
+        pair = b64decode(text + "=" * (-len(text) % 4), validate=True).decode(errors="surrogateescape")
+    except ValueError:
+        return None
+    username, colon, password = pair.partition(":")
+    # docker/cli strips NUL, with which old versions padded the password.
+    return (username, password.strip("\0")) if colon else None

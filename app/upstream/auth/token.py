@@ -1,0 +1,260 @@
+"""Bearer tokens of registries.
+
+This module exchanges a challenge and a credential for an `Authorization` (distribution, "Token Authentication Specification" and "OAuth2 Token
+Authentication"), and remembers it.
+
+A credential is sent to its registry and to the token server that this registry names in its challenge, as in containers/image, containerd and
+Docker. Logins at token servers need this, and the registry, which gets the password anyway, is trusted to name the right server. But if the
+registry uses TLS, the credential is never sent to a token server without TLS.
+"""
+
+import asyncio
+import re
+import secrets
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from urllib.parse import quote, urlencode
+
+from app.content.json_text import parsed
+from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.upstream.auth.challenge import Challenge
+from app.upstream.auth.credentials import Credential, CredentialFile
+from app.upstream.auth.request_hash import Seal
+from app.upstream.policy import Guard, UpstreamUrl
+from app.upstream.retry import Waiting
+from app.upstream.transport import Answer, ControlClient, Hop, ask, failure
+from app.upstream.ttl_cache import Remembered
+
+# The specification: "If omitted, this defaults to 60 seconds".
+_EXPIRES_SECONDS = 60.0
+# Tokens are dropped this long before they expire, because clocks differ and requests take time.
+_MARGIN_SECONDS_MAX = 10.0
+# Maximum time to use a token, even if it is valid for a year, so that revoked permissions take effect.
+_EXPIRES_SECONDS_MAX = 3600.0
+_BASIC_SECONDS = 300.0
+_THIS_PROCESS = secrets.token_hex()
+# Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter than that of a layer.
+_CLIENT_TOKEN_SECONDS_MAX = 60.0
+_TOKEN_BYTES_MAX = 256 * 1024
+# Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs threads of the same pool, which may
+# have only five.
+_LOOKUPS_MAX = 2
+_URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Asker:
+    """The scope of a login: the host, the content and the credential.
+
+    Attributes:
+        registry: the name that clients use; None for the target of a redirect.
+        url: the requested URL.
+        repository: the name that clients use.
+        own: the client's own `Authorization`, if it is to be used instead of the node's credentials.
+        alone: whether to find out what the client itself would get: without the node's credentials and without remembered tokens for `own`.
+    """
+
+    registry: str | None
+    url: UpstreamUrl
+    repository: str
+    own: str | None = None
+    alone: bool = False
+
+    @property
+    def is_remembered(self) -> bool:
+        """Whether tokens may be reused. A token for `own` may remain valid for longer than `own`."""
+        return self.own is None or not self.alone
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """An `Authorization`, and the number of the next attempt in case it is refused."""
+
+    authorization: str = field(repr=False)
+    next_attempt: int
+
+
+class Tokens:
+    """Logs in to registries, and remembers their tokens."""
+
+    def __init__(
+        self,
+        client: ControlClient,
+        guard: Guard,
+        credentials: CredentialFile,
+        remembered: Remembered[Login | None],
+    ) -> None:
+        self._client = client
+        self._guard = guard
+        self._credentials = credentials
+        self._remembered = remembered
+        self._seal = Seal()
+        self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
+
+    def _key(self, asker: Asker) -> str:
+        """The key for remembered logins. Contains only a hash of the credential."""
+        default = "nobody" if asker.alone else "node"
+        own = self._seal.of_text(asker.own).hex() if asker.own else default
+        return f"{asker.url.origin} {asker.registry} {asker.repository} {own}"
+
+    async def remembered(self, asker: Asker) -> str | None:
+        """The remembered `Authorization`, if it has not expired."""
+        login = await self._remembered.get(self._key(asker)) if asker.is_remembered else None
+        return login.authorization if login else None
+
+    async def login(
+        self, asker: Asker, offered: Sequence[Challenge], refused: str | None, attempt: int, waiting: Waiting
+    ) -> Login | None:
+        """Log in after `refused` was rejected with the challenges `offered`; None if there is nothing more to try.
+
+        Each combination of a credential and a challenge is an attempt. They are numbered from 0, and those before `attempt` are skipped.
+
+        Raises:
+            UpstreamForbidden: the guard forbids requests to the token server.
+            UpstreamUnavailable: the token server cannot be reached, or its response is invalid.
+            UpstreamRefused: the token server rejects all credentials.
+        """
+        if not asker.is_remembered:
+            found = await self._log_in(asker, offered, refused, attempt, waiting)
+            return found[0] if found else None
+        return await self._remembered.once(
+            f"{self._key(asker)} {attempt}", lambda: self._log_in_again(asker, offered, refused, attempt, waiting)
+        )
+
+    async def _log_in_again(
+        self, asker: Asker, offered: Sequence[Challenge], refused: str | None, attempt: int, waiting: Waiting
+    ) -> Login | None:
+        # Concurrent logins share one call of this method, so none deletes a new login of another.
+        known = await self._remembered.get(self._key(asker))
+        if known is not None and known.authorization != refused and known.next_attempt > attempt:
+            return known
+        await self._remembered.forget(self._key(asker))
+        found = await self._log_in(asker, offered, refused, attempt, waiting)
+        if found is None:
+            return None
+        login, seconds = found
+        await self._remembered.put(
+            self._key(asker), login, min(seconds, _CLIENT_TOKEN_SECONDS_MAX) if asker.own else seconds
+        )
+        return login
+
+    async def _log_in(
+        self, asker: Asker, offered: Sequence[Challenge], refused: str | None, attempt: int, waiting: Waiting
+    ) -> tuple[Login, float] | None:
+        """Log in; returns the login and how many seconds to remember it."""
+        refusal: UpstreamRefused | None = None
+        attempts = [(credential, one) for credential in await self._credentials_for(asker) for one in _usable(offered)]
+        for number, (credential, challenge) in enumerate(attempts[attempt:], attempt + 1):
+            if challenge.scheme == "bearer":
+                try:
+                    authorization, seconds = await self._token(asker, challenge, credential, waiting)
+                except UpstreamRefused as error:
+                    refusal = error
+                else:
+                    return Login(authorization, number), seconds
+            elif credential is not None and credential.identity_token is None and credential.basic != refused:
+                return Login(credential.basic, number), _BASIC_SECONDS
+        if refusal is not None:
+            raise refusal
+        return None
+
+    async def _credentials_for(self, asker: Asker) -> Sequence[Credential | None]:
+        """The credentials to try for `asker`, in order. None stands for an anonymous token."""
+        if asker.own is not None:
+            own = Credential.from_basic(asker.own)
+            # A rejected bearer token of the client must not be replaced by an anonymous one.
+            return [own] if own is not None or not asker.alone else []
+        if asker.alone:
+            return [None]
+        # Anonymous last, so that public images work even if the node's credential has expired.
+        return [*await self._of_node(asker), None]
+
+    async def node_secret(self, asker: Asker) -> str | None:
+        """A text that identifies the node's credentials for `asker`; None without `--registry-auth`.
+
+        A registry without an entry may redirect to one that has an entry. The text then holds for this process only.
+        """
+        if self._credentials.is_absent:
+            return None
+        return " ".join(one.identity_token or one.basic for one in await self._of_node(asker)) or _THIS_PROCESS
+
+    async def _of_node(self, asker: Asker) -> Sequence[Credential]:
+        if self._credentials.is_absent:
+            return []
+        found = await self._find(asker.url.netloc, asker.url.repository)
+        # Only if the host has no entry, so that a mirror that refuses its own password does not get the one for Docker Hub.
+        if not found and asker.registry is not None:
+            found = await self._find(asker.registry, asker.repository)
+        return found
+
+    async def _find(self, registry: str, repository: str) -> Sequence[Credential]:
+        async with self._lookups:
+            return await asyncio.to_thread(self._credentials.find, registry, repository)
+
+    async def _token(
+        self, asker: Asker, challenge: Challenge, credential: Credential | None, waiting: Waiting
+    ) -> tuple[str, float]:
+        """Request a token; returns the value of `Authorization` and how many seconds to remember it."""
+        realm = self._realm(asker, challenge, credential)
+        wanted = {
+            "service": challenge.parameters.get("service", ""),
+            "scope": challenge.parameters.get("scope") or f"repository:{asker.url.repository}:pull",
+        }
+        if credential is not None and credential.identity_token is not None:
+            answer = await self._exchange_identity_token(realm, wanted, credential.identity_token, waiting)
+        else:
+            query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
+            url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
+            hop = Hop(url, credential.basic if credential else None)
+            _, answer = await ask(hop, self._get, guard=self._guard, waiting=waiting)
+        if answer.status in (400, 404):
+            # An expired identity token is a 400 (RFC 6749, section 5.2). Neither status is about the image.
+            raise UpstreamRefused(f"{realm.origin} answers {answer.status} to a request for a token", status=401)
+        if answer.status != 200:
+            raise failure(answer, f"a token from {realm.origin}")
+        return _token_of(answer, realm)
+
+    def _realm(self, asker: Asker, challenge: Challenge, credential: Credential | None) -> UpstreamUrl:
+        realm = self._guard.redirected(asker.url, challenge.parameters["realm"], by_registry=asker.registry is not None)
+        if asker.url.origin.scheme == "https" and realm.origin.scheme != "https" and credential is not None:
+            with self._guard.counting_refusals():
+                raise UpstreamForbidden(
+                    f"{asker.url.origin} requests a login at {realm.origin}, but peerd does not send credentials without TLS",
+                    reason="redirect",
+                )
+        return realm
+
+    async def _get(self, hop: Hop) -> Answer:
+        return await self._client.send("GET", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX)
+
+    async def _exchange_identity_token(
+        self, realm: UpstreamUrl, wanted: dict[str, str], identity_token: str, waiting: Waiting
+    ) -> Answer:
+        form = {"grant_type": "refresh_token", "client_id": "peerd", "refresh_token": identity_token, **wanted}
+        # Not through `ask`, because a form with a credential must not follow redirects.
+        hop = Hop(realm)
+        return await waiting.retry(
+            lambda: self._client.send("POST", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX, form=form),
+            str(realm.origin),
+            hop.quota,
+        )
+
+
+def _usable(offered: Iterable[Challenge]) -> list[Challenge]:
+    """The supported challenges, bearer tokens first. They need a URL as `realm`; elsewhere, as in Basic, it is only a description."""
+    bearer = [one for one in offered if one.scheme == "bearer" and _URL.match(one.parameters.get("realm", ""))]
+    return bearer + [one for one in offered if one.scheme == "basic"]
+
+
+def _token_of(answer: Answer, realm: UpstreamUrl) -> tuple[str, float]:
+    try:
+        document = parsed(answer.body or b"")
+        token = document.get("token") or document.get("access_token")
+        expires_seconds = int(float(document.get("expires_in") or _EXPIRES_SECONDS))  # `int` refuses NaN.
+    except (ValueError, TypeError, AttributeError, OverflowError) as error:
+        raise UpstreamUnavailable(f"{realm.origin} sent no valid token document") from error
+    # Other characters could inject a header (RFC 6750, section 2.1: b64token).
+    if not isinstance(token, str) or not token.isascii() or not token.isprintable() or " " in token or not token:
+        raise UpstreamUnavailable(f"{realm.origin} sent no valid token")
+    margin_seconds = min(_MARGIN_SECONDS_MAX, expires_seconds / 4)
+    return f"Bearer {token}", min(expires_seconds - margin_seconds, _EXPIRES_SECONDS_MAX)

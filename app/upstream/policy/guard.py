@@ -1,0 +1,291 @@
+"""Decides which hosts and addresses peerd may send requests to, also after DNS and after each redirect.
+
+Allowed are hosts that an option names (`--upstream-allow`, `--registry`, `--hosts`, `--hub`) and, without `--upstream-deny-unlisted`, public
+addresses. Any client on this node can put any URL after `/blobs/`, and any server can redirect anywhere. Without this guard, they could reach
+everything that this node can.
+
+Registries in private networks have their blobs and token servers on other private hosts, which no option names. Such a host is allowed if a
+listed registry with a private address refers this node to it, and only for that request.
+
+`Policy` decides, without I/O. `Guard` resolves names and returns the *addresses* that it has checked. Connections use only these and do not ask
+DNS again, because the second answer may differ (DNS rebinding).
+"""
+
+import asyncio
+import re
+import socket
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from enum import Enum
+from functools import lru_cache
+from ipaddress import ip_address
+from typing import Self
+
+from app.errors import BadRequest, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
+from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
+from app.upstream.policy.proxies import Proxies, Proxy
+from app.upstream.policy.url import Address, Origin, UpstreamUrl, literal
+
+Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
+
+# Names that do not exist on the Internet: RFC 6761 (localhost), RFC 6762 (local), RFC 8375 (home.arpa), ICANN's resolution 2024.07.29.06 (internal:
+# Google's metadata service is metadata.google.internal), and names with a single label.
+_PRIVATE_NAME = re.compile(r"[^.]+|(?:.*\.)?(?:localhost|local|internal|localdomain|home\.arpa|intranet|lan|corp|home)")
+# How many of a name's addresses are tried, of IPv4 and of IPv6 each, because a whole family may be unreachable.
+_ADDRESSES_MAX = 4
+# Number of allowed URLs to remember.
+_ALLOWED_URLS_MAX = 256
+
+
+class HostRule(Enum):
+    """The policy's decision on a host before its address is known."""
+
+    LISTED = "an option names it"
+    PUBLIC_ONLY = "its address must be public"
+
+
+@dataclass(frozen=True, slots=True)
+class HostPattern:
+    """A host glob of `--upstream-allow`: `*.corp.example`, `10.1.*:8080`, `[::1]:*`; `*` and `?` as in a shell.
+
+    Without a port it matches any port. A pattern that looks like an address matches only addresses: otherwise `10.1.*` would allow the name
+    `10.1.evil.example`, with any address that its owner chooses.
+    """
+
+    host: str
+    port: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse a pattern; raises ValueError."""
+        if text.startswith("["):
+            host, bracket, rest = text[1:].partition("]")
+            port = rest[1:] if rest.startswith(":") else None if rest else "*"
+            if not bracket:
+                port = None
+        else:
+            host, colon, port = text.partition(":")
+            port = port if colon else "*"
+        if not host or port is None or not re.fullmatch(r"[0-9*?]+", port) or re.search(r"[/@\s]", host):
+            raise ValueError(
+                f"{text!r} is not a host pattern; expected host, host:port or [address]:port, with * and ? as wildcards"
+            )
+        return cls(host.lower().removesuffix("."), port)
+
+    def matches(self, host: str, port: int) -> bool:
+        """Whether this pattern matches `host` (as in `Origin.host`) and `port`."""
+        if re.fullmatch(r"[0-9.:*?]*[0-9:][0-9.:*?]*", self.host) and literal(host) is None:
+            return False
+        return _glob(self.host, host) and _glob(self.port, str(port))
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """Which hosts and addresses are allowed. Pure.
+
+    Attributes:
+        allow: `--upstream-allow`.
+        option_hosts: hosts and ports that `--registry`, `--hosts` and `--hub` name, which are always allowed.
+        deny_unlisted: `--upstream-deny-unlisted`: public hosts, too, must be in one of the two.
+    """
+
+    allow: tuple[HostPattern, ...] = ()
+    option_hosts: frozenset[tuple[str, int]] = frozenset()
+    deny_unlisted: bool = False
+
+    def is_registry(self, origin: Origin) -> bool:
+        """Whether `--registry` or `--hosts` names it."""
+        return (origin.host, origin.port) in self.option_hosts
+
+    def is_listed(self, host: str, port: int) -> bool:
+        """Whether an option names `host` at `port`."""
+        return (host, port) in self.option_hosts or any(pattern.matches(host, port) for pattern in self.allow)
+
+    def host_rule(self, host: str, port: int, *, is_referred: bool = False) -> HostRule:
+        """The rule for the addresses of `host`; raises UpstreamForbidden if no address could make it allowed.
+
+        `is_referred`: whether a listed registry refers to this host.
+        """
+        if self.is_listed(host, port):
+            return HostRule.LISTED
+        if self.deny_unlisted:
+            raise UpstreamForbidden(
+                f"{host}:{port} is not listed; to allow it, use --upstream-allow {host}", reason="host"
+            )
+        address = literal(host)
+        if address is not None and not is_public(address) and not (is_referred and is_private(address)):
+            raise UpstreamForbidden(
+                f"{host} is not a public address; to allow it, use --upstream-allow {f'[{host}]' if ':' in host else host}:{port}",
+                reason="address",
+            )
+        return HostRule.PUBLIC_ONLY
+
+    def check_proxied_name(self, host: str, port: int) -> None:
+        """Raise UpstreamForbidden for a name that cannot be public. Behind a proxy, this node cannot check the address."""
+        if (
+            self.host_rule(host, port) is HostRule.PUBLIC_ONLY
+            and literal(host) is None
+            and _PRIVATE_NAME.fullmatch(host)
+        ):
+            raise UpstreamForbidden(
+                f"{host} is a private host name; to allow requests to it through the proxy, use --upstream-allow {host}:{port}",
+                reason="host",
+            )
+
+    def allowed_addresses(
+        self, host: str, port: int, addresses: Sequence[Address], *, may_be_private: bool = False
+    ) -> tuple[Address, ...]:
+        """The allowed ones of the `addresses` of `host`; raises UpstreamForbidden if there are none.
+
+        `may_be_private`: whether a listed registry with a private address refers to `host`.
+        """
+        if self.host_rule(host, port, is_referred=may_be_private) is HostRule.PUBLIC_ONLY:
+            allowed = tuple(one for one in addresses if is_public(one) or (may_be_private and is_private(one)))
+        elif literal(host) is not None:
+            return tuple(addresses)
+        else:
+            allowed = tuple(address for address in addresses if is_allowed_by_name(address))
+        if not allowed:
+            raise UpstreamForbidden(
+                f"{host} resolves to {addresses[0]}, which is not a public address; "
+                f"to allow private addresses, use --upstream-allow {host}:{port}",
+                reason="address",
+            )
+        return _first_of_each_family(allowed)
+
+
+class Guard:
+    """Applies the policy to every URL and every connection to an upstream.
+
+    Args:
+        policy: which hosts are allowed.
+        proxies: from `HTTP_PROXY` and similar variables. Behind a proxy, only the host in the URL is checked, because the proxy resolves it.
+        on_refused: called with the reason of each refusal, for `peerd_upstream_refused_total`.
+        resolve: DNS; an argument, so that tests can change its answers.
+        timeout_seconds: how long DNS may take. For each name server in /etc/resolv.conf that does not respond, the system waits five seconds before
+            it asks the next one.
+    """
+
+    def __init__(
+        self,
+        policy: Policy,
+        proxies: Proxies,
+        *,
+        on_refused: Callable[[str], None],
+        resolve: Resolve,
+        timeout_seconds: float = 12.0,
+    ) -> None:
+        self._policy = policy
+        self._proxies = proxies
+        self._on_refused = on_refused
+        self._resolve = resolve
+        self._timeout_seconds = timeout_seconds
+        # A file of a thousand chunks is requested by the same URL a thousand times, and neither policy nor proxies change.
+        self._allowed_urls = lru_cache(_ALLOWED_URLS_MAX)(self._parsed)
+
+    def url(self, text: str) -> UpstreamUrl:
+        """Parse and check a client's URL. Never blocks. Raises BadRequest or UpstreamForbidden."""
+        try:  # Like `counting_refusals`, which would take longer than the lookup of a known URL.
+            return self._allowed_urls(text)
+        except UpstreamForbidden as refusal:
+            self._on_refused(refusal.reason)
+            raise
+
+    def _parsed(self, text: str) -> UpstreamUrl:
+        url = UpstreamUrl.parse(text)
+        self._check(url)
+        return url
+
+    def redirected(self, url: UpstreamUrl, location: str, *, by_registry: bool = False) -> UpstreamUrl:
+        """Check where `url` redirects to. Never blocks. Raises UpstreamForbidden, or UpstreamUnavailable for an invalid `location`.
+
+        `by_registry`: whether `url` is a registry's API, not a URL that a client chose.
+        """
+        with self.counting_refusals():
+            try:
+                target = replace(url.redirected(location), registry=url.registry)
+            except BadRequest as error:
+                raise UpstreamUnavailable(f"{url.origin} redirects to an invalid URL: {error}") from error
+            if target.origin == url.origin:
+                target = replace(target, referrer=url.referrer)
+            elif by_registry and self._policy.is_registry(url.origin) and not self.is_listed(target):
+                target = replace(target, referrer=url.origin)
+            self._check(target)
+            return target
+
+    def proxy_for(self, url: UpstreamUrl) -> Proxy | None:
+        """The proxy for requests to `url`, if any."""
+        return self._proxies.proxy_for(url.origin)
+
+    def is_listed(self, url: UpstreamUrl) -> bool:
+        """Whether an option names the host of `url`."""
+        return self._policy.is_listed(url.origin.host, url.origin.port)
+
+    async def addresses(self, host: str, port: int, referrer: Origin | None = None) -> tuple[Address, ...]:
+        """The allowed addresses of `host`, best first; never empty. `referrer` as in `UpstreamUrl`.
+
+        Raises:
+            UpstreamForbidden: no address is allowed.
+            UpstreamDown: the name has no address, or DNS does not answer.
+        """
+        with self.counting_refusals():
+            self._policy.host_rule(host, port, is_referred=referrer is not None)
+            found = await self._resolved(host, port)
+            may_be_private = referrer is not None and any(map(is_private, found)) and await self._is_private(referrer)
+            return self._policy.allowed_addresses(host, port, found, may_be_private=may_be_private)
+
+    async def proxy_addresses(self, proxy: Proxy) -> tuple[Address, ...]:
+        """As `addresses`, for a proxy. It may have any address, because the operator has named it."""
+        return _first_of_each_family(await self._resolved(proxy.origin.host, proxy.origin.port))
+
+    @contextmanager
+    def counting_refusals(self) -> Iterator[None]:
+        """Count an UpstreamForbidden that is raised in this block. Other modules use it for their own rules. Do not nest."""
+        try:
+            yield
+        except UpstreamForbidden as refusal:
+            self._on_refused(refusal.reason)
+            raise
+
+    async def _is_private(self, registry: Origin) -> bool:
+        return any(map(is_private, await self._resolved(registry.host, registry.port)))
+
+    async def _resolved(self, host: str, port: int) -> Sequence[Address]:
+        if (address := literal(host)) is not None:
+            return [address]
+        try:
+            async with asyncio.timeout(self._timeout_seconds):
+                found = await self._resolve(host, port)
+        except TimeoutError as error:
+            raise UpstreamDown(f"DNS did not answer for {host} within {self._timeout_seconds} s") from error
+        except OSError as error:
+            raise UpstreamDown(f"DNS has no address for {host}: {error.strerror}") from error
+        if not found:
+            raise UpstreamDown(f"DNS has no address for {host}")
+        return found
+
+    def _check(self, url: UpstreamUrl) -> None:
+        proxy = self.proxy_for(url)
+        self._policy.host_rule(url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None)
+        if proxy is not None:
+            self._policy.check_proxied_name(url.origin.host, url.origin.port)
+
+
+async def resolve(host: str, port: int) -> Sequence[Address]:
+    """The addresses of `host`, in the order to try them (RFC 6724). Resolves in a thread. Raises OSError."""
+    loop = asyncio.get_running_loop()
+    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(ip_address(sockaddr[0]) for *_, sockaddr in found))
+
+
+def _first_of_each_family(addresses: Sequence[Address]) -> tuple[Address, ...]:
+    """The addresses that are worth trying, in their order."""
+    first = [[one for one in addresses if one.version == version][:_ADDRESSES_MAX] for version in (4, 6)]
+    return tuple(one for one in addresses if any(one in family for family in first))
+
+
+def _glob(pattern: str, text: str) -> bool:
+    """Match shell wildcards, but no character classes, because IPv6 addresses contain brackets."""
+    expression = "".join({"*": ".*", "?": "."}.get(character) or re.escape(character) for character in pattern)
+    return re.fullmatch(expression, text) is not None

@@ -1,0 +1,244 @@
+"""TLS settings for upstreams: which certificates are trusted, and which one this node shows.
+
+All requests trust the system's CAs and those of `--upstream-ca`. Requests for a registry, including those to its token
+server and its blob stores, also have the settings that containerd has for this registry.
+"""
+
+import asyncio
+import codecs
+import logging
+import math
+import re
+import ssl
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Executor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from app.settings.registry_tls import RegistryTls
+from app.upstream.policy.url import Origin, RegistryAt
+
+log = logging.getLogger(__name__)
+
+ReadRegistryTls = Callable[[str, str, int], RegistryTls]
+"""Returns the settings for a registry's name, and the host and port at which it is reached. May block."""
+
+# RFC 7468, section 5.1, and the two labels that OpenSSL also writes. Text between the blocks is a comment.
+_CERTIFICATE = re.compile(r"-----BEGIN ((?:X509 |TRUSTED )?CERTIFICATE)-----(.*?)-----END \1-----", re.DOTALL)
+# The first byte of a DER certificate: an ASN.1 SEQUENCE.
+_DER = b"\x30"
+# Python's ciphers, and those with a MAC by SHA-1, which Go offers too. At level 1, OpenSSL 3 draws the same line as Go:
+# it accepts RSA keys from 1024 bits on, but no signatures by SHA-1 or MD5. Older releases would accept SHA-1.
+_SECURITY_LEVEL = 1 if ssl.OPENSSL_VERSION_INFO >= (3,) else 2
+_CIPHERS = f"ECDHE+AESGCM:ECDHE+CHACHA20:ECDHE+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!AESCCM:@SECLEVEL={_SECURITY_LEVEL}"
+# How long the files of a registry count as unchanged.
+_FRESH_SECONDS = 2.0
+# How long a request waits for them to be read: briefly if earlier settings are there to be used instead.
+_FIRST_READ_SECONDS_MAX = 10.0
+_READ_SECONDS_MAX = 0.5
+# Of remembered registries and servers, which clients can name.
+_REMEMBERED_MAX = 256
+
+
+@dataclass(eq=False)
+class ClientTls:
+    """TLS settings that are ready for use.
+
+    Go shows the client certificate whose issuer the server asks for. Python does not tell which issuers these are, so
+    the certificates are tried in turn.
+
+    Attributes:
+        contexts: one for each client certificate, or one without any.
+        may_be_plain: as in `RegistryTls`.
+        problems: files that could not be used, as sentences for the log.
+    """
+
+    contexts: Sequence[ssl.SSLContext]
+    may_be_plain: bool = False
+    problems: Sequence[str] = ()
+    _turns: dict[Origin, int] = field(default_factory=dict)
+
+    def context_for(self, server: Origin) -> ssl.SSLContext:
+        """The context to use next."""
+        return self.contexts[self._turns.get(server, 0)]
+
+    def rejected(self, server: Origin, context: ssl.SSLContext) -> None:
+        """Go on to the next client certificate after `context`."""
+        if len(self._turns) >= _REMEMBERED_MAX:
+            self._turns.clear()
+        self._turns[server] = (self.contexts.index(context) + 1) % len(self.contexts)
+
+
+@dataclass(slots=True)
+class _Known:
+    """The settings of one registry, and the latest reading of its files."""
+
+    tls: ClientTls | None = None
+    reading: asyncio.Future[ClientTls] | None = None
+    read_at: float = -math.inf
+
+
+class Trust:
+    """The TLS settings of all upstreams, which follow changes of their files.
+
+    The constructor blocks on the disk, and raises ValueError if `ca` is unusable.
+
+    Args:
+        ca: `--upstream-ca`.
+        read: finds the settings of a registry.
+        executor: with a single thread, which reads the files.
+        clock: in seconds.
+    """
+
+    def __init__(
+        self, ca: Path | None, read: ReadRegistryTls, executor: Executor, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._read = read
+        self._executor = executor
+        self._clock = clock
+        self._authorities = _in_system_folders()
+        context = _new_context(self._authorities)
+        if ca is not None:
+            try:
+                self._authorities += _add_authorities(context, ca)
+            except (OSError, ValueError) as error:
+                raise ValueError(f"--upstream-ca {ca} cannot be used: {_cause(error)}") from error
+        self._usual = ClientTls([context])
+        self._known: dict[RegistryAt, _Known] = {}
+        # By settings and the bytes of their files. A context takes a MiB, and a new one needs new connections.
+        self._loaded: WeakValueDictionary[tuple[RegistryTls, tuple[bytes | None, ...]], ClientTls]
+        self._loaded = WeakValueDictionary()
+
+    async def for_registry(self, registry: RegistryAt | None) -> ClientTls:
+        """The settings for requests on behalf of `registry`; with None, for all others."""
+        if registry is None:
+            return self._usual
+        known = self._known[registry] = self._known.pop(registry, _Known())  # The least recently used is first.
+        if len(self._known) > _REMEMBERED_MAX:
+            del self._known[next(iter(self._known))]
+        if known.reading is None and self._clock() - known.read_at >= _FRESH_SECONDS:
+            known.reading = asyncio.get_running_loop().run_in_executor(self._executor, self._load, registry)
+            known.reading.add_done_callback(lambda reading: self._update(known, reading))
+        if known.reading is not None:
+            await asyncio.wait([known.reading], timeout=_READ_SECONDS_MAX if known.tls else _FIRST_READ_SECONDS_MAX)
+        return known.tls or self._usual
+
+    def _update(self, known: _Known, reading: asyncio.Future[ClientTls]) -> None:
+        known.reading, known.read_at = None, self._clock()
+        if reading.cancelled():
+            return
+        logged = {problem for one in self._known.values() if one.tls for problem in one.tls.problems}
+        known.tls = reading.result()
+        for problem in known.tls.problems:
+            if problem not in logged:
+                log.warning("%s", problem)
+
+    def _load(self, registry: RegistryAt) -> ClientTls:
+        settings = self._read(registry.name, registry.origin.host, registry.origin.port)
+        if settings == RegistryTls():
+            return self._usual
+        files = [*settings.ca, *(file for pair in settings.client for file in pair)]
+        key = settings, tuple(map(_bytes_if_readable, files))
+        tls = self._loaded[key] = self._loaded.get(key) or _client_tls(settings, self._authorities)
+        return tls
+
+
+def _client_tls(settings: RegistryTls, authorities: Sequence[str | bytes]) -> ClientTls:
+    """Load the files of `settings`, and leave out those that are unusable. Blocks."""
+    problems = dict.fromkeys(settings.problems)
+
+    def new_context() -> ssl.SSLContext:
+        context = _new_context(authorities)
+        if settings.skip_verify:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        for file in settings.ca:
+            try:
+                _add_authorities(context, file)
+            except (OSError, ValueError) as error:
+                problems[f"containerd's CA file {file} cannot be used: {_cause(error)}"] = None
+        return context
+
+    contexts = []
+    for certificate, key in settings.client:
+        context = new_context()
+        try:
+            context.load_cert_chain(certificate, key, password=b"")  # Otherwise OpenSSL asks at the terminal.
+        except (OSError, ValueError) as error:
+            cause = _cause(error)
+            if isinstance(error, ssl.SSLError):
+                cause = "expected a certificate and its own unencrypted key, in PEM"
+            problems[f"containerd's client certificate {certificate} with the key {key} cannot be used: {cause}"] = None
+        else:
+            contexts.append(context)
+    return ClientTls(contexts or [new_context()], settings.may_be_plain, list(problems))
+
+
+def _new_context(authorities: Iterable[str | bytes]) -> ssl.SSLContext:
+    """Client TLS that trusts the system's CAs and `authorities`, and judges chains as Go does. Blocks."""
+    context = ssl.create_default_context()
+    # Python's flags differ between its releases. In Go (`Certificate.Verify`), a chain may end at any trusted
+    # certificate, even the server's own, and CAs need neither a key usage nor key identifiers.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_ciphers(_CIPHERS)
+    context.set_alpn_protocols(["http/1.1"])
+    _trusted(context, authorities)
+    return context
+
+
+def _add_authorities(context: ssl.SSLContext, file: Path) -> list[str | bytes]:
+    """Trust the certificates in `file`, and return them. Raises OSError, or ValueError if there are none."""
+    if added := _trusted(context, _certificates(file.read_bytes())):
+        return added
+    raise ValueError("it contains no valid certificate; expected PEM (-----BEGIN CERTIFICATE-----) or DER")
+
+
+def _trusted(context: ssl.SSLContext, certificates: Iterable[str | bytes]) -> list[str | bytes]:
+    """Trust the certificates and return them. Like Go, skip broken ones."""
+    added = []
+    for certificate in certificates:
+        with suppress(ssl.SSLError, TypeError):  # TypeError: the text is not ASCII.
+            context.load_verify_locations(cadata=certificate)
+            added.append(certificate)
+    return added
+
+
+def _certificates(data: bytes) -> Iterator[str | bytes]:
+    """The certificates in a CA file, as OpenSSL reads them: PEM text or DER."""
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "latin-1"
+    blocks = _CERTIFICATE.findall(data.decode(encoding, errors="replace"))
+    for label, body in blocks:
+        # OpenSSL requires each label at the start of a line.
+        yield "\n".join([f"-----BEGIN {label}-----", *body.split(), f"-----END {label}-----\n"])
+    if not blocks and data.startswith(_DER):
+        yield data
+
+
+def _in_system_folders() -> list[str | bytes]:
+    """The certificates in `SSL_CERT_DIR` or the system's folder that are not in the system's file. Blocks.
+
+    Go reads all files there, but OpenSSL only those that are named by a hash.
+    """
+
+    def certificates_of(file: Path) -> Iterator[str | bytes]:
+        return _certificates(_bytes_if_readable(file) or b"")
+
+    paths = ssl.get_default_verify_paths()
+    found: set[str | bytes] = set()
+    with suppress(OSError):
+        files = Path(paths.capath).iterdir() if paths.capath else ()
+        found.update(one for file in files if file.is_file() for one in certificates_of(file))
+    return list(found.difference(certificates_of(Path(paths.cafile)) if paths.cafile else ()))
+
+
+def _bytes_if_readable(file: Path) -> bytes | None:
+    try:
+        return file.read_bytes()
+    except (OSError, ValueError):
+        return None
+
+
+def _cause(error: Exception) -> str:
+    return getattr(error, "strerror", None) or str(error)

@@ -1,0 +1,41 @@
+"""Sends requests to upstreams: short ones on the event loop, transfers of files in threads."""
+
+from app.upstream.transport.async_client import ControlClient, StreamedAnswer
+from app.upstream.transport.body import (
+    REFUSES_RANGES,
+    Accepts,
+    check_part,
+    check_whole,
+    content_encoding,
+    content_length,
+    content_range,
+    copy_body,
+    refuse_encoded,
+    refuse_partial,
+)
+from app.upstream.transport.clients import open_clients
+from app.upstream.transport.connections import ByteConnections
+from app.upstream.transport.exchange import Answer, Hop, Send, ask, failure, refusal_text
+
+__all__ = [
+    "REFUSES_RANGES",
+    "Accepts",
+    "Answer",
+    "ByteConnections",
+    "ControlClient",
+    "Hop",
+    "Send",
+    "StreamedAnswer",
+    "ask",
+    "check_part",
+    "check_whole",
+    "content_encoding",
+    "content_length",
+    "content_range",
+    "copy_body",
+    "failure",
+    "open_clients",
+    "refusal_text",
+    "refuse_encoded",
+    "refuse_partial",
+]

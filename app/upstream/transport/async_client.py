@@ -1,0 +1,150 @@
+"""Requests on the event loop, through httpx: tokens, manifests, sizes of files, and responses of model hubs."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from urllib.parse import urlencode
+
+import httpx
+
+from app.errors import UpstreamDown, UpstreamUnavailable
+from app.upstream.transport.dialler import Dialler, Route, reason
+from app.upstream.transport.exchange import Answer, Hop
+from app.upstream.transport.httpx_transport import HEADERS, ON_CONNECTED, ROUTE
+
+_UNNEEDED_BODY_SECONDS_MAX = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class StreamedAnswer:
+    """A response whose body is still to be read.
+
+    Attributes:
+        status: of the final response, not of an interim one.
+        headers: case-insensitive.
+        body: its pieces, without decoding. Raises UpstreamUnavailable if it ends too early or stalls.
+    """
+
+    status: int
+    headers: Mapping[str, str] = field(repr=False)
+    body: AsyncIterator[bytes] = field(repr=False)
+
+
+class ControlClient:
+    """Sends one request and reads its response, without redirects or retries.
+
+    The time-out for a response is long, because a registry that is a cache may have to fetch the content first.
+    """
+
+    def __init__(self, dialler: Dialler, client: httpx.AsyncClient, *, answer_timeout_seconds: float) -> None:
+        self._dialler = dialler
+        self._client = client
+        self._answer_timeout_seconds = answer_timeout_seconds
+
+    async def send(
+        self,
+        method: str,
+        hop: Hop,
+        *,
+        headers: Mapping[str, str],
+        body_bytes_max: int,
+        needs_body: bool = True,
+        form: Mapping[str, str] | None = None,
+        content: bytes | None = None,
+        on_connected: Callable[[], None] | None = None,
+    ) -> Answer:
+        """As `stream`, for a short response, which has one time-out for all of it.
+
+        A body of more than `body_bytes_max` bytes is not read, and its connection is closed.
+        `needs_body`: whether to wait for the body. If not, it is read for at most a second, to keep the connection.
+        """
+        if form is not None:
+            content = urlencode(form).encode()
+            headers = {**headers, "Content-Type": "application/x-www-form-urlencoded"}
+        deadline = asyncio.get_running_loop().time() + self._answer_timeout_seconds
+        async with self.stream(method, hop, headers=headers, content=content, on_connected=on_connected) as answer:
+            body = None
+            try:
+                async with asyncio.timeout_at(deadline):
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(None if needs_body else _UNNEEDED_BODY_SECONDS_MAX):
+                            body = await _short_body(method, answer, body_bytes_max)
+            except TimeoutError as error:
+                raise UpstreamUnavailable(_too_late(hop, self._answer_timeout_seconds)) from error
+            return Answer(answer.status, answer.headers, body)
+
+    @asynccontextmanager
+    async def stream(
+        self,
+        method: str,
+        hop: Hop,
+        *,
+        headers: Mapping[str, str],
+        content: bytes | None = None,
+        on_connected: Callable[[], None] | None = None,
+        head_seconds: float | None = None,
+    ) -> AsyncIterator[StreamedAnswer]:
+        """Send a request to `hop`. Its body can be read within this block; if it is not, its connection is closed.
+
+        The time-out applies to the head and to each piece of the body, not to the time that the caller takes.
+        `head_seconds` replaces it for the head.
+        `on_connected` is called when there is a connection to the server, through the proxy's tunnel if there is one.
+
+        Raises:
+            UpstreamForbidden: the name resolves to a forbidden address.
+            UpstreamDown: there was no address, no connection, or no response in time.
+            UpstreamUnavailable: TLS failed, the proxy refused, or the response is not HTTP.
+        """
+        route = await self._dialler.route(hop.url)
+        target, fields = route.request(hop, headers)
+        if content is not None:
+            fields["Content-Length"] = str(len(content))
+        request = httpx.Request(
+            method,
+            str(route.origin),  # Without the target, which httpx would normalize and log.
+            headers=httpx.Headers(fields, encoding="latin-1"),  # As they came from the client.
+            content=content,
+            extensions={"target": target.encode("ascii"), ROUTE: route, ON_CONNECTED: on_connected},
+        )
+        async with AsyncExitStack() as stack:
+            seconds = head_seconds or self._answer_timeout_seconds
+            limit = asyncio.timeout(seconds)
+            try:
+                async with limit:
+                    response = await self._client.send(request, stream=True)
+                stack.push_async_callback(response.aclose)
+                route.check_status(response.status_code)
+            except OSError as error:
+                raise UpstreamDown(_too_late(hop, seconds)) if limit.expired() else route.failed(error) from error
+            body = await stack.enter_async_context(aclosing(self._pieces(response, route)))
+            yield StreamedAnswer(response.status_code, response.extensions[HEADERS], body)
+
+    async def _pieces(self, response: httpx.Response, route: Route) -> AsyncGenerator[bytes]:
+        pieces = response.aiter_raw()
+        while True:
+            try:
+                async with asyncio.timeout(self._answer_timeout_seconds):
+                    piece = await anext(pieces, None)
+            except OSError as error:
+                raise UpstreamUnavailable(f"{route.origin} did not finish its response: {reason(error)}") from error
+            if piece is None:
+                return
+            yield piece
+
+
+def _too_late(hop: Hop, seconds: float) -> str:
+    return f"{hop.url.origin} sent no complete response within {seconds:g} s"
+
+
+async def _short_body(method: str, answer: StreamedAnswer, bytes_max: int) -> bytes | None:
+    """The body without decoding, or None if it is longer than `bytes_max`."""
+    length = answer.headers.get("Content-Length", "0")
+    if method != "HEAD" and length.isdigit() and int(length) > bytes_max:
+        return None
+    body = bytearray()
+    async for piece in answer.body:
+        body += piece
+        if len(body) > bytes_max:
+            return None
+    return bytes(body)

@@ -1,0 +1,225 @@
+"""Checks upstream's responses, and writes their bodies to a sink.
+
+A response to a range request must say which bytes it has, the total size, and the version. A body must have exactly the expected length. Clients
+receive these bytes directly, and a misplaced byte would be a corrupt disk in a container.
+"""
+
+from collections.abc import Callable, Mapping
+
+from app.content.byte_range import ByteRange
+from app.content.content_range import ContentRange
+from app.content.source import Sink, Stat
+from app.content.validator import Validator
+from app.errors import ContentChanged, PeerdError, RangesUnsupported, SourceLied, SourceUnavailable
+from app.http1 import Response
+from app.upstream.transport.dialler import reason
+from app.upstream.transport.exchange import Answer, failure
+
+# Less than a chunk, so that clients get its beginning while the rest arrives.
+_ENOUGH_BYTES = 512 << 10
+# On a slow line, received bytes are passed on after this time: clients wait for the first byte, and `--mirror-timeout` requires progress.
+_READ_SECONDS_MAX = 0.5
+
+REFUSES_RANGES = frozenset({400, 405, 501})
+"""Statuses of servers that cannot handle a `Range` header, but do not ignore it as they should (RFC 9110, section 14.2)."""
+
+Accepts = Callable[[Stat], bool]
+"""Whether a response of this version may be used."""
+
+
+def content_range(headers: Mapping[str, str]) -> tuple[ByteRange | None, int | None]:
+    """The range and the total size in `Content-Range`; None for a missing one. Raises SourceLied."""
+    sent = ContentRange.parse(headers.get("Content-Range"))
+    if sent is None:
+        raise SourceLied("upstream sends a part of the file without a valid Content-Range")
+    return sent.span, sent.size
+
+
+def content_length(headers: Mapping[str, str]) -> int | None:
+    """The value of `Content-Length`; None if the body is chunked or ends with the connection. Raises SourceLied."""
+    if "Transfer-Encoding" in headers:
+        return None
+    length = headers.get("Content-Length")
+    if length is None:
+        return None
+    if not (length.isascii() and length.isdigit() and len(length) <= 18):
+        raise SourceLied("upstream's Content-Length is not a valid size")
+    return int(length)
+
+
+def content_encoding(headers: Mapping[str, str]) -> str | None:
+    """The value of `Content-Encoding`; None for unencoded bytes.
+
+    Requests accept only `identity`, but some servers ignore that for files that they store encoded (S3, nginx with `gzip_static always`).
+    """
+    encoding: str = headers.get("Content-Encoding", "").strip()
+    return None if encoding.lower() in ("", "identity") else encoding
+
+
+def refuse_encoded(headers: Mapping[str, str]) -> None:
+    """Raise SourceLied for an encoded document."""
+    if (encoding := content_encoding(headers)) is not None:
+        raise SourceLied(f"upstream sends Content-Encoding {encoding[:32]!r} though identity was asked for")
+
+
+def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | None) -> None:
+    """Raise unless `answer` has the bytes `span`, or the first of them, of the version that `stat` describes.
+
+    Some servers limit the size of a response. The caller requests the rest next, as after a lost connection.
+
+    Args:
+        answer: the response to a request for `span`.
+        span: the requested range.
+        stat: size and version, from the first request for this file.
+        accepts: decides whether bytes of another version may be combined with these. None if the content has a digest: then a different `ETag` only
+            means another replica.
+
+    Raises:
+        ContentChanged: the response is for another version.
+        RangesUnsupported: the response has the whole file, in the right version; or the server cannot handle ranges. Only the first request for a
+            file without a digest finds that out, see `first_look`.
+        SourceLied: the response contradicts itself or `stat`.
+        PeerdError: as `failure`, for other statuses.
+    """
+    if answer.status == 416:
+        raise ContentChanged(
+            f"upstream no longer has bytes {span.start} to {span.stop}; the file had {stat.size} bytes before"
+        )
+    if accepts is None and (
+        answer.status in REFUSES_RANGES or (answer.status == 206 and not _has_range(answer.headers))
+    ):
+        raise RangesUnsupported(f"upstream answers {answer.status}, and not with the bytes {span.start} to {span.stop}")
+    if answer.status not in (200, 206):
+        raise failure(answer, "the content")
+    _check_encoding(answer, stat, accepts)
+    if answer.status == 200:
+        _check_version(answer.headers, content_length(answer.headers), stat, accepts)
+        raise RangesUnsupported(f"upstream sends the whole file instead of bytes {span.start} to {span.stop}")
+    received, total = content_range(answer.headers)
+    _check_version(answer.headers, total, stat, accepts)
+    length = content_length(answer.headers)
+    is_shortened = (
+        received is not None and length is not None and received.start == span.start and received.stop < span.stop
+    )
+    if received is None or (received != span and not is_shortened):
+        raise SourceLied(f"upstream sends {_range_text(received)} instead of bytes {span.start} to {span.stop}")
+    if total is not None and total != stat.size:
+        raise SourceLied(f"upstream says {total} bytes in all where it said {stat.size} before")
+    if length is not None and length != len(received):
+        raise SourceLied(f"upstream announces a range of {len(received)} bytes, but a Content-Length of {length}")
+
+
+def check_whole(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
+    """Raise unless `answer` has the whole file in the version that `stat` describes; raises the same errors as `check_part`."""
+    refuse_partial(answer, "the content")
+    _check_encoding(answer, stat, accepts)
+    length = content_length(answer.headers)
+    _check_version(answer.headers, stat.size if length is None else length, stat, accepts)
+    if None not in (length, stat.size) and length != stat.size:
+        raise SourceLied(f"upstream says {length} bytes in all where it said {stat.size} before")
+
+
+def refuse_partial(answer: Answer, what: str) -> None:
+    """Raise unless `answer` has all of `what`, which was requested without a range; raises SourceLied or the errors of `failure`.
+
+    Some servers answer 206 to every request, with all bytes in `Content-Range`.
+    """
+    if answer.status == 206:
+        span, total = content_range(answer.headers)
+        if span is not None and total is not None and span.covers(total):
+            return
+    if answer.status in (206, 416):
+        raise SourceLied(f"upstream answers {answer.status} to a request without a range")
+    if answer.status != 200:
+        raise failure(answer, what)
+
+
+def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: bool = False) -> None:
+    """Write a response's body to `sink`. Blocks, so call it in a thread.
+
+    Args:
+        response: a response whose body has not been read yet.
+        sink: receives the bytes.
+        size: the expected number of bytes; None if it is unknown.
+        from_whole: whether to read only the first `size` bytes of a longer body.
+
+    Raises:
+        SourceUnavailable: the body ended too early.
+        SourceLied: the body has more than `size` bytes.
+        Abandoned: the bytes are no longer needed.
+    """
+    count = 0
+
+    def write(piece: memoryview) -> None:
+        nonlocal count
+        count += len(piece)
+        if size is not None and count > size:
+            raise SourceLied(f"upstream sends more than the expected {size} bytes")
+        sink.write(piece)
+
+    try:
+        # Ask for one byte more than expected, to notice a body that is too long.
+        response.copy_to(
+            write,
+            None if size is None else size + (not from_whole),
+            enough_bytes=_ENOUGH_BYTES,
+            seconds_max=_READ_SECONDS_MAX,
+        )
+    except OSError as error:
+        raise _truncated(count, size, reason(error)) from error
+    if count < (size or 0) or (response.is_over and response.length):
+        raise _truncated(count, size, "closed")
+
+
+def _truncated(count: int, size: int | None, cause: str) -> PeerdError:
+    total = "an unknown number of" if size is None else size
+    return SourceUnavailable(f"upstream ended after {count} of {total} bytes: {cause}")
+
+
+def _check_encoding(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
+    """Raise SourceLied if `Content-Encoding` differs from before.
+
+    Content with a digest may be stored with a `Content-Encoding` as its metadata, but a proxy may also have compressed
+    it on the way. Only the sizes tell these apart, so such a response must state them; the caller compares them.
+    """
+    encoding = content_encoding(answer.headers)
+    if accepts is None:
+        has_total = answer.status == 200 or content_range(answer.headers)[1] is not None
+        is_expected = encoding is None or (has_total and content_length(answer.headers) is not None)
+    else:
+        is_expected = encoding == stat.encoding
+    if not is_expected:
+        raise SourceLied(
+            f"upstream sends Content-Encoding {(encoding or 'identity')[:32]!r}, not {stat.encoding or 'identity'!r}"
+        )
+
+
+def _check_version(headers: Mapping[str, str], size: int | None, stat: Stat, accepts: Accepts | None) -> None:
+    """Raise ContentChanged if the response has another validator, SourceLied if it lacks a required one."""
+    if accepts is None or stat.validator is None:
+        return
+    last_modified = headers.get("Last-Modified")
+    if stat.validator.etag is not None and headers.get("ETag") == stat.validator.etag:
+        validator: Validator | None = stat.validator
+    else:
+        # Compare the same header as before: another replica may add an ETag where the first one had only a time.
+        name = "Last-Modified" if stat.validator.etag is None else "ETag"
+        if name not in headers:
+            # A replica without ETags. The time and the size identify a version where no server sends any.
+            if last_modified is not None and (last_modified, size) == (stat.last_modified, stat.size):
+                return
+            # A 206 must have the ETag and, without If-Range, the Last-Modified that a 200 would have (RFC 9110, section 15.3.7). Without them it is
+            # unknown whether this part belongs to the same version.
+            raise SourceLied("upstream answers without the ETag or Last-Modified that it sent before")
+        validator = Validator.of_headers({name: headers[name]}, size)
+    if not accepts(Stat(size, validator, last_modified=last_modified)):
+        raise ContentChanged(f"upstream has a new version: {validator} instead of {stat.validator}")
+
+
+def _has_range(headers: Mapping[str, str]) -> bool:
+    """Whether there is a valid `Content-Range`."""
+    return ContentRange.parse(headers.get("Content-Range")) is not None
+
+
+def _range_text(span: ByteRange | None) -> str:
+    return "no bytes" if span is None else f"bytes {span.start} to {span.stop}"

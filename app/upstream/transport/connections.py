@@ -1,0 +1,143 @@
+"""File transfers from upstreams. The event loop gets a connection, and a thread makes one request on it."""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Executor
+from contextlib import ExitStack, suppress
+from functools import partial
+
+from app.http1 import Connection, Pool, Response, ask
+from app.upstream.policy import Origin
+from app.upstream.transport.connection_limits import ConnectionLimits
+from app.upstream.transport.dialler import Dialler, Route
+from app.upstream.transport.exchange import Answer, Hop
+
+# Unneeded bodies up to this size are read to their end, which is cheaper than another TLS handshake.
+_DRAIN_BYTES_MAX = 64 * 1024
+# Some upstreams respond late: caches that fetch the whole blob first, virus scanners, archives that are packed for each
+# request. After a time-out, the next requests to the same origin wait twice as long, up to this maximum.
+_FIRST_BYTE_SECONDS_MAX = 20.0
+# How long an origin counts as slow after its last time-out.
+_SLOW_SECONDS = 60.0
+# Maximum number of threads that wait for slow origins, so that others remain for the rest.
+_SLOW_REQUESTS_MAX = 8
+
+Receive = Callable[[Answer, Response], None]
+"""Reads the body of a response, in the thread. Its errors are passed on."""
+
+
+class ByteConnections:
+    """Requests whose bodies are transferred in threads. `read_timeout_seconds` is for a transfer without progress."""
+
+    def __init__(self, dialler: Dialler, executor: Executor, pool: Pool, *, read_timeout_seconds: float) -> None:
+        self._read_timeout_seconds = read_timeout_seconds
+        self._dialler = dialler
+        self._executor = executor
+        self._pool = pool
+        self._slow: dict[Origin, tuple[float, float]] = {}
+        self._limits = ConnectionLimits()
+        self._slow_requests = asyncio.Semaphore(_SLOW_REQUESTS_MAX)
+
+    async def exchange(
+        self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool = False
+    ) -> Answer:
+        """Send a `GET` for `hop`. Calls `receive` in a thread for a 200 or 206; other bodies are discarded.
+
+        `only_source`: whether nothing else can be tried if upstream does not respond soon, so that waiting longer is better.
+
+        Cancelling closes the connection, which wakes the thread, and waits for the thread. So `receive` gets no more bytes after this has returned.
+
+        Raises:
+            UpstreamForbidden: the name resolves to a forbidden address.
+            UpstreamUnavailable: the connection failed, or there was no response in time.
+            Exception: any error of `receive`.
+        """
+        in_turn = partial(self._in_turn, hop, headers, receive, only_source=only_source)
+        return await self._limits.run(hop.url.origin, in_turn)
+
+    async def _in_turn(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
+        is_slow = self._first_byte_seconds(hop.url.origin) > self._read_timeout_seconds
+        if only_source or not is_slow:
+            return await self._exchange(hop, headers, receive, only_source=only_source)
+        loop = asyncio.get_running_loop()
+        with ExitStack() as waiting:
+            await self._slow_requests.acquire()
+            waiting.callback(self._slow_requests.release)
+
+            def receive_late(answer: Answer, response: Response) -> None:
+                # The wait is over. The body may take as long as a client reads.
+                loop.call_soon_threadsafe(waiting.close)
+                receive(answer, response)
+
+            return await self._exchange(hop, headers, receive_late, only_source=False)
+
+    async def _exchange(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
+        route = await self._dialler.route(hop.url)
+        seconds = _FIRST_BYTE_SECONDS_MAX if only_source else self._first_byte_seconds(route.origin)
+        seconds = max(seconds, self._read_timeout_seconds)
+
+        def transfer(connection: Connection) -> Answer | OSError:
+            """The response, or the error that came instead of its head."""
+            try:
+                target, fields = route.request(hop, headers)
+                response = ask(connection, "GET", target, fields, silence_seconds=seconds)
+                route.check_status(response.status)
+            except OSError as error:
+                return error
+            response.silence_seconds = self._read_timeout_seconds
+            answer = Answer(response.status, response.headers)
+            if response.status in (200, 206):
+                receive(answer, response)
+            elif response.length is not None and response.length <= _DRAIN_BYTES_MAX:
+                with suppress(OSError):
+                    response.read(response.length)
+            return answer
+
+        idle = self._pool.take(route)
+        while True:
+            try:
+                connection = idle or await self._dialler.dial(route, tunnel_seconds=seconds)
+            except OSError as error:
+                raise route.failed(error) from error
+            result = await self._in_thread(transfer, route, connection)
+            if isinstance(result, Answer):
+                return result
+            if isinstance(result, TimeoutError):
+                now = time.monotonic()
+                self._slow = {one: slow for one, slow in self._slow.items() if slow[1] > now}
+                self._slow[route.origin] = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX), now + _SLOW_SECONDS
+            if idle is None:
+                raise route.failed(result) from result
+            # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
+            idle = None
+
+    async def _in_thread(
+        self, transfer: Callable[[Connection], Answer | OSError], route: Route, connection: Connection
+    ) -> Answer | OSError:
+        """`asyncio.wrap_future` would not wait for a cancelled thread, and needs more turns of the event loop."""
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        with ExitStack() as unless_submitted:
+            unless_submitted.enter_context(self._pool.using(route, lambda: connection, asker=done))
+            running = self._executor.submit(transfer, connection)
+            use = unless_submitted.pop_all()
+
+        def release(_: object) -> None:
+            use.close()
+            with suppress(RuntimeError):  # The event loop is closed.
+                loop.call_soon_threadsafe(done.set)
+
+        running.add_done_callback(release)
+        try:
+            await done.wait()
+        except asyncio.CancelledError:
+            if not running.cancel():
+                self._pool.abort(done)
+                await done.wait()
+            raise
+        return running.result()
+
+    def _first_byte_seconds(self, origin: Origin) -> float:
+        """How long to wait for a response of `origin`."""
+        seconds, until = self._slow.get(origin, (0.0, 0.0))
+        return seconds if time.monotonic() < until else self._read_timeout_seconds

@@ -1,0 +1,191 @@
+"""Connects to upstreams, for short requests and for transfers alike, and says what a failure means.
+
+SNI, the certificate check and `Host` use the name, but the socket connects to an address that the guard has checked.
+"""
+
+import asyncio
+import errno
+import os
+import socket
+import ssl
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from aiohappyeyeballs import start_connection
+
+from app import linux
+from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
+from app.http1 import HANG_UPS, Connection, NotHttp, TlsHangUp
+from app.upstream.policy import Address, ClientTls, Guard, Origin, Proxy, Trust, UpstreamUrl
+from app.upstream.transport.exchange import Hop
+from app.upstream.transport.tunnels import Rejected, Unreachable, open_tunnel, proxy_refusal
+
+# How long an address is tried alone before the next one is tried too (RFC 8305, section 5), as in Go.
+_NEXT_ADDRESS_SECONDS = 0.3
+# What OpenSSL reports if a server answers a handshake in plain text; the second from 3.2 on.
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+# This node has run out of something, which says nothing about upstream.
+_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """All that a connection depends on. Requests share connections only if their routes are equal.
+
+    Attributes:
+        origin: the server.
+        proxy: None for a direct connection.
+        referrer: as in `UpstreamUrl`. A client's own URL must not use a connection to a private address that only a
+            registry may refer to.
+        tls: for the server and, as in containerd, for an `https` proxy.
+        context: the one of `tls` to use.
+        may_be_plain: whether to use plain HTTP if the server does not speak TLS.
+    """
+
+    origin: Origin
+    proxy: Proxy | None
+    referrer: Origin | None
+    tls: ClientTls
+    context: ssl.SSLContext
+    may_be_plain: bool
+
+    @property
+    def forwarding_proxy(self) -> Proxy | None:
+        """The proxy, if it gets the requests themselves instead of providing a tunnel."""
+        return self.proxy if self.origin.scheme == "http" and self.proxy and not self.proxy.is_socks else None
+
+    def request(self, hop: Hop, headers: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+        """The request target, byte for byte, and all headers."""
+        fields = {"Host": hop.url.netloc, "Accept-Encoding": "identity", "User-Agent": "peerd", **headers}
+        if hop.authorization is not None:
+            fields["Authorization"] = hop.authorization.strip()
+        if (proxy := self.forwarding_proxy) is None:
+            return hop.url.target, fields
+        # It needs an absolute URL (RFC 9112, section 3.2.2), and its login in each request.
+        return str(hop.url), fields | ({"Proxy-Authorization": proxy.authorization} if proxy.authorization else {})
+
+    def check_status(self, status: int) -> None:
+        """Raise Rejected if a response can only be the proxy's refusal of this node."""
+        if status == 407 and self.forwarding_proxy:
+            raise proxy_refusal(status)
+
+    def failed(self, error: OSError) -> UpstreamUnavailable:
+        """Convert a connection error. If the client certificate may be its cause, the next route has another."""
+        through = f" through the proxy {self.proxy.origin}" if self.proxy else ""
+        message = f"{self.origin} cannot be reached{through}: {reason(error)}"
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return UpstreamUntrusted(message)
+        if _is_outage(error):
+            return UpstreamDown(message)
+        if isinstance(error, ssl.SSLError | Rejected | TlsHangUp):
+            self.tls.rejected(self.origin, self.context)
+        return UpstreamUnavailable(message)
+
+
+@dataclass(frozen=True, slots=True)
+class Dialler:
+    """Opens connections, on the event loop.
+
+    Attributes:
+        guard: chooses the proxy and the addresses.
+        trust: chooses the TLS settings.
+        connect_timeout_seconds: for TCP and TLS each.
+        acknowledged_seconds: how long sent data may remain unacknowledged. This notices a dead server sooner than a
+            time-out for its response.
+    """
+
+    guard: Guard
+    trust: Trust
+    connect_timeout_seconds: float
+    acknowledged_seconds: float
+
+    async def route(self, url: UpstreamUrl) -> Route:
+        """The route for a request to `url`."""
+        origin, registry = url.origin, url.registry
+        proxy = self.guard.proxy_for(url)
+        has_tls = origin.scheme == "https" or (proxy is not None and proxy.origin.scheme == "https")
+        tls = await self.trust.for_registry(registry if has_tls else None)
+        may_be_plain = tls.may_be_plain and registry is not None and origin == registry.origin
+        return Route(origin, proxy, url.referrer, tls, tls.context_for(origin), may_be_plain)
+
+    async def dial(self, route: Route, *, tunnel_seconds: float) -> Connection:
+        """Connect. A proxy has `tunnel_seconds` to reach the server. Raises OSError, and as `Guard.addresses`."""
+        try:
+            return await self._dial(route, tunnel_seconds, has_tls=route.origin.scheme == "https")
+        except (ssl.SSLError, TimeoutError) as error:
+            # Some servers wait for the end of what they take for a request. containerd's `httpFallback` allows for both.
+            is_plain = not isinstance(error, ssl.SSLError) or _tls_reason(error) in _NOT_TLS
+            if not (route.may_be_plain and is_plain):
+                raise
+        return await self._dial(route, tunnel_seconds, has_tls=False)
+
+    async def _dial(self, route: Route, tunnel_seconds: float, *, has_tls: bool) -> Connection:
+        origin, proxy = route.origin, route.proxy
+        if proxy is None:
+            addresses, port = await self.guard.addresses(origin.host, origin.port, route.referrer), origin.port
+        else:
+            addresses, port = await self.guard.proxy_addresses(proxy), proxy.origin.port
+        connection = Connection(await self._connect(addresses, port))
+        try:
+            if proxy is not None and proxy.origin.scheme == "https":
+                await self._encrypt(connection, route.context, proxy.origin.host)
+            if proxy is not None and route.forwarding_proxy is None:
+                async with asyncio.timeout(tunnel_seconds):
+                    await open_tunnel(connection, proxy, origin)
+            if has_tls:
+                await self._encrypt(connection, route.context, origin.host)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def _encrypt(self, connection: Connection, context: ssl.SSLContext, host: str) -> None:
+        connection.start_tls(context, host)
+        async with asyncio.timeout(self.connect_timeout_seconds):
+            await connection.on_loop(connection.shake_hands)
+
+    async def _connect(self, addresses: Sequence[Address], port: int) -> socket.socket:
+        """Try the addresses side by side, IPv4 and IPv6 in turns, and use the first one that answers (RFC 8305)."""
+        families = {4: socket.AF_INET, 6: socket.AF_INET6}
+        candidates = [(families[one.version], socket.SOCK_STREAM, 0, "", (str(one), port)) for one in addresses]
+        try:
+            async with asyncio.timeout(self.connect_timeout_seconds):
+                connected = await start_connection(candidates, happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS)
+        except (OSError, RuntimeError) as error:  # uvloop raises both.
+            if isinstance(error, TimeoutError) or getattr(error, "errno", None):
+                raise
+            raise Unreachable("none of its addresses accepts a connection") from error
+        connected.setsockopt(socket.IPPROTO_TCP, linux.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
+        return connected
+
+
+def _is_outage(error: OSError) -> bool:
+    """Whether there was no connection or no response. Otherwise other clients may well get one."""
+    if isinstance(error, HANG_UPS):
+        return not isinstance(error, TlsHangUp)
+    return not isinstance(error, ssl.SSLError | Rejected | NotHttp) and error.errno not in _EXHAUSTED
+
+
+def reason(error: OSError) -> str:
+    """A description of a connection error. Not `str(error)` of a library, which may contain a secret."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not trusted: {error.verify_message}; to trust another CA, use --upstream-ca FILE"
+    if isinstance(error, TimeoutError):
+        return "timed out"
+    if isinstance(error, TlsHangUp):
+        return f"{error}; it may require a client certificate"
+    if isinstance(error, NotHttp | Rejected | Unreachable):
+        return str(error)
+    if isinstance(error, ssl.SSLError) and not isinstance(error, HANG_UPS):
+        if _tls_reason(error) in _NOT_TLS:
+            return "the server does not use TLS; for a registry without TLS, use --registry NAME=http://HOST:PORT"
+        return f"TLS fails: {_tls_reason(error)}"
+    # Not `error.strerror`: asyncio puts the address into it, which the message already has.
+    if not isinstance(error, ssl.SSLError) and (error.errno or 0) > 0:
+        return os.strerror(error.errno or 0)
+    return "closed by the other side" if isinstance(error, HANG_UPS) else type(error).__name__
+
+
+def _tls_reason(error: ssl.SSLError) -> str:
+    """OpenSSL's name for the error, if Python knows it."""
+    return getattr(error, "reason", None) or str(error.strerror)

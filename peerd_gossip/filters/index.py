@@ -1,0 +1,120 @@
+"""Which live members may hold a key, from the Bloom filters of all members and the keys they withdrew since.
+
+A lookup uses only this index in memory and takes microseconds. Filters come from other nodes and are checked on arrival: one
+that claims every key is set aside, and so is one that does not fit in the memory limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from peerd_gossip.filters.bloom import Bloom, probes
+from peerd_gossip.filters.rows import RowTable
+from peerd_gossip.member import MemberId
+
+
+class Index:
+    """The filters of all members, searched together."""
+
+    def __init__(self, *, bytes_max: int = 512 << 20) -> None:
+        """`bytes_max` limits the memory for filters and rows together, approximately."""
+        self._bytes_max = bytes_max
+        self._blooms: dict[MemberId, Bloom] = {}
+        self._filter_bytes = 0
+        self._tables: dict[int, RowTable] = {}
+        self._masked: dict[int, set[MemberId]] = {}  # withdrawn key -> members whose filter still has its bits
+
+    def __len__(self) -> int:
+        return len(self._blooms)
+
+    def __contains__(self, member: MemberId) -> bool:
+        return member in self._blooms
+
+    def __repr__(self) -> str:
+        sizes = {1 << size: len(table) for size, table in sorted(self._tables.items())}
+        return f"<Index members={len(self)} keys={self.keys} by size in bits={sizes}>"
+
+    @property
+    def keys(self) -> int:
+        """Number of keys of all members, by their filters' own counts."""
+        return sum(bloom.keys for bloom in self._blooms.values())
+
+    @property
+    def bytes_used(self) -> int:
+        """Approximate memory for filters and rows."""
+        return self._filter_bytes + sum(table.bytes_used for table in self._tables.values())
+
+    def holders(self, key: int) -> list[MemberId]:
+        """Return the members that may hold the key. Members not returned do not hold it."""
+        positions = probes(key)
+        found: list[MemberId] = []
+        for table in self._tables.values():
+            found += table.find(positions)
+        if found and key in self._masked:
+            masked = self._masked[key]
+            return [member for member in found if member not in masked]
+        return found
+
+    def bloom(self, member: MemberId) -> Bloom | None:
+        """Return the member's filter. Callers must not change it."""
+        return self._blooms.get(member)
+
+    def put(self, filters: Iterable[tuple[MemberId, Bloom]]) -> dict[MemberId, str]:
+        """Add or replace whole filters; many in one call cost hardly more than one.
+
+        Returns the refused members with a reason: `claims_everything` or `index_full`. The earlier filter of a refused member
+        is removed too.
+        """
+        refused: dict[MemberId, str] = {}
+        by_size: dict[int, list[tuple[MemberId, Bloom]]] = {}
+        for member, bloom in filters:
+            self.drop(member)
+            if bloom.claims_everything:
+                refused[member] = "claims_everything"
+                continue
+            if self.bytes_used + len(bloom.bits) > self._bytes_max:
+                refused[member] = "index_full"
+                continue
+            self._blooms[member] = bloom
+            self._filter_bytes += len(bloom.bits)
+            for key in bloom.tombstones:
+                self._masked.setdefault(key, set()).add(member)
+            by_size.setdefault(bloom.size_log2, []).append((member, bloom))
+        for size_log2, group in by_size.items():
+            self._tables.setdefault(size_log2, RowTable(size_log2)).put(group)
+        return refused
+
+    def apply(self, member: MemberId, added: tuple[int, ...], withdrawn: tuple[int, ...]) -> str | None:
+        """Apply a delta of a member whose filter is in the index. Returns the reason if the filter was set aside because of it."""
+        bloom = self._blooms[member]
+        positions = bloom.apply(added, withdrawn)
+        if bloom.claims_everything:
+            self.drop(member)
+            return "claims_everything"
+        for key in withdrawn:
+            self._masked.setdefault(key, set()).add(member)
+        if self._masked:
+            for key in added:
+                self._unmask(key, member)
+        self._tables[bloom.size_log2].add(member, positions)
+        return None
+
+    def drop(self, member: MemberId) -> None:
+        """Remove the member's filter, if there is one."""
+        bloom = self._blooms.pop(member, None)
+        if bloom is None:
+            return
+        self._filter_bytes -= len(bloom.bits)
+        for key in bloom.tombstones:
+            self._unmask(key, member)
+        table = self._tables[bloom.size_log2]
+        table.drop(member)
+        if not len(table):
+            del self._tables[bloom.size_log2]
+
+    def _unmask(self, key: int, member: MemberId) -> None:
+        masked = self._masked.get(key)
+        if masked is not None:
+            masked.discard(member)
+            if not masked:
+                del self._masked[key]

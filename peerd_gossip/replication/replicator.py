@@ -1,0 +1,395 @@
+"""Replicates Bloom filters between members: decides what to send to whom, and when. It does no I/O; clock and randomness are arguments.
+
+Changes spread as rumours, and a regular comparison finds what rumours missed:
+
+* **Rumours.** A member sends each change to a few partners, a few times, and members for which it is new do the same. After a few
+  rounds nearly every member has it ("rumor mongering", Demers et al., "Epidemic algorithms for replicated database maintenance",
+  1987, section 1.4). A member with few changes sends them at once, a busy one once per interval.
+* **Push/pull.** At an interval, a member compares versions with one of a few others, which change over time (anti-entropy, section
+  1.3 there): it sends a Digest, receives Versions for the buckets that differ, and then each side requests or receives what it
+  lacks. This repairs lost rumours, and gives a new member all filters.
+
+A filter with a given epoch and version is the same on every member, so versions alone show what is missing. Deltas are applied in
+order: one that arrives early waits for its predecessors, and missing ones are requested. This module handles versions only;
+store.py has the contents of the filters.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Iterable
+from typing import assert_never
+
+from peerd_gossip.limits import Limits
+from peerd_gossip.member import MemberId
+from peerd_gossip.replication.events import Counters, Departed, Event, FilterLearned, FilterRefused
+from peerd_gossip.replication.messages import (
+    Answer,
+    Delta,
+    Digest,
+    FilterImage,
+    Message,
+    Rumours,
+    Stamp,
+    Versions,
+    Want,
+)
+from peerd_gossip.replication.pace import ExchangePace, jittered
+from peerd_gossip.replication.partners import Partners
+from peerd_gossip.replication.publisher import Publisher
+from peerd_gossip.replication.repair import answers_to, differences
+from peerd_gossip.replication.rumours import RumourQueue
+from peerd_gossip.replication.store import Store
+from peerd_gossip.replication.versions import VersionVector
+
+
+class Replica:
+    """State machine of one member: methods receive events, and return the messages to send and the next deadline."""
+
+    def __init__(
+        self,
+        me: MemberId,
+        *,
+        store: Store,
+        now: float,
+        rng: random.Random,
+        limits: Limits | None = None,
+        fp_rate: float = 0.01,
+    ) -> None:
+        self.me = me
+        self.counters = Counters()
+        self._limits = limits or Limits()
+        self._store = store
+        self._rng = rng
+        self._publisher = Publisher(me, fp_rate)
+        self._versions = VersionVector()
+        self._live: dict[MemberId, int] = {}  # other members, with their position in `_others`
+        self._others: list[MemberId] = []
+        self._missing: set[MemberId] = set()  # live members without a filter here
+        self._aside: set[MemberId] = set()  # live members whose filter is ignored; their versions are still tracked
+        # Members that are not live: their last stamp, and how long to keep it.
+        self._away: dict[MemberId, tuple[Stamp, float]] = {}
+        self._departed: dict[MemberId, None] = {}
+        self._partners = Partners(self._limits.partners, rng)
+        self._rumours = RumourQueue(self._limits.rounds)
+        # Early deltas, with their sender and the time until which they wait.
+        self._early: dict[Stamp, tuple[Delta, MemberId, float]] = {}
+        self._wanted: dict[MemberId, float] = {}  # requested, and until when to wait
+        self._outbox: list[tuple[MemberId, Message]] = []
+        self._events: list[Event] = []
+        self._next_round = now
+        self._exchanges = ExchangePace(self._limits, rng, now=now)
+        self._next_partner = now + self._limits.partner_s
+        self._leaving = False
+        self._publish()
+
+    def __repr__(self) -> str:
+        return (
+            f"<Replica {self.me:016x} at {self._publisher.stamp.epoch}.{self._publisher.stamp.version} "
+            f"live={len(self._live)} missing={len(self._missing)} news={len(self._rumours)} early={len(self._early)}>"
+        )
+
+    # Calls by the application
+
+    def advertise(self, keys: Iterable[int]) -> None:
+        """Add keys that this member holds; the next `messages_to_send` announces them."""
+        self._publisher.advertise(keys)
+
+    def withdraw(self, keys: Iterable[int]) -> None:
+        """Remove keys that this member no longer holds."""
+        self._publisher.withdraw(keys)
+
+    def leave(self) -> None:
+        """Send a farewell to all partners with the next `messages_to_send`. Nothing is advertised afterwards."""
+        self._leaving = True
+        stamp = self._publisher.stamp
+        farewell = Delta(Stamp(self.me, stamp.epoch, stamp.version + 1), farewell=True)
+        self._outbox += [(member, Rumours(deltas=(farewell,))) for member in self._partners]
+
+    # Calls by membership
+
+    def members_changed(self, live: Collection[MemberId], *, now: float) -> None:
+        """Set the live members; `live` may include this one. Filters of members that are no longer live are hidden for `away_s`."""
+        members = set(live) - {self.me} - self._departed.keys()
+        gone = self._live.keys() - members
+        joined = members - self._live.keys()
+        if not gone and not joined:
+            return
+        for member in sorted(gone):
+            self._hide(member, now)
+        for member in sorted(joined):
+            self._show(member)
+        self._others = sorted(members)
+        self._live = {member: place for place, member in enumerate(self._others)}
+        self._partners.keep(self._live, self._others)
+        for member in sorted(joined):
+            # A few members start a push/pull with a new member at once and spread the news. In a small cluster all members do.
+            if self._rng.random() < 8 / len(self._others):
+                self._outbox.append((member, Digest(self._versions.sums())))
+        if joined:
+            self._exchanges.members_joined(now)
+
+    def forget(self, member: MemberId) -> None:
+        """This incarnation will not return: delete everything about it and ignore later messages about it."""
+        self._versions.remove(member)
+        self._missing.discard(member)
+        self._aside.discard(member)
+        self._wanted.pop(member, None)
+        self._away.pop(member, None)
+        self._store.forget(member)
+        self._rumours.forget(member)
+        self._departed[member] = None
+        if len(self._departed) > self._limits.departed:
+            del self._departed[next(iter(self._departed))]
+        place = self._live.pop(member, None)
+        if place is None:
+            return
+        last = self._others.pop()
+        if last != member:
+            self._others[place] = last
+            self._live[last] = place
+        self._partners.drop(member, self._others)
+
+    def _hide(self, member: MemberId, now: float) -> None:
+        stamp = self._versions.remove(member)
+        self._missing.discard(member)
+        self._wanted.pop(member, None)
+        self._rumours.forget(member)
+        if stamp is None or member in self._aside:
+            self._aside.discard(member)
+            return
+        self._store.hide(member)
+        self._away[member] = (stamp, now + self._limits.away_s)
+
+    def _show(self, member: MemberId) -> None:
+        kept = self._away.pop(member, None)
+        if kept is not None and self._store.show(member):
+            self._versions.set(kept[0])
+        else:
+            self._missing.add(member)
+
+    # Messages
+
+    def receive(self, message: Message, sender: MemberId, *, now: float) -> None:
+        """Handle a message of another member. Messages from senders that are not live members are counted and dropped."""
+        if sender not in self._live or self._leaving:
+            self.counters.from_unknown += 1
+            return
+        match message:
+            case Rumours(deltas, haves):
+                for delta in deltas:
+                    self._receive_delta(delta, sender, now)
+                self._request(sender, haves, now)
+            case Digest(buckets):
+                differing = self._versions.differing(buckets)
+                if differing:
+                    self._outbox.append((sender, Versions(differing, tuple(self._versions.within(differing)))))
+            case Versions(buckets, stamps):
+                self._compare(sender, buckets, stamps, now)
+            case Want(have):
+                self._answer(sender, have)
+            case Answer(deltas, filters):
+                self._receive_filters(filters)
+                for delta in deltas:
+                    self._receive_delta(delta, sender, now)
+            case _:
+                assert_never(message)
+
+    def _receive_delta(self, delta: Delta, sender: MemberId, now: float) -> None:
+        """Apply a delta if it is the next one, store it if it is early, and drop it if it is old."""
+        stamp = delta.stamp
+        self.counters.deltas_received += 1
+        if delta.farewell and stamp.member in self._live:
+            self.forget(stamp.member)
+            self._rumours.add(delta)
+            self._events.append(Departed(stamp.member))
+            return
+        if not self._is_newer(stamp):
+            return
+        mine = self._versions.get(stamp.member)
+        if mine is None or stamp.epoch != mine.epoch:
+            self._request(sender, (stamp,), now)
+        elif stamp.version == mine.version + 1:
+            self._apply(delta)
+            self._apply_early(stamp)
+        elif len(self._early) < self._limits.early_deltas:
+            self._early.setdefault(stamp, (delta, sender, now + self._limits.early_s))
+
+    def _apply(self, delta: Delta) -> None:
+        member = delta.stamp.member
+        if member not in self._aside:
+            reason = self._store.apply(delta)
+            if reason is not None:
+                self._set_aside(member, reason)
+        self._versions.set(delta.stamp)
+        self._wanted.pop(member, None)
+        self._rumours.add(delta)
+
+    def _apply_early(self, stamp: Stamp) -> None:
+        """Apply deltas that waited for the one at this stamp."""
+        while self._early:
+            stamp = stamp._replace(version=stamp.version + 1)
+            early = self._early.pop(stamp, None)
+            if early is None:
+                return
+            self._apply(early[0])
+
+    def _receive_filters(self, filters: tuple[FilterImage, ...]) -> None:
+        """Store the whole filters that are newer than ours."""
+        catching_up = len(self._missing) > self._limits.partners
+        newer = {image.stamp.member: image for image in filters if self._is_newer(image.stamp)}
+        refused = self._store.learn(list(newer.values()))
+        for member, image in newer.items():
+            self.counters.filters_received += 1
+            self._versions.set(image.stamp)
+            self._missing.discard(member)
+            self._wanted.pop(member, None)
+            self._aside.discard(member)
+            if member in refused:
+                self._set_aside(member, refused[member])
+            else:
+                self._events.append(FilterLearned(member))
+            if not catching_up:  # otherwise only this member lacked it
+                self._rumours.add_stamp(image.stamp)
+            self._apply_early(image.stamp)
+        if newer:
+            self._exchanges.filters_arrived()
+
+    def _set_aside(self, member: MemberId, reason: str) -> None:
+        self._aside.add(member)
+        self._events.append(FilterRefused(member, reason))
+
+    def _is_newer(self, stamp: Stamp) -> bool:
+        """Whether this is newer than what we have, and about a live member."""
+        mine = self._versions.get(stamp.member)
+        if mine is not None and stamp <= mine:
+            return False
+        if stamp.member == self.me:  # only this member creates its versions, so this one is false
+            self._publisher.refute(stamp.epoch)
+            return False
+        return stamp.member in self._live
+
+    def _compare(self, sender: MemberId, buckets: int, stamps: tuple[Stamp, ...], now: float) -> None:
+        """Second step of a push/pull: request what is newer there, send what is newer here."""
+        self._request(sender, stamps, now)
+        behind, lacking = differences(stamps, self._versions, buckets)
+        self._answer(sender, behind)
+        if lacking:  # The other side may not know these members. It requests their filters if it does.
+            self._outbox.append((sender, Rumours(haves=lacking)))
+
+    def _request(self, sender: MemberId, stamps: Iterable[Stamp], now: float) -> None:
+        """Request newer data for these stamps from the sender, unless it was requested just now."""
+        have: list[Stamp] = []
+        filters = 0
+        for stamp in stamps:
+            member = stamp.member
+            if not self._is_newer(stamp) or self._wanted.get(member, now) > now:
+                continue
+            mine = self._versions.get(member)
+            if mine is None or mine.epoch != stamp.epoch:
+                if filters == self._limits.want_filters:
+                    continue
+                filters += 1
+            self._wanted[member] = now + self._limits.want_s
+            have.append(mine or Stamp(member, 0, 0))
+        if have:
+            self._outbox.append((sender, Want(tuple(have))))
+
+    def _answer(self, sender: MemberId, have: tuple[Stamp, ...]) -> None:
+        """Send what is newer than these stamps."""
+        for answer in answers_to(have, self._versions, self._store, self._limits):
+            self.counters.deltas_sent += len(answer.deltas)
+            self.counters.filters_sent += len(answer.filters)
+            self._outbox.append((sender, answer))
+
+    # Output
+
+    def messages_to_send(self, *, now: float) -> list[tuple[MemberId, Message]]:
+        """Return all messages to send now, with their receivers."""
+        if not self._leaving:
+            self._request_missing(now)
+            if now >= self._next_round and (self._publisher.pending or self._rumours):
+                self._round(now)
+            if now >= self._exchanges.next:
+                self._exchange(now)
+            if now >= self._next_partner:
+                self._partners.change(self._others)
+                self._next_partner = now + jittered(self._limits.partner_s, self._rng)
+        out = self._outbox
+        self._outbox = []
+        return out
+
+    def next_deadline(self) -> float:
+        """Return when to call `messages_to_send` again if nothing happens before."""
+        deadline = min(self._exchanges.next, self._next_partner)
+        if self._publisher.pending or self._rumours:
+            deadline = min(deadline, self._next_round)
+        if self._early:
+            deadline = min(deadline, next(iter(self._early.values()))[2])
+        return deadline
+
+    def events(self) -> list[Event]:
+        """Return the events since the last call."""
+        events = self._events
+        self._events = []
+        return events
+
+    def versions(self) -> VersionVector:
+        """Version of every filter. Callers must not change it."""
+        return self._versions
+
+    @property
+    def keys(self) -> frozenset[int]:
+        """The keys that this member advertises."""
+        return self._publisher.keys
+
+    @property
+    def missing(self) -> int:
+        """Number of live members whose filter is missing."""
+        return len(self._missing)
+
+    def _publish(self) -> None:
+        match self._publisher.publish():
+            case Delta() as delta:
+                self._store.apply(delta)
+                self._versions.set(delta.stamp)
+                self._rumours.add(delta)
+            case FilterImage() as image:
+                self._store.learn([image])
+                self._versions.set(image.stamp)
+                self._rumours.add_stamp(image.stamp)
+            case None:
+                pass
+
+    def _round(self, now: float) -> None:
+        """Send the news to a few partners."""
+        self._publish()
+        interval = self._limits.interval_between(len(self._others))
+        partners = self._partners.sample(self._limits.fanout)
+        rumours = self._rumours.take(self._limits.message_bytes)
+        for partner in partners:
+            self.counters.deltas_sent += len(rumours.deltas)
+            self._outbox.append((partner, rumours))
+        if self._rumours.backlog_bytes_min > self._limits.message_bytes:
+            interval /= 4  # more news than one message holds: under load, rounds are more frequent
+        self._next_round = now + interval
+
+    def _exchange(self, now: float) -> None:
+        """Start a push/pull: with one of the newest partners, or with any member while filters are missing."""
+        if self._others:
+            among = self._others if self._missing else self._partners.newest(self._limits.exchange_partners)
+            self._outbox.append((self._rng.choice(among), Digest(self._versions.sums())))
+        self._exchanges.opened(now, missing=bool(self._missing))
+        for member in [member for member, (_, until) in self._away.items() if until <= now]:
+            del self._away[member]
+            self._store.forget(member)
+
+    def _request_missing(self, now: float) -> None:
+        """Request the predecessors of deltas that have waited long enough."""
+        while self._early:
+            stamp, (_, sender, until) = next(iter(self._early.items()))
+            if until > now:
+                return
+            del self._early[stamp]
+            if sender in self._live:
+                self._request(sender, (stamp,), now)

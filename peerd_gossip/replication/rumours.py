@@ -1,0 +1,76 @@
+"""The news that a member still has to send, and how often.
+
+While there is little news, small deltas are sent whole, which is the fastest way. For larger deltas, and for all when there is
+much news, only the stamp is sent, and members that lack the data request it. Each member then receives the data about once, not
+with every rumour, and of several versions of a filter only the last is sent. Each piece of news is sent in a few rounds and
+then dropped; push/pull repairs what it missed (replication.py).
+"""
+
+from __future__ import annotations
+
+from peerd_gossip.member import MemberId
+from peerd_gossip.replication.messages import Delta, Rumours, Stamp
+
+EAGER_KEYS_MAX = 4
+EAGER_DELTAS_MAX = 32
+DELTA_HEADER_BYTES = 24  # member, epoch, version and tags, on the wire
+STAMP_BYTES = 12
+
+
+class RumourQueue:
+    """News to send, the least recently sent first."""
+
+    def __init__(self, rounds: int) -> None:
+        """Each piece of news is sent in `rounds` rounds."""
+        self._rounds = rounds
+        self._deltas: dict[Stamp, tuple[Delta, int]] = {}
+        self._haves: dict[MemberId, tuple[Stamp, int]] = {}
+
+    def __len__(self) -> int:
+        return len(self._deltas) + len(self._haves)
+
+    @property
+    def backlog_bytes_min(self) -> int:
+        """Lower bound for the bytes that are still to be sent."""
+        return DELTA_HEADER_BYTES * len(self._deltas) + STAMP_BYTES * len(self._haves)
+
+    def add(self, delta: Delta) -> None:
+        """Add a delta."""
+        small = len(delta.added) + len(delta.withdrawn) <= EAGER_KEYS_MAX
+        if delta.farewell or (small and len(self._deltas) < EAGER_DELTAS_MAX):
+            self._deltas[delta.stamp] = (delta, self._rounds)
+        else:
+            self.add_stamp(delta.stamp)
+
+    def add_stamp(self, stamp: Stamp) -> None:
+        """Add the current stamp of a member's filter."""
+        self._haves[stamp.member] = (stamp, self._rounds)
+
+    def forget(self, member: MemberId) -> None:
+        """Remove all news about this member except its farewell."""
+        self._haves.pop(member, None)
+        for stamp in [s for s, (delta, _) in self._deltas.items() if s.member == member and not delta.farewell]:
+            del self._deltas[stamp]
+
+    def take(self, bytes_max: int) -> Rumours:
+        """Return the news for this round, about `bytes_max` bytes at most."""
+        left = bytes_max
+        deltas: list[Delta] = []
+        haves: list[Stamp] = []
+        for stamp in list(self._deltas):
+            if left <= 0:
+                break
+            delta, rounds = self._deltas.pop(stamp)
+            deltas.append(delta)
+            if rounds > 1:
+                self._deltas[stamp] = (delta, rounds - 1)  # moves to the end
+            left -= DELTA_HEADER_BYTES + 8 * (len(delta.added) + len(delta.withdrawn))
+        for member in list(self._haves):
+            if left <= 0:
+                break
+            stamp, rounds = self._haves.pop(member)
+            haves.append(stamp)
+            if rounds > 1:
+                self._haves[member] = (stamp, rounds - 1)
+            left -= STAMP_BYTES
+        return Rumours(tuple(deltas), tuple(haves))

@@ -1,0 +1,89 @@
+"""gRPC channels to the gossip listeners of other nodes, reused while needed and reopened to load new certificates."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Sequence
+
+import grpc
+import grpc.aio
+
+from peerd_gossip.transport.tls import TlsFiles, client_credentials, tls_name
+
+AGE_S_MAX = 600.0
+"""Channels are closed at this age, so that new certificates take effect."""
+
+CHANNELS_MAX = 1024
+
+CONNECT_S = 10.0
+"""For TCP, TLS and HTTP/2 together, which take at least four round trips, and seconds when processors are busy. With a shorter
+limit, every attempt could fail at the same point."""
+
+_OPTIONS = [
+    ("grpc.use_local_subchannel_pool", 1),  # each channel has its own credentials
+    ("grpc.client_idle_timeout_ms", 60_000),  # the channel then closes its connection and reopens it when needed
+    ("grpc.initial_reconnect_backoff_ms", 200),
+    # gRPC's name misleads: this is the time-out of an attempt, not a pause ("GRPC Connection Backoff Protocol", MIN_CONNECT_TIMEOUT).
+    ("grpc.min_reconnect_backoff_ms", round(CONNECT_S * 1000)),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+]
+
+
+class Channels:
+    """One channel for each address and expected node name."""
+
+    def __init__(self, tls: TlsFiles | None, options: Sequence[tuple[str, int]]) -> None:
+        self._tls = tls
+        self._options = [*options, *_OPTIONS]
+        self._kept: OrderedDict[tuple[str, str | None], tuple[grpc.aio.Channel, float]] = OrderedDict()
+        self._retired: list[grpc.aio.Channel] = []
+
+    def to(self, address: str, name: str | None) -> grpc.aio.Channel:
+        """Return the channel to a gossip listener. With `name` None, any node of the cluster may answer there.
+
+        Raises GossipUnavailable while our own certificates cannot be read.
+        """
+        kept = self._kept.get((address, name))
+        if kept is not None:
+            self._kept.move_to_end((address, name))
+            return kept[0]
+        if self._tls is None:
+            channel = grpc.aio.insecure_channel(address, options=self._options)
+        else:
+            name_option = [("grpc.ssl_target_name_override", tls_name(name))] if name is not None else []
+            channel = grpc.aio.secure_channel(
+                address, client_credentials(self._tls), options=[*self._options, *name_option]
+            )
+        self._kept[(address, name)] = (channel, time.monotonic())
+        if len(self._kept) > CHANNELS_MAX:
+            self._retired.append(self._kept.popitem(last=False)[1][0])
+        return channel
+
+    def failed(self, address: str, name: str | None, error: Exception) -> bool:
+        """Handle a failed call. Returns whether the channel was given up because the address is unreachable.
+
+        As long as a channel is open, gRPC keeps reconnecting by itself: with a thousand unreachable nodes, a thousand times a second.
+        """
+        if not isinstance(error, grpc.aio.AioRpcError) or error.code() is not grpc.StatusCode.UNAVAILABLE:
+            return False
+        kept = self._kept.pop((address, name), None)
+        if kept is not None:
+            self._retired.append(kept[0])
+        return kept is not None
+
+    async def sweep(self) -> None:
+        """Close the channels that were given up, and those that reached AGE_S_MAX."""
+        now = time.monotonic()
+        for key, (channel, opened) in list(self._kept.items()):
+            if now - opened > AGE_S_MAX:
+                del self._kept[key]
+                self._retired.append(channel)
+        while self._retired:
+            await self._retired.pop().close()
+
+    async def close(self) -> None:
+        """Close all channels."""
+        self._retired += [channel for channel, _ in self._kept.values()]
+        self._kept.clear()
+        await self.sweep()

@@ -1,0 +1,424 @@
+"""Sends and receives messages over gRPC: one stream with each peer, kept open while it is used.
+
+Each peer has its own send queue, limited in bytes, so a peer that reads slowly delays no other. Messages that do not fit are
+dropped and counted; replication repairs the loss. Either side can open the stream, and both sides then use it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Protocol
+
+import grpc
+import grpc.aio
+
+from peerd_gossip._tasks import OwnedTasks, owned_tasks
+from peerd_gossip.errors import GossipUnavailable, MessageRefused, PeerUnavailable
+from peerd_gossip.member import Member, MemberId
+from peerd_gossip.replication import (
+    FRAME_BYTES_MAX,
+    Greeting,
+    Hello,
+    Message,
+    Roster,
+    decode_frame,
+    decode_greeting,
+    decode_roster,
+    encode_frame,
+    encode_greeting,
+    encode_roster,
+)
+from peerd_gossip.transport.channels import CONNECT_S, Channels
+from peerd_gossip.transport.counters import TransportCounters
+from peerd_gossip.transport.link import Link
+from peerd_gossip.transport.outages import Outages
+from peerd_gossip.transport.tls import TlsFiles, certified_names, is_named, server_credentials, tls_name
+from peerd_gossip.transport.tls_errors import Distrust, failure_of
+
+log = logging.getLogger(__name__)
+
+SERVICE = "peerd.gossip.v1.Gossip"
+EXCHANGE = f"/{SERVICE}/Exchange"
+GREET = f"/{SERVICE}/Greet"
+HELLO_S = 5.0
+REOPEN_S = 1.0
+CALLS_MAX = 1024  # concurrent calls to the listener
+MEMBER_CALLS_MAX = 8  # with one certificate; a member needs two, and each may hold a frame and a send queue
+CONNECTIONS_MAX = 1024  # to the listener, also before TLS; only some dozens of members talk to one node at a time
+LINK_IDLE_S = 60.0
+STOP_S = 0.5
+SWEEP_S = 30.0
+REFUSALS_MAX = 100  # on one stream, before it is closed
+
+_OPTIONS = [
+    ("grpc.max_receive_message_length", FRAME_BYTES_MAX),
+    ("grpc.max_send_message_length", FRAME_BYTES_MAX),
+    ("grpc.keepalive_time_ms", 120_000),  # each ping wakes a thread or two on both sides
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.enable_http_proxy", 0),  # never connect to members through a proxy
+]
+_SERVER_OPTIONS = [
+    *_OPTIONS,
+    ("grpc.so_reuseport", 0),  # a port in use is an error
+    ("grpc.http2.min_ping_interval_without_data_ms", 10_000),
+    ("grpc.max_concurrent_streams", 64),
+    ("grpc.max_allowed_incoming_connections", CONNECTIONS_MAX),
+    ("grpc.server_handshake_timeout_ms", round(CONNECT_S * 1000)),
+    ("grpc.max_connection_idle_ms", 120_000),  # without a call; members close theirs earlier
+    ("grpc.http2.bdp_probe", 0),  # or gRPC would buffer megabytes for each call that is not being read
+]
+
+
+class MessageHandler(Protocol):
+    """Receives what other nodes send. Its methods are called on the event loop."""
+
+    def on_message(self, message: Message, sender: MemberId) -> None:
+        """Handle a message from a member that has identified itself with a Hello (and, with TLS, by its certificate)."""
+
+    def on_greeting(self, greeting: Greeting) -> Roster:
+        """Handle a greeting and return the answer; its first entry is this node itself."""
+
+    def on_hello(self, member: Member) -> None:
+        """Handle the Hello of a member that has opened a stream."""
+
+
+class GrpcTransport:
+    """The gossip listener of a node, and its streams with others."""
+
+    def __init__(self, handler: MessageHandler, tls: TlsFiles | None) -> None:
+        self.counters = TransportCounters()
+        self._handler = handler
+        self._tls = tls
+        self._hello = b""
+        self._me: Member | None = None
+        self._tasks: OwnedTasks | None = None
+        self._links: dict[MemberId, Link] = {}
+        self._serving: set[Link] = set()  # streams opened by other nodes
+        self._clients: dict[MemberId, asyncio.Task[None]] = {}  # streams opened by this node
+        self._retry_at: dict[MemberId, float] = {}  # after a failure, do not reopen the stream before this time
+        self._calls: Counter[frozenset[bytes]] = Counter()  # in progress, by the names in the caller's certificate
+        self._channels = Channels(tls, _OPTIONS)
+        self._distrust = Distrust()
+        self._outages = Outages()
+        self._channel_failed = asyncio.Event()
+        self._encoded: tuple[Message | None, bytes] = (None, b"")
+
+    @asynccontextmanager
+    async def running(self, bind: str, named: Callable[[int], Member]) -> AsyncIterator[None]:
+        """Serve at `bind`. `named` receives the port that was bound, and returns this node's own member entry.
+
+        Raises GossipUnavailable if the address cannot be bound or the certificates cannot be used.
+        """
+        server = grpc.aio.server(options=_SERVER_OPTIONS, maximum_concurrent_rpcs=CALLS_MAX)
+        server.add_generic_rpc_handlers((self._handlers(),))
+        self._me = named(self._bind(server, bind))
+        self._hello = encode_frame(Hello(self._me))
+        await server.start()
+        try:
+            async with owned_tasks() as tasks:
+                self._tasks = tasks
+                tasks.start(self._sweep(), name="gossip channels")
+                try:
+                    yield
+                finally:
+                    self._tasks = None
+                    for link in self._serving:
+                        link.close()
+        finally:
+            await server.stop(grace=STOP_S)  # streams were closed above, so there is nothing to wait for
+            await self._channels.close()
+
+    def send(self, member: Member, message: Message) -> bool:
+        """Queue a message; returns False if it was dropped, because the queue is full or the member did not answer just now."""
+        link = self._links.get(member.id) or self._open(member)
+        if link is None or not link.put(self._encode(message)):
+            self.counters.frames_dropped += 1
+            return False
+        return True
+
+    def disconnect(self, member: MemberId) -> None:
+        """Send nothing more to this member."""
+        self._retry_at.pop(member, None)
+        client = self._clients.get(member)
+        if client is not None:
+            client.cancel()
+
+    def expect_silence(self, member: Member) -> None:
+        """Log no warnings about this member's address: the member has left, so nothing answers there."""
+        self._outages.suppress(member.gossip_addr)
+
+    async def finish(self) -> None:
+        """Send all queued messages and close the streams; when this returns, the others have received them. The caller sets a time-out."""
+        links = {*self._links.values(), *self._serving}
+        for link in links:
+            link.close()
+        if self._clients:
+            await asyncio.wait(list(self._clients.values()))
+        for link in links:
+            await link.drained()
+
+    async def greet(self, address: str, name: str | None, *, leaving: bool = False, timeout_s: float) -> Roster:
+        """See membership.Greeter."""
+        if self._me is None:
+            raise GossipUnavailable("cannot greet other nodes before the gossip listener has started")
+        greeting = encode_greeting(Greeting(self._me, leaving))
+        try:
+            answer = await self._channels.to(address, name).unary_unary(GREET)(greeting, timeout=timeout_s)
+        except grpc.aio.AioRpcError as error:
+            self._failed(address, name, error)
+            raise PeerUnavailable(f"{name or 'a node'} at {address}: {error.code().name}, {error.details()}") from error
+        except GossipUnavailable as error:  # our certificates are being replaced
+            raise PeerUnavailable(f"{name or 'a node'} at {address} cannot be greeted: {error}") from error
+        self._answered(address)
+        self.counters.bytes_sent += len(greeting)
+        self.counters.bytes_received += len(answer)
+        return decode_roster(answer)
+
+    # Streams opened by this node
+
+    def _open(self, member: Member) -> Link | None:
+        if self._tasks is None or self._retry_at.get(member.id, 0.0) > time.monotonic():
+            return None
+        try:
+            # Not in the task: another call on this channel may fail before the task starts, and the channel would then be closed.
+            call = self._channels.to(member.gossip_addr, member.name).stream_stream(EXCHANGE)()
+        except GossipUnavailable as error:  # our certificates are being replaced
+            log.info("cannot open a gossip stream to %s yet: %s", member.name, error)
+            return None
+        link = self._links[member.id] = Link()
+        client = self._tasks.start(self._run_client(member, link, call), name=f"gossip with {member.name}")
+        # Not in the task, because nothing in it runs if it is cancelled before it starts.
+        client.add_done_callback(lambda _: self._client_ended(member.id, link, call))
+        self._clients[member.id] = client
+        return link
+
+    def _client_ended(self, member: MemberId, link: Link, call: grpc.aio.StreamStreamCall) -> None:
+        call.cancel()
+        self._retry_at[member] = time.monotonic() + REOPEN_S
+        self._clients.pop(member, None)
+        self._unlink(member, link)
+
+    async def _run_client(self, member: Member, link: Link, call: grpc.aio.StreamStreamCall) -> None:
+        try:
+            await call.write(self._hello)
+            async with asyncio.timeout(HELLO_S):
+                first = await call.read()
+            self._answered(member.gossip_addr)
+            if first is not grpc.aio.EOF and decode_frame(first) == Hello(member):
+                await self._run_stream(call, link, member.id, idle_s=LINK_IDLE_S)
+            else:
+                log.info("%s no longer belongs to %s, incarnation %d", member.gossip_addr, member.name, member.life)
+        except (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError, TimeoutError) as error:
+            log.debug("no gossip stream with %s: %r", member.name, error)
+            self._failed(member.gossip_addr, member.name, error)
+        except MessageRefused as refusal:
+            self.counters.refuse(refusal.reason)
+        except Exception:  # a bug here must not close the streams with all other nodes
+            log.exception("the gossip stream with %s failed", member.name)
+
+    def _unlink(self, member: MemberId, link: Link) -> None:
+        if self._links.get(member) is link:
+            del self._links[member]
+
+    def _answered(self, address: str) -> None:
+        self._distrust.answered(address)
+        self._outages.answered(address)
+
+    def _failed(self, address: str, name: str | None, error: Exception) -> None:
+        if self._tls is not None and self._distrust.failed(address, name, error):
+            self._outages.suppress(address)
+        else:
+            self._outages.failed(address, failure_of(error), name=name or "a node")
+        if self._channels.failed(address, name, error):
+            self._channel_failed.set()
+
+    async def _sweep(self) -> None:
+        """Close channels that are no longer needed; they are reopened on demand."""
+        while True:
+            self._channel_failed.clear()
+            try:
+                async with asyncio.timeout(SWEEP_S):
+                    await self._channel_failed.wait()
+            except TimeoutError:
+                pass
+            now = time.monotonic()
+            self._retry_at = {member: until for member, until in self._retry_at.items() if until > now}
+            await self._channels.sweep()
+
+    # Calls from other nodes
+
+    def _bind(self, server: grpc.aio.Server, bind: str) -> int:
+        try:
+            if self._tls is None:
+                return int(server.add_insecure_port(bind))
+            return int(server.add_secure_port(bind, server_credentials(self._tls)))
+        except (RuntimeError, ValueError) as error:
+            raise GossipUnavailable(f"cannot open the gossip listener at {bind}: {error}") from error
+
+    def _handlers(self) -> grpc.GenericRpcHandler:
+        """Handlers that receive requests as bytes, because messages.py parses them and reports errors."""
+        return grpc.method_handlers_generic_handler(
+            SERVICE,
+            {
+                "Exchange": grpc.stream_stream_rpc_method_handler(self._counted(self._serve_exchange)),
+                # The same on the wire as a unary call, whose request gRPC would read before it is counted.
+                "Greet": grpc.stream_unary_rpc_method_handler(self._counted(self._serve_greet)),
+            },
+        )
+
+    def _counted(
+        self, serve: Callable[[bytes, grpc.aio.ServicerContext], Awaitable[bytes | None]]
+    ) -> Callable[[object, grpc.aio.ServicerContext], Awaitable[bytes | None]]:
+        """Return a handler that limits the calls of each member, and passes the first message of a call to `serve`."""
+
+        async def handler(_: object, context: grpc.aio.ServicerContext) -> bytes | None:
+            caller = certified_names(context.auth_context())
+            if self._tls is not None and self._calls[caller] >= MEMBER_CALLS_MAX:
+                await context.abort(
+                    grpc.StatusCode.RESOURCE_EXHAUSTED, f"more than {MEMBER_CALLS_MAX} calls with one certificate"
+                )
+            self._calls[caller] += 1
+            try:
+                return await serve(await self._first_message(context), context)
+            finally:
+                self._calls[caller] -= 1
+                if not self._calls[caller]:
+                    del self._calls[caller]
+
+        return handler
+
+    async def _first_message(self, context: grpc.aio.ServicerContext) -> bytes:
+        try:
+            async with asyncio.timeout(HELLO_S):
+                first: bytes = await context.read()
+        except TimeoutError:
+            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"no Hello or greeting within {HELLO_S} s")
+        if first is grpc.aio.EOF:
+            self.counters.refuse("malformed")
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the call ended without a Hello or greeting")
+        self.counters.bytes_received += len(first)
+        return first
+
+    async def _serve_greet(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        try:
+            greeting = decode_greeting(request)
+            self._check_name(greeting.member, context)
+        except MessageRefused as refusal:
+            self.counters.refuse(refusal.reason)
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refusal))
+        answer = encode_roster(self._handler.on_greeting(greeting))
+        self.counters.bytes_sent += len(answer)
+        return answer
+
+    async def _serve_exchange(self, first: bytes, context: grpc.aio.ServicerContext) -> None:
+        try:
+            member = self._read_hello(first, context)
+        except MessageRefused as refusal:
+            self.counters.refuse(refusal.reason)
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refusal))
+        await context.write(self._hello)
+        self._handler.on_hello(member)
+        link = Link()
+        self._links.setdefault(member.id, link)
+        self._serving.add(link)
+        try:
+            await self._run_stream(context, link, member.id, idle_s=None)
+        finally:
+            self._serving.discard(link)
+            self._unlink(member.id, link)
+
+    def _read_hello(self, first: bytes, context: grpc.aio.ServicerContext) -> Member:
+        hello = decode_frame(first)
+        if not isinstance(hello, Hello):
+            raise MessageRefused("protocol", "the stream does not begin with a Hello")
+        self._check_name(hello.member, context)
+        return hello.member
+
+    def _check_name(self, member: Member, context: grpc.aio.ServicerContext) -> None:
+        if self._tls is not None and not is_named(context.auth_context(), member.name):
+            raise MessageRefused("impostor", f"the certificate does not belong to {tls_name(member.name)}")
+
+    # Both sides
+
+    async def _run_stream(
+        self,
+        call: grpc.aio.ServicerContext | grpc.aio.StreamStreamCall,
+        link: Link,
+        sender: MemberId,
+        idle_s: float | None,
+    ) -> None:
+        """Read and write until either ends."""
+        async with asyncio.TaskGroup() as tasks:
+            reader = tasks.create_task(self._read(call, link, sender))
+            writer = tasks.create_task(self._write(call, link, idle_s))
+            await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
+            if not reader.done() and isinstance(call, grpc.aio.StreamStreamCall):
+                # Cancelling the call now would discard frames that were written but not sent. The other side ends the call when it has read
+                # all.
+                await call.done_writing()
+                await asyncio.wait((reader,), timeout=STOP_S)
+            reader.cancel()
+            writer.cancel()
+
+    async def _read(
+        self, call: grpc.aio.ServicerContext | grpc.aio.StreamStreamCall, link: Link, sender: MemberId
+    ) -> None:
+        refusals = 0
+        while refusals < REFUSALS_MAX:
+            try:
+                frame = await call.read()
+            except (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
+                return
+            if frame is grpc.aio.EOF:
+                return
+            link.used_at = time.monotonic()
+            if (refusal := self._receive(frame, sender)) is not None:
+                if refusals == 0:  # one line for a stream, so that a flood of bad messages does not flood the log
+                    log.warning(
+                        "refused a message from member %016x (%s); further ones are only counted", sender, refusal
+                    )
+                refusals += 1
+            del frame  # It may be large, and the next may take long to arrive.
+
+    def _receive(self, frame: bytes, sender: MemberId) -> MessageRefused | None:
+        """Pass a message on; returns the error if it was refused."""
+        self.counters.bytes_received += len(frame)
+        try:
+            message = decode_frame(frame)
+            if isinstance(message, Hello):
+                raise MessageRefused("protocol", "a second Hello")
+        except MessageRefused as refusal:
+            self.counters.refuse(refusal.reason)
+            return refusal
+        self._handler.on_message(message, sender)
+        return None
+
+    async def _write(
+        self, call: grpc.aio.ServicerContext | grpc.aio.StreamStreamCall, link: Link, idle_s: float | None
+    ) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(idle_s):
+                    frame = await link.get()
+            except TimeoutError:
+                if idle_s is not None and time.monotonic() - link.used_at > idle_s:
+                    return
+                continue
+            if frame is None:
+                return
+            try:
+                await call.write(frame)
+            except (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
+                return
+            self.counters.bytes_sent += len(frame)
+
+    def _encode(self, message: Message) -> bytes:
+        """Encode a message; consecutive sends of the same message, such as a round of rumours, encode it once."""
+        if self._encoded[0] is not message:
+            self._encoded = (message, encode_frame(message))
+        return self._encoded[1]
