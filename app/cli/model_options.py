@@ -1,11 +1,13 @@
 """The options that select files of models, for `peerd pull` and `peerd preheat`."""
 
+import os
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import click
 
-from app.client.model_reference import Selection, is_model
+from app.client.hub_token import hub_authorization
+from app.content.reference import ModelReference, Reference, Selection
 
 
 def selection_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -19,8 +21,11 @@ def selection_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return include(exclude(function))
 
 
-def selection_of(references: Iterable[str], include: tuple[str, ...], exclude: tuple[str, ...]) -> Selection:
-    """The values of these options. Raises UsageError if there is no model to apply them to."""
-    if (include or exclude) and not any(map(is_model, references)):
+def model_arguments(
+    references: Iterable[Reference], include: tuple[str, ...], exclude: tuple[str, ...]
+) -> tuple[Selection, str | None]:
+    """The selected files and the user's `Authorization` for hubs. Raises UsageError for patterns without a model."""
+    has_model = any(isinstance(reference, ModelReference) for reference in references)
+    if (include or exclude) and not has_model:
         raise click.UsageError("--include and --exclude select files of models, such as hf://owner/name.")
-    return Selection(include, exclude)
+    return Selection(include, exclude), hub_authorization(os.environ) if has_model else None

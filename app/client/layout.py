@@ -10,10 +10,10 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from app.client.reference import ImageReference
 from app.client.sinks import FileSink
 from app.content.digest import Digest
 from app.content.manifest_document import INDEX_TYPES, BlobDescriptor, NotAnImage
+from app.content.reference import ImageReference
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 

@@ -14,7 +14,6 @@ from urllib.parse import quote
 from app.client.fetch import Fetched, Item, Watcher, fetch
 from app.client.layout import OciLayout
 from app.client.node import Node, NodeRefused
-from app.client.reference import ImageReference
 from app.client.requests import RequestGroup
 from app.client.sinks import Discard, MemorySink, sink_for
 from app.content.json_text import parsed
@@ -28,6 +27,7 @@ from app.content.manifest_document import (
     read_document,
 )
 from app.content.platform import Platform
+from app.content.reference import FileReference, ImageReference
 from app.errors import ContentChanged, DigestMismatch, Unobtainable
 
 _INDEX_DEPTH_MAX: Final = 3
@@ -51,10 +51,10 @@ class Pulled:
         return self.root.size + sum(part.size for part in self.parts)
 
 
-def pull_file(node: Node, url: str, watcher: Watcher, *, output: Path | None = None) -> Pulled:
-    """Download the file at `url` through /blobs; raises as `fetch` does."""
-    # Clients do not send the fragment (RFC 9110, 7.1).
-    item = Item(name=_without_query(url), target=f"/blobs/{url.partition('#')[0]}")
+def pull_file(node: Node, file: FileReference, watcher: Watcher, *, output: Path | None = None) -> Pulled:
+    """Download a file through /blobs; raises as `fetch` does."""
+    # The query may contain a signature. Clients do not send the fragment (RFC 9110, 7.1).
+    item = Item(name=file.url.partition("?")[0], target=f"/blobs/{file.url.partition('#')[0]}")
     with sink_for(output) if output else contextlib.nullcontext(Discard()) as sink:
         return Pulled(item.name, fetch(node, item, sink, watcher), ())
 
@@ -86,7 +86,7 @@ def pull_image(
     """
     repository = _Repository(node, reference, watcher, layout)
     try:
-        root, document = repository.document(reference.version)
+        root, document = repository.document(str(reference.location.reference))
     except NodeRefused as error:
         if error.status != 404:
             raise
@@ -222,8 +222,3 @@ def in_parallel(
 def _part(fetched: Fetched, platform: Platform | None) -> BlobDescriptor:
     media_type = fetched.headers.get("Content-Type", "").partition(";")[0].strip()
     return BlobDescriptor(media_type, fetched.digest, fetched.size, platform)
-
-
-def _without_query(url: str) -> str:
-    """Return the URL without its query, which may contain a signature."""
-    return url.partition("?")[0]

@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from app.client.fetch import Fetched, Item, Watcher, fetch
-from app.client.model_reference import ModelReference, Selection
 from app.client.node import Node, NodeRefused
 from app.client.pull import Pulled, in_parallel
 from app.client.sinks import Discard, MemorySink
 from app.content.digest import Digest
 from app.content.json_text import parsed
+from app.content.reference import ModelReference, Selection
 from app.errors import SourceLied, Unobtainable
 
 _LIST_BYTES_MAX: Final = 64 << 20

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal, Self, cast, get_args
 
-from app.client.model_reference import ALL_FILES, Selection
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
 from app.content.json_text import parsed
+from app.content.reference import ALL_FILES, Selection
 from app.errors import BadRequest
 from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received, piece_size
 

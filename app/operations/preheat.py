@@ -15,15 +15,14 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from app.client.model_reference import ALL_FILES, Selection
 from app.concurrency.tasks import Tasks
+from app.content.reference import ALL_FILES, Selection, parse_reference
 from app.errors import SourceError
 from app.operations.documents import PullOrder, PullProgress
 from app.operations.jobs import JobList
 from app.operations.other_nodes import OtherNode, OtherNodes
 from app.operations.pull_job import PullJob, shown
 from app.operations.puller import Puller
-from app.operations.targets import parse_reference
 
 log = logging.getLogger(__name__)
 

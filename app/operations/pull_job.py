@@ -3,8 +3,8 @@
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
+from app.content.reference import parse_reference
 from app.operations.documents import PullOrder, PullProgress, PullState
-from app.operations.targets import parse_reference
 from app.reading.library import Readable
 
 

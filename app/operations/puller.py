@@ -14,7 +14,6 @@ from functools import partial
 
 from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
-from app.client.model_reference import ModelReference
 from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -22,6 +21,7 @@ from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import Index, Manifest, read_document
 from app.content.platform import Platform
+from app.content.reference import FileReference, ImageReference, ModelReference, parse_reference
 from app.content.source import Content
 from app.content.url_digest import digest_in_url
 from app.errors import ContentError, ContentUnknown, PeerdError
@@ -30,7 +30,6 @@ from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import parse_target
 from app.operations.pull_job import PullJob
-from app.operations.targets import File, Image, parse_reference
 from app.reading.library import Found
 
 log = logging.getLogger(__name__)
@@ -129,17 +128,17 @@ class Puller:
 
     async def _plan_reference(self, job: PullJob, text: str) -> list[_Download]:
         reference = parse_reference(text)
-        if isinstance(reference, File):
+        if isinstance(reference, FileReference):
             return [await self._plan_file(job, reference)]
         if isinstance(reference, ModelReference):
             return await self._plan_model(job, text, reference)
-        registry, repository = reference.registry, reference.reference.repository
+        registry, repository = reference.registry, reference.repository
         return [
             _Download(BlobInRegistry(registry, repository, part.digest), part.size, part.urls)
             for part in (await self._manifest(job, reference)).blobs
         ]
 
-    async def _plan_file(self, job: PullJob, file: File) -> _Download:
+    async def _plan_file(self, job: PullJob, file: FileReference) -> _Download:
         location = FileAtUrl(file.url, digest_in_url(file.url, registry_hosts=self._registry_hosts))
         if job.order.from_members and location.digest is not None:  # Otherwise, only upstream knows the size.
             await self._wait_until_announced(ContentKey.of_digest(location.digest))
@@ -169,16 +168,16 @@ class Puller:
             for file in files
         ]
 
-    async def _manifest(self, job: PullJob, image: Image) -> Manifest:
-        document = await self._document(job, image, image.reference.digest)
+    async def _manifest(self, job: PullJob, image: ImageReference) -> Manifest:
+        document = await self._document(job, image, image.digest)
         if isinstance(document, Index):
             document = await self._document(job, image, document.for_platform(Platform.here()).digest)
         if isinstance(document, Index):
             raise ContentError(f"{image} is an index of indexes; select one of them by its digest")
         return document
 
-    async def _document(self, job: PullJob, image: Image, digest: Digest | None) -> Index | Manifest:
-        location = image.location if digest is None else image.at(digest)
+    async def _document(self, job: PullJob, image: ImageReference, digest: Digest | None) -> Index | Manifest:
+        location = image.location if digest is None else replace(image, digest=digest).location
         if job.order.from_members and digest is not None:
             await self._wait_until_announced(ContentKey.of_digest(digest))
         found = await self._access.find_manifest(location)

@@ -16,13 +16,14 @@ from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name
+from app.content.reference import FileReference, ImageReference
 from app.content.signatures import named_url
 from app.content.url_digest import digest_in_url
 from app.errors import BadRequest, SourceError
 from app.operations.documents import PurgeOrder, PurgeResult
 from app.operations.held_images import Graph, listed_in, needed_only_by
 from app.operations.other_nodes import OtherNodes
-from app.operations.targets import File, Image, parse_target
+from app.operations.targets import parse_target
 from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
@@ -50,9 +51,9 @@ class Purger:
         match target:
             case ContentKey():
                 found, name = list(self._entries_of(target)), None
-            case File():
+            case FileReference():
                 found, name = list(self._versions_of(target)), Name.of_url(target.url)
-            case Image():
+            case ImageReference():
                 roots = self._roots(target) | order.roots
                 parts = needed_only_by(roots, await self._graph(), order.parts)
                 found = [entry for entry in self._cache if entry.meta.digest in parts]
@@ -73,7 +74,7 @@ class Purger:
             if entry.meta.key == key or (entry.meta.digest is not None and str(entry.meta.digest) == key.text):
                 yield entry
 
-    def _versions_of(self, file: File) -> Iterator[Entry]:
+    def _versions_of(self, file: FileReference) -> Iterator[Entry]:
         """Find all versions of a URL. The URL cannot be computed from a key, so this compares the keys that each version would have."""
         digest = digest_in_url(file.url, registry_hosts=self._registry_hosts)
         known = self._resolver.remembered(Name.of_url(file.url))
@@ -86,10 +87,10 @@ class Purger:
             if is_version or (digest is not None and entry.meta.digest == digest):
                 yield entry
 
-    def _roots(self, image: Image) -> frozenset[Digest]:
+    def _roots(self, image: ImageReference) -> frozenset[Digest]:
         """Return the digests to which this node has resolved an image's name."""
-        if image.reference.digest is not None:
-            return frozenset([image.reference.digest])
+        if image.digest is not None:
+            return frozenset([image.digest])
         known = self._resolver.remembered(image.name) if image.name is not None else None
         return frozenset([known.digest] if known is not None and known.digest is not None else [])
 
@@ -131,7 +132,7 @@ class Purges:
         """Purge what `text` names; this node comes first in the result, which also has the errors of other nodes. Raises BadRequest."""
         target = parse_target(text)
         # Do not send URL signatures that are not part of the cached name to other nodes.
-        text_for_others = named_url(target.url) if isinstance(target, File) else text
+        text_for_others = named_url(target.url) if isinstance(target, FileReference) else text
         nodes = [self._me, *(other.name for other in self._others.live())] if all_nodes else [self._me]
         order = PurgeOrder(text_for_others)
         first = await self._ask_all(nodes, order)

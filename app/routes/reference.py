@@ -1,22 +1,14 @@
-"""Names of repositories, tags and registries in requests (distribution-spec, "Pulling manifests").
-
-Repositories may have more names than the specification allows, because registries of models have them: hf.co and
-Ollama's allow capitals, and separators in any order. Each registry judges its own names.
-"""
+"""The image that a request names, in the notations of different clients."""
 
 import re
 
-from app.client.reference import is_registry
 from app.content.digest import Digest
-from app.errors import BadRequest
+from app.content.reference import is_registry, parse_registry, parse_repository, tag_or_digest
 from app.upstream import normal_registry, normal_repository
 
-_COMPONENT = r"[a-zA-Z0-9_][a-zA-Z0-9._-]*"
-_NAME = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*")
-_TAG = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}", re.ASCII)
-_REGISTRY = re.compile(r"(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?", re.ASCII)
+__all__ = ["OLLAMA_REGISTRY", "from_ollama", "image", "is_referrers_tag", "tag_or_digest"]
+
 _PORT_IN_PATH = re.compile(r"_([0-9]{1,5})\Z")
-_NAME_LENGTH_MAX = 255
 _REFERRERS_TAG = re.compile(r"sha(?:256|512)-[0-9a-f]{64}")
 
 OLLAMA_REGISTRY = "registry.ollama.ai"
@@ -31,13 +23,13 @@ def image(name: str, namespace: str | None) -> tuple[str | None, str]:
     If the first component looks like a registry but differs from `namespace`, it belongs to the repository, which may
     contain dots: `my.org/app` at ghcr.io.
     """
-    explicit = None if namespace is None else registry(namespace)
+    explicit = None if namespace is None else parse_registry(namespace)
     first, slash, rest = name.partition("/")
     if slash and is_registry(first):
         in_path = normal_registry(_PORT_IN_PATH.sub(r":\1", first))
         if explicit is None or normal_registry(explicit) == in_path:
-            return registry(in_path), repository(normal_repository(in_path, rest))
-    return explicit, repository(name)
+            return parse_registry(in_path), parse_repository(normal_repository(in_path, rest))
+    return explicit, parse_repository(name)
 
 
 def from_ollama(name: str) -> str:
@@ -51,31 +43,3 @@ def from_ollama(name: str) -> str:
 def is_referrers_tag(reference: Digest | str) -> bool:
     """Whether registries without the referrers API list referrers under this tag ("Referrers Tag Schema")."""
     return isinstance(reference, str) and _REFERRERS_TAG.fullmatch(reference) is not None
-
-
-def repository(text: str) -> str:
-    """Return `text` if it is a valid name of a repository; raises BadRequest."""
-    if len(text) > _NAME_LENGTH_MAX or not _NAME.fullmatch(text):
-        raise BadRequest(
-            f"{text[:_NAME_LENGTH_MAX]!r} is not a repository name; expected e.g. library/alpine",
-            code="NAME_INVALID",
-        )
-    return text
-
-
-def tag_or_digest(text: str) -> Digest | str:
-    """Parse a tag or a digest; raises BadRequest."""
-    if ":" in text:
-        return Digest.parse(text)
-    if not _TAG.fullmatch(text):
-        raise BadRequest(f"{text[:136]!r} is neither a tag nor a digest", code="MANIFEST_INVALID")
-    return text
-
-
-def registry(text: str) -> str:
-    """Return `text`, a registry's `host` or `host:port`, in lower case; raises BadRequest."""
-    if not _REGISTRY.fullmatch(text):
-        raise BadRequest(
-            f"{text[:136]!r} is not a registry: expected a host, as in quay.io or localhost:5000", code="NAME_INVALID"
-        )
-    return text.lower()

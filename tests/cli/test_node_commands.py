@@ -106,9 +106,10 @@ def test_node_is_found_by_its_address(
     assert ("GET /api/v1/status", "") in node.requests
 
 
-def test_purge_leaves_models_to_the_node(node: Any, peerd: Peerd) -> None:
-    peerd("purge", "--node", node.url, "hf://org/model")
-    assert any(line.startswith("DELETE /api/v1/contents/hf") for line, _ in node.requests)
+def test_purge_of_a_model_says_what_to_do_instead(node: Any, peerd: Peerd) -> None:
+    result = peerd("purge", "--node", node.url, "hf://org/model")
+    assert (result.exit_code, node.requests) == (2, [])
+    assert "purge its files by digest" in result.stderr
 
 
 def test_unexpected_response_suggests_another_version(api_node: Any, peerd: Peerd) -> None:

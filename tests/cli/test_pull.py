@@ -144,7 +144,7 @@ def test_json_output_contains_the_error(peerd: Peerd, registry: Registry) -> Non
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        pytest.param(("UPPER",), "invalid image reference", id="invalid image reference"),
+        pytest.param(("a//b",), "invalid image reference", id="invalid image reference"),
         pytest.param(("--output", "f", "alpine"), "--output saves the file of a single URL", id="image into a file"),
         pytest.param(
             ("--output", "-", "--json", "http://h/f"),

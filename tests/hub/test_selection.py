@@ -8,7 +8,7 @@ import pytest
 from huggingface_hub.utils import filter_repo_objects
 
 from app.client.hub_token import hub_authorization
-from app.client.model_reference import Selection
+from app.content.reference import Selection
 from app.errors import BadRequest
 from app.operations.documents import PullOrder
 

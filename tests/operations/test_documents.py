@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from app.client.model_reference import Selection
 from app.content.digest import Digest
+from app.content.reference import Selection
 from app.operations.documents import REFERENCES_MAX, PullOrder, PullProgress, PurgeOrder, PurgeResult
 
 

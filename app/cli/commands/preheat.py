@@ -1,6 +1,5 @@
 """`peerd preheat`: pre-pulls images and files onto nodes."""
 
-import os
 import time
 from collections.abc import Callable
 from typing import Any
@@ -11,15 +10,13 @@ from rich.console import Console
 
 from app.api.models import Preheat, PreheatNode
 from app.cli.help import ExampleCommand
-from app.cli.model_options import selection_of, selection_options
+from app.cli.model_options import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.units import bytes_text
 from app.client import api
-from app.client.hub_token import hub_authorization
 from app.client.identity import recognise
-from app.client.model_reference import ModelReference, is_model
 from app.client.node import Node
-from app.client.reference import ImageReference, is_url
+from app.content.reference import full_text, parse_reference
 from app.errors import Unobtainable
 
 _POLL_SECONDS = 0.3
@@ -61,11 +58,10 @@ def command(
 
     Gated models need a token in HF_TOKEN, or from `hf auth login`. Only the node of --node receives it.
     """
-    full_references = [_full_reference(text) for text in references]
-    selection = selection_of(references, include, exclude)
-    authorization = hub_authorization(os.environ) if any(map(is_model, references)) else None
+    parsed = [parse_reference(text) for text in references]
+    selection, authorization = model_arguments(parsed, include, exclude)
     recognise(node)
-    preheat = api.start_preheat(node, full_references, nodes, selection, authorization)
+    preheat = api.start_preheat(node, [full_text(one) for one in parsed], nodes, selection, authorization)
     console = Console(stderr=True)
     result = _watch(node, preheat, console) if console.is_terminal and not as_json else wait_for(node, preheat)
     if as_json:
@@ -75,13 +71,6 @@ def command(
             console.print(_line(one), markup=False, highlight=False, soft_wrap=True)
     if failed := [one for one in result.nodes if one.state == "failed"]:
         raise Unobtainable("\n".join(f"{one.name} failed: {one.error}" for one in failed))
-
-
-def _full_reference(text: str) -> str:
-    """Return the full form of a reference, e.g. with registry and tag; raises BadRequest if it is invalid."""
-    if is_model(text):
-        return str(ModelReference.parse(text))
-    return text if is_url(text) else str(ImageReference.parse(text))
 
 
 def wait_for(node: Node, preheat: Preheat, show: Callable[[Preheat], None] = lambda _: None) -> Preheat:

@@ -1,9 +1,8 @@
 """`peerd pull`: downloads and verifies images and files through a node."""
 
 import json
-import os
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,20 +11,18 @@ import click
 from rich.console import Console
 
 from app.cli.help import ExampleCommand
-from app.cli.model_options import selection_of, selection_options
+from app.cli.model_options import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.progress import summary_line, tracked_sources, watcher
-from app.client.hub_token import hub_authorization
 from app.client.identity import recognise
 from app.client.layout import OciLayout
-from app.client.model_reference import ModelReference, is_model
 from app.client.node import Node
 from app.client.pull import Pulled, pull_file, pull_image
 from app.client.pull_model import pull_model
-from app.client.reference import ImageReference, is_url
 from app.client.sinks import STANDARD_OUTPUT
 from app.client.tally import Tally
 from app.content.platform import Platform
+from app.content.reference import FileReference, ImageReference, ModelReference, Reference, parse_reference
 from app.errors import PeerdError
 
 
@@ -93,41 +90,33 @@ def command(
 
     Gated models need a token in HF_TOKEN, or from `hf auth login`.
     """
-    images, models, urls = _separate(references)
+    parsed = [parse_reference(text) for text in references]
     if output:
-        _check_output(output, [*images, *models], urls, as_json=as_json)
-    if oci_layout and not images:
+        _check_output(output, parsed, as_json=as_json)
+    if oci_layout and not any(isinstance(one, ImageReference) for one in parsed):
         raise click.UsageError("--oci-layout saves images; use --output FILE to save the file of a URL.")
     if platform and all_platforms:
         raise click.UsageError("--platform and --all-platforms cannot be used together.")
     selected_platform = None if all_platforms else Platform.parse(platform) if platform else Platform.here()
     layout = OciLayout(oci_layout) if oci_layout else None
+    selection, authorization = model_arguments(parsed, include, exclude)
     download_image = partial(
-        pull_image,
-        platform=selected_platform,
-        is_platform_required=platform is not None,
-        layout=layout,
-        parallel=parallel,
+        pull_image, platform=selected_platform, is_platform_required=bool(platform), layout=layout, parallel=parallel
     )
-    download_model = partial(
-        pull_model,
-        parallel=parallel,
-        selection=selection_of(references, include, exclude),
-        authorization=hub_authorization(os.environ) if models else None,
-    )
-    downloads: dict[str, Callable[[Tally], Pulled]] = {
-        **{text: partial(download_image, node, image) for text, image in images.items()},
-        **{text: partial(download_model, node, model) for text, model in models.items()},
-        **{url: partial(pull_file, node, url, output=output) for url in urls},
+    download_model = partial(pull_model, parallel=parallel, selection=selection, authorization=authorization)
+    downloads: dict[type, Callable[..., Pulled]] = {
+        ImageReference: download_image,
+        ModelReference: download_model,
+        FileReference: partial(pull_file, output=output),
     }
     console = Console(stderr=True)
     summaries: list[dict[str, Any]] = []
     try:
         recognise(node)
-        for reference in references:
+        for reference in parsed:
             began = time.monotonic()
             with watcher(console, silent=as_json) as tally, tracked_sources(node, tally):
-                pulled = downloads[reference](tally)
+                pulled = downloads[type(reference)](node, reference, tally)
             seconds = time.monotonic() - began
             summaries.append(_summary(pulled, tally, seconds))
             if not as_json:
@@ -141,16 +130,8 @@ def command(
         click.echo(json.dumps({"pulled": summaries, "error": None}, indent=2))
 
 
-def _separate(references: tuple[str, ...]) -> tuple[dict[str, ImageReference], dict[str, ModelReference], list[str]]:
-    """Separate images, models and URLs. All references are parsed before the first download."""
-    urls = [text for text in references if is_url(text)]
-    models = {text: ModelReference.parse(text) for text in references if is_model(text)}
-    images = {text: ImageReference.parse(text) for text in references if text not in models and text not in urls}
-    return images, models, urls
-
-
-def _check_output(output: Path, others: Collection[str], urls: Collection[str], *, as_json: bool) -> None:
-    if len(urls) != 1 or others:
+def _check_output(output: Path, references: list[Reference], *, as_json: bool) -> None:
+    if len(references) > 1 or not isinstance(references[0], FileReference):
         raise click.UsageError(
             "--output saves the file of a single URL; use --oci-layout DIR to save an image, or hf download to save a model."
         )

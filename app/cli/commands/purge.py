@@ -9,12 +9,10 @@ from app.cli.node_option import json_option, node_option
 from app.cli.units import bytes_text
 from app.client import api
 from app.client.identity import recognise
-from app.client.model_reference import is_model
 from app.client.node import Node, NodeRefused
-from app.client.reference import ImageReference, is_url
-from app.content.digest import Digest
-from app.content.key import common_name
-from app.errors import BadRequest, Unobtainable
+from app.content.reference import full_text
+from app.errors import Unobtainable
+from app.operations.targets import parse_target
 
 
 @click.command(
@@ -34,7 +32,7 @@ def command(*, target: str, node: Node, all_nodes: bool, as_json: bool) -> None:
 
     Exits with 1 if no node had it cached, or if a node could not be reached.
     """
-    full_target = _full_target(target)
+    full_target = full_text(parse_target(target))
     recognise(node)
     try:
         purge = api.purge(node, full_target, all_nodes=all_nodes)
@@ -52,14 +50,3 @@ def command(*, target: str, node: Node, all_nodes: bool, as_json: bool) -> None:
         raise Unobtainable(
             f"could not reach {', '.join(unreachable)}, which may still have it; run the command again later"
         )
-
-
-def _full_target(target: str) -> str:
-    """Return a digest, key, model or URL unchanged, and an image with its full name."""
-    if is_url(target) or is_model(target) or target.startswith("url:"):
-        return target
-    try:
-        Digest.parse(common_name(target))
-    except BadRequest:
-        return str(ImageReference.parse(target))
-    return target

@@ -10,12 +10,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from app.content.manifest_document import BlobDescriptor
-
-# Go's reference grammar: a first component with a dot or a colon, or `localhost`, is a registry.
-_NAME = re.compile(
-    r"(?P<registry>(?:[^/@:]*\.[^/@:]*|localhost|\[[0-9A-Fa-f:.]+\]|[^/@:]+(?=:))(?::[0-9]+)?)"
-    r"/(?P<repository>[^@:]+)(?::(?P<tag>[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}))?(?:@(?P<digest>[a-z0-9]+:[0-9a-f]+))?"
-)
+from app.content.reference import split_image
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +33,8 @@ class ImageName:
     @classmethod
     def parse(cls, text: str) -> Self | None:
         """Parse a name. Returns None for an alias without a registry."""
-        match = _NAME.fullmatch(text)
-        return cls(match["registry"], match["repository"], match["tag"]) if match else None
+        registry, repository, tag, _ = split_image(text)
+        return cls(registry, repository, tag) if registry else None
 
     @property
     def reference(self) -> str | None:

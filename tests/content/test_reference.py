@@ -2,8 +2,10 @@
 
 import pytest
 
-from app.client.reference import ImageReference, is_url
+from app.content.digest import Digest
+from app.content.reference import FileReference, ImageReference, parse_reference
 from app.errors import BadRequest
+from app.routes.reference import image
 
 DIGEST = "sha256:" + "0123456789abcdef" * 4
 
@@ -31,8 +33,8 @@ def test_image_reference_is_completed(typed: str, full: str) -> None:
 
 
 def test_digest_takes_precedence_over_the_tag() -> None:
-    assert ImageReference.parse(f"app:v1@{DIGEST}").version == DIGEST
-    assert ImageReference.parse("app:v1").version == "v1"
+    assert ImageReference.parse(f"app:v1@{DIGEST}").location.reference == Digest.parse(DIGEST)
+    assert ImageReference.parse("app:v1").location.reference == "v1"
 
 
 @pytest.mark.parametrize(
@@ -40,8 +42,9 @@ def test_digest_takes_precedence_over_the_tag() -> None:
     [
         "",
         ":tag",
-        "UPPER",
-        "host:5000/UPPER",
+        "a" * 256,
+        "/app",
+        "app:v1/x",
         "a//b",
         "a/../b",
         "app:",
@@ -64,5 +67,14 @@ def test_digest_without_an_image_is_refused(text: str) -> None:
 
 
 def test_url_is_not_an_image_reference() -> None:
-    assert is_url("https://example.local/x")
-    assert not is_url("example.local/x")
+    assert isinstance(parse_reference("https://example.local/x"), FileReference)
+    assert isinstance(parse_reference("example.local/x"), ImageReference)
+
+
+@pytest.mark.parametrize(
+    "name", ["hf.co/Org/Model-7B_-_GGUF", "QUAY.io/Org/app", "Docker.io/alpine", "host:5000/UPPER"]
+)
+def test_commands_and_requests_agree_about_capitals(name: str) -> None:
+    reference = ImageReference.parse(name)
+    assert (reference.registry, reference.repository) == image(name, None)
+    assert reference.repository.endswith(name.partition("/")[2])

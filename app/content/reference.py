@@ -1,0 +1,234 @@
+"""References to images, files and models: one grammar for commands, requests and containerd's image names.
+
+    image  := [ registry "/" ] repository [ ":" tag ] [ "@" digest ]      (distribution/reference)
+    file   := an `http` or `https` URL
+    model  := hub "://" [ "datasets/" | "spaces/" ] [ owner "/" ] name [ "@" revision ]
+
+Repositories may have more names than distribution-spec allows, because registries of models have them: hf.co and
+Ollama's allow capitals, and separators in any order. Each registry judges its own names.
+"""
+
+import re
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from typing import Final, Self
+from urllib.parse import quote, urlsplit
+
+from app import docker_hub
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.location import ManifestInRegistry
+from app.content.names import Name
+from app.errors import BadRequest, ContentUnknown
+
+_COMPONENT: Final = r"[a-zA-Z0-9_][a-zA-Z0-9._-]*"
+_REPOSITORY: Final = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*")
+_REPOSITORY_LENGTH_MAX: Final = 255
+_REGISTRY: Final = re.compile(r"(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?")
+_TAG: Final = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}")
+# Tools print digests with 12 digits or more. Docker would parse one as a tag of the image `sha256`.
+_DIGEST_ALONE: Final = re.compile(r"sha(?:256|512):[0-9a-f]{12,}")
+_MODEL: Final = re.compile(
+    r"([a-z0-9][a-z0-9-]*)://(?:models/)?((?:(?:datasets|spaces)/)?[\w.-]+(?:/[\w.-]+)?)(?:@([^@?#\s]+))?", re.ASCII
+)
+_URL_LENGTH_MAX: Final = 16 << 10
+_UNSENDABLE: Final = re.compile(r"[^\x21-\x7e]")
+
+
+def parse_reference(text: str) -> "Reference":
+    """Parse the reference of an image, a file or a model; raises BadRequest if it is none of them."""
+    if text.startswith(("http://", "https://")):
+        return FileReference.parse(text)
+    return ModelReference.parse(text) if "://" in text else ImageReference.parse(text)
+
+
+def full_text(reference: "Reference | ContentKey") -> str:
+    """The text from which a node parses the same reference or key. Unlike `str`, it has the secrets of a URL."""
+    return reference.url if isinstance(reference, FileReference) else str(reference)
+
+
+@dataclass(frozen=True, slots=True)
+class ImageReference:
+    """An image in a registry. If there is a digest, it selects the image, and the tag is only informative."""
+
+    registry: str
+    repository: str
+    tag: str | None
+    digest: Digest | None
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse a reference: `alpine` becomes `docker.io/library/alpine:latest`. Raises BadRequest if it is invalid."""
+        if _DIGEST_ALONE.fullmatch(text):
+            raise BadRequest(f"{text[:200]} is not an image; expected, for example, app@sha256:… with all 64 digits")
+        registry, repository, tag, digest = split_image(text)
+        try:
+            registry, repository = parse_registry(registry or docker_hub.NAME), parse_repository(repository)
+        except BadRequest as error:
+            raise BadRequest(
+                f"invalid image reference {text[:200]!r}; "
+                "expected, for example, alpine, ghcr.io/org/app:tag or host:5000/app@sha256:…"
+            ) from error
+        if tag is not None and not _TAG.fullmatch(tag):
+            raise BadRequest(f"invalid image tag {tag[:200]!r}")
+        if registry in docker_hub.IN_REFERENCES:
+            registry, repository = docker_hub.NAME, docker_hub.full_repository(repository)
+        if digest is None:
+            return cls(registry, repository, tag or "latest", None)
+        return cls(registry, repository, tag, Digest.parse(digest))
+
+    @property
+    def name(self) -> Name | None:
+        """The key of the tag in the table of resolved names, or None without a tag."""
+        return None if self.tag is None else Name.of_tag(self.registry, self.repository, self.tag)
+
+    @property
+    def location(self) -> ManifestInRegistry:
+        """The location of the manifest upstream: by its digest if there is one, otherwise by its tag."""
+        return ManifestInRegistry(self.registry, self.repository, self.digest or self.tag or "latest")
+
+    def __str__(self) -> str:
+        tag = f":{self.tag}" if self.tag else ""
+        digest = f"@{self.digest}" if self.digest else ""
+        return f"{self.registry}/{self.repository}{tag}{digest}"
+
+
+def split_image(text: str) -> tuple[str | None, str, str | None, str | None]:
+    """Split an image's name into registry, repository, tag and digest, unchecked. Missing parts are None."""
+    name, at, digest = text.partition("@")
+    first, slash, rest = name.partition("/")
+    # Docker Hub allows no capitals, so Docker takes a first component that has some for a host.
+    registry, path = (first, rest) if slash and (is_registry(first) or first != first.lower()) else (None, name)
+    repository, colon, tag = path.partition(":")
+    return registry, repository, tag if colon else None, digest if at else None
+
+
+def is_registry(component: str) -> bool:
+    """Whether the first component of an image name is the registry and not part of the repository."""
+    return component.lower() == "localhost" or "." in component or ":" in component
+
+
+def parse_registry(text: str) -> str:
+    """Return `text`, a registry's `host` or `host:port`, in lower case; raises BadRequest."""
+    if not _REGISTRY.fullmatch(text):
+        raise BadRequest(
+            f"{text[:136]!r} is not a registry: expected a host, as in quay.io or localhost:5000", code="NAME_INVALID"
+        )
+    return text.lower()
+
+
+def parse_repository(text: str) -> str:
+    """Return `text` if it is a valid name of a repository; raises BadRequest."""
+    if len(text) > _REPOSITORY_LENGTH_MAX or not _REPOSITORY.fullmatch(text):
+        message = f"{text[:_REPOSITORY_LENGTH_MAX]!r} is not a repository name; expected e.g. library/alpine"
+        raise BadRequest(message, code="NAME_INVALID")
+    return text
+
+
+def tag_or_digest(text: str) -> Digest | str:
+    """Parse a tag or a digest; raises BadRequest."""
+    if ":" in text:
+        return Digest.parse(text)
+    if not _TAG.fullmatch(text):
+        raise BadRequest(f"{text[:136]!r} is neither a tag nor a digest", code="MANIFEST_INVALID")
+    return text
+
+
+@dataclass(frozen=True, slots=True)
+class FileReference:
+    """A file with an `http` or `https` URL, whose text is kept unchanged. It is shown without password and query."""
+
+    url: str = field(repr=False)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Check a URL; raises BadRequest if it is invalid."""
+        if len(text) > _URL_LENGTH_MAX or _UNSENDABLE.search(text):
+            raise BadRequest(
+                f"a URL may have up to {_URL_LENGTH_MAX} characters, all printable ASCII; percent-encode others"
+            )
+        try:
+            parts = urlsplit(text)
+            host, _ = parts.hostname, parts.port
+        except ValueError as error:
+            raise BadRequest(f"invalid URL: {error}") from None
+        if not host:
+            raise BadRequest("the URL has no host; expected https://host/path")
+        return cls(text)
+
+    def __str__(self) -> str:
+        parts = urlsplit(self.url)
+        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}" + ("?…" if parts.query else "")
+
+
+@dataclass(frozen=True, slots=True)
+class ModelReference:
+    """A model, a data set or a space.
+
+    Attributes:
+        hub: the name that `--hub` gives the hub.
+        repository: begins with `datasets/` or `spaces/`, except for models.
+        revision: a branch, a tag or a commit.
+    """
+
+    hub: str
+    repository: str
+    revision: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """`hf://gpt2` is the branch `main`; raises BadRequest."""
+        if (match := _MODEL.fullmatch(text)) is None:
+            raise BadRequest(
+                f"{text[:200]!r} is not a model; expected hf://owner/name, hf://owner/name@revision or hf://datasets/owner/name, "
+                "or an image without docker://"
+            )
+        return cls(match[1], match[2], match[3] or "main")
+
+    @property
+    def description(self) -> str:
+        """The target of the hub's API that describes this revision."""
+        return self._page("revision")
+
+    @property
+    def files(self) -> str:
+        """The target that lists all files."""
+        return f"{self._page('tree')}?recursive=true"
+
+    def file(self, path: str) -> str:
+        """The target of a file."""
+        return f"{self.repository}/resolve/{quote(self.revision, safe='')}/{quote(path)}"
+
+    def _page(self, service: str) -> str:
+        kind = "" if self.repository.startswith(("datasets/", "spaces/")) else "models/"
+        return f"api/{kind}{self.repository}/{service}/{quote(self.revision, safe='')}"
+
+    def __str__(self) -> str:
+        return f"{self.hub}://{self.repository}@{self.revision}"
+
+
+Reference = ImageReference | FileReference | ModelReference
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The files of a model that are wanted, by the patterns of `hf download`: `*` also matches `/`."""
+
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+
+    def has(self, path: str) -> bool:
+        """Whether a file is wanted. Without `include`, all are that `exclude` does not match."""
+        return (not self.include or _matches(path, self.include)) and not _matches(path, self.exclude)
+
+    def check(self, reference: ModelReference, count: int) -> None:
+        """Raise ContentUnknown if the patterns leave no file, which is probably a mistake."""
+        if count == 0 and (self.include or self.exclude):
+            raise ContentUnknown(f"--include and --exclude leave no file of {reference}")
+
+
+ALL_FILES: Final = Selection()
+
+
+def _matches(path: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(path, f"{pattern}*" if pattern.endswith("/") else pattern) for pattern in patterns)
