@@ -16,6 +16,7 @@ import time
 from pathlib import Path
 
 from app.content.digest import Digest
+from bench.report import check, print_table
 from bench.servers import free_port, running_nginx, running_node
 
 GOAL_RATIO = 1.15
@@ -34,7 +35,7 @@ def main() -> int:
     requests = parser.parse_args().requests
     with tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder:
         ratio = through_nodes(Path(folder), requests)
-    return 1 if ratio > GOAL_RATIO else 0
+    return 0 if check("time of a remembered decision, relative to no check", ratio, at_most=GOAL_RATIO) else 1
 
 
 def through_nodes(folder: Path, requests: int) -> float:
@@ -61,15 +62,13 @@ def through_nodes(folder: Path, requests: int) -> float:
                 first += [seconds] if port == checking else []
                 durations[port] += [duration_of(connection, "HEAD", target) for _ in range(requests // ROUNDS)]
                 connection.close()
-    median = {port: statistics.median(seconds) * 1e6 for port, seconds in durations.items()}
-    ratio = median[checking] / median[unchecked]
-    print(f"{'HEAD of a cached blob':34}  {'µs':>6}")
-    print(f"{'no check (cluster)':34}  {median[unchecked]:6.0f}")
-    print(
-        f"{'remembered decision (auto)':34}  {median[checking]:6.0f}   {ratio:.2f} times (goal: at most {GOAL_RATIO})"
-    )
-    print(f"{'first GET, with a check':34}  {statistics.median(first) * 1e6:6.0f}")
-    return ratio
+    rows = {
+        "`HEAD` without a check (`--consent cluster`)": statistics.median(durations[unchecked]),
+        "`HEAD` with a remembered decision (the default)": statistics.median(durations[checking]),
+        "first `GET` of 90 kB, which asks the registry": statistics.median(first),
+    }
+    print_table(("request", "median time"), ((name, f"{seconds * 1000:.2f} ms") for name, seconds in rows.items()))
+    return statistics.median(durations[checking]) / statistics.median(durations[unchecked])
 
 
 def duration_of(connection: http.client.HTTPConnection, method: str, target: str) -> float:

@@ -2,7 +2,7 @@
 
 Uses real containerd, docker-registry and nodes, each in a separate network namespace, with mutual TLS between peers. The first node gets
 the image from the registry, and the others from peers. Each round has an update without a mirror and one through peerd, over the same links.
-`python -m bench.containerd --link 1000 --rounds 3`; exits with 1 if a node on the first link misses its goal.
+`python -m bench.containerd`; exits with 1 if a node misses its goal.
 """
 
 import argparse
@@ -12,6 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from bench.report import check, print_table
 from tests.containerd.fleet import Fleet, running_fleet
 from tests.containerd.oci import OciImage, image_of, random_layer
 
@@ -25,33 +26,23 @@ MULTIPLE_MAX = 1.1
 def main() -> int:
     """Measure and print the table; returns 1 if the goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument(
-        "--link", type=int, action="append", help="link speed of each host in Mbit/s, in both directions; 0 is no limit"
-    )
+    parser.add_argument("--link", type=int, default=1000, help="Mbit/s of each host in each direction; 0 is no limit")
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--rounds", type=int, default=3, help="updates per kind and link; the result is the median")
+    parser.add_argument("--rounds", type=int, default=3, help="updates of each kind; the result is the median")
     parser.add_argument("--size", type=int, default=512, help="image size in MiB")
     arguments = parser.parse_args()
     size = arguments.size * MIB // LAYERS
     image = image_of([random_layer(f"bench/{number}", size) for number in range(LAYERS)], label="bench")
-    print(
-        f"an image of {arguments.size} MiB in {LAYERS} layers; median of {arguments.rounds} and all values, in seconds"
-    )
-    print(f"{'link':>14}  node  {'from the registry':>22}  {'through peerd':>22}  peerd/registry")
-    multiples = []
-    for link in arguments.link or [1000, 0]:
-        with (
-            tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder,
-            running_fleet(Path(folder), arguments.nodes) as fleet,
-        ):
-            multiples.append(compare(fleet, image, link, arguments.rounds))
-    met = multiples[0] <= MULTIPLE_MAX
-    print(f"each node on the first link: goal at most {MULTIPLE_MAX}: {'met' if met else 'MISSED'}")
-    return 0 if met else 1
+    with (
+        tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder,
+        running_fleet(Path(folder), arguments.nodes) as fleet,
+    ):
+        multiple = compare(fleet, image, arguments.link, arguments.rounds)
+    return 0 if check("highest ratio", multiple, at_most=MULTIPLE_MAX) else 1
 
 
 def compare(fleet: Fleet, image: OciImage, link_mbit_per_s: int, rounds: int) -> float:
-    """Measure one link and print a line for each node; returns the largest ratio."""
+    """Measure, and print a row for each node; returns the largest ratio."""
     name = fleet.registry.publish(image, "bench/app")
     if link_mbit_per_s:
         for host in (fleet.registry.host, *(machine.host for machine in fleet.machines)):
@@ -63,13 +54,13 @@ def compare(fleet: Fleet, image: OciImage, link_mbit_per_s: int, rounds: int) ->
         through.append(update(fleet, name, mirrored=True))
         if fleet.registry.sent(image) - sent > sum(map(len, image.blobs.values())) * COPIES_MAX:
             raise SystemExit("some of the image did not come from a peer")
-    link = f"{link_mbit_per_s} Mbit/s" if link_mbit_per_s else "no limit"
-    multiples = []
+    multiples, rows = [], []
     for node in range(len(fleet.machines)):
         without, with_peerd = [one[node] for one in direct], [one[node] for one in through]
         multiples.append(statistics.median(with_peerd) / statistics.median(without))
-        times = f"{formatted(without):>22}  {formatted(with_peerd):>22}"
-        print(f"{link:>14}  {node + 1:4}  {times}  {multiples[-1]:.2f}", flush=True)
+        name = f"{node + 1}, from {'peers' if node else 'the registry'}"
+        rows.append((name, formatted(without), formatted(with_peerd), f"{multiples[-1]:.2f}"))
+    print_table(("node", "without peerd", "with peerd", "ratio"), rows)
     return max(multiples)
 
 
@@ -85,8 +76,8 @@ def update(fleet: Fleet, name: str, *, mirrored: bool) -> list[float]:
 
 
 def formatted(seconds: list[float]) -> str:
-    """Format the median and all values."""
-    return f"{statistics.median(seconds):.1f}  ({' '.join(f'{one:.1f}' for one in seconds)})"
+    """Format the median and the range."""
+    return f"{statistics.median(seconds):.1f} s ({min(seconds):.1f} to {max(seconds):.1f})"
 
 
 if __name__ == "__main__":

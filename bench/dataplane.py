@@ -8,7 +8,7 @@ cold   ranges of 1 MiB that are not cached yet, from upstream through the cache 
        compared with nginx's proxy_cache, which does not hash
 small  a manifest of 2 KiB, and ranges of 4 KiB, over 32 connections
 
-All servers are measured alternately in each round. A line shows the median of the rounds, and the ratio of the medians. Before each `cold`
+All servers are measured alternately in each round, and the median of the rounds counts. Before each `cold`
 measurement, cached data is written to disk, and free memory is obtained from the host. `--against` adds another version of peerd.
 """
 
@@ -29,10 +29,11 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
-from operator import methodcaller
+from operator import attrgetter, methodcaller
 from pathlib import Path
 
 from bench.client import Load, Request, load
+from bench.report import print_table
 from bench.servers import Missing, cpu_seconds, free_port, running, running_nginx, running_node
 
 MIB = 1 << 20
@@ -67,6 +68,8 @@ PROXY = """
     upstream store {{ server 127.0.0.1:{store}; keepalive 32; }}
 """
 
+
+Row = tuple[str, ...]
 
 Programs = Mapping[str, Path | None]
 """The versions of peerd by their names in the tables. The last one, None, is this version."""
@@ -117,17 +120,19 @@ def main() -> int:
     arguments = parser.parse_args()
     programs = {"peerd, other version": arguments.against} if arguments.against else {}
     programs["peerd"] = None
+    rows: list[Row] = []
     for part in arguments.parts or PARTS:
         with tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder, ExitStack() as stack:
             try:
-                PARTS[part](Path(folder), stack, programs, arguments.rounds, arguments.seconds)
+                rows += PARTS[part](Path(folder), stack, programs, arguments.rounds, arguments.seconds)
             except Missing as error:
                 print(error)
                 return 1
+    print_table(("reads", "connections", "peerd", "nginx", "Go net/http", "peerd, 99th percentile"), rows)
     return 0
 
 
-def table(
+def compare(
     title: str,
     servers: Sequence[Server],
     requests: Callable[[Server], Callable[[], Request | None]],
@@ -137,8 +142,8 @@ def table(
     seconds: float,
     small: bool = False,
     before: Callable[[], None] = lambda: None,
-) -> None:
-    """Measure all servers alternately and print a table; the last server is peerd.
+) -> Row:
+    """Measure all servers alternately, print the details, and return a row of the table; the last server is peerd.
 
     `before` is called before each measurement.
     """
@@ -149,21 +154,18 @@ def table(
         for server in servers:
             before()
             server.measure(requests(server), connections, seconds)
-    print(f"\n{title}, {connections} connection{'s' * (connections > 1)}")
-    unit = "requests/s" if small else "GiB/s"
-    print(f"  {'':22} {unit:>10}  {'CPU s/GiB':>9}  {'p50 ms':>7}  {'p99 ms':>7}  peerd/it")
+    rate: Callable[[Load], float] = attrgetter("requests_per_second" if small else "gib_per_second")
+    rate_format = "{:,.0f} requests/s" if small else "{:.2f} GiB/s"
+    rates = {server.name: rate_format.format(server.median(rate)) for server in servers}
     ours = servers[-1]
-    rate: Callable[[Load], float] = (lambda one: one.requests_per_second) if small else (lambda one: one.gib_per_second)
+    print(f"{title}, {connections} at once:")
     for server in servers:
-        ratio, cpu = ours.median(rate) / server.median(rate), statistics.median(server.cpu)
-        rate_text = f"{server.median(rate):10.0f}" if small else f"{server.median(rate):10.2f}"
-        shares = [1000 * server.median(methodcaller("latency", part)) for part in (0.5, 0.99)]
-        cpu_text = f"{cpu:9.2f}" if not small else f"{'':9}"
+        ratio = "" if server is ours else f"; peerd has {ours.median(rate) / server.median(rate):.2f} of this speed"
         print(
-            f"  {server.name:22} {rate_text}  {cpu_text}  {shares[0]:7.2f}  {shares[1]:7.2f}  "
-            + (f"{ratio:8.2f}" if server is not ours else f"{'':8}"),
-            flush=True,
+            f"  {server.name}: {rates[server.name]}, {statistics.median(server.cpu):.2f} CPU s/GiB{ratio}", flush=True
         )
+    latency = f"{1000 * ours.median(methodcaller('latency', 0.99)):.0f} ms"
+    return title, str(connections), *(rates.get(name, "") for name in ("peerd", "nginx", "Go net/http")), latency
 
 
 def random_ranges(target: str, size: int, count: int, offset: int = 0) -> Callable[[], Request]:
@@ -229,7 +231,7 @@ def start_servers(folder: Path, stack: ExitStack, programs: Programs) -> tuple[l
     return [Server("nginx", store, nginx), *go_server(folder, stack), *nodes], store
 
 
-def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> None:
+def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> Iterator[Row]:
     """Measure reads from the cache."""
     make_file(folder / "files" / "blob", SIZE)
     servers, store = start_servers(folder, stack, programs)
@@ -243,19 +245,19 @@ def hot(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds
     def whole(server: Server) -> Callable[[], Request | None]:
         return iter_once([(target(server), {})] * 4)
 
-    table(
-        "hot ranges of 1 MiB", servers, ranges(MIB),
+    yield compare(
+        "ranges of 1 MiB", servers, ranges(MIB),
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
-    table(
-        "hot ranges of 1 MiB that cross a chunk boundary", servers, ranges(MIB, MIB // 2),
+    yield compare(
+        "1 MiB across two chunks", servers, ranges(MIB, MIB // 2),
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
-    table(
-        "hot ranges of 64 KiB", servers, ranges(64 << 10),
+    yield compare(
+        "ranges of 64 KiB", servers, ranges(64 << 10),
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
-    table(
+    yield compare(
         "a whole file of 512 MiB", servers, whole,
         connections=1, rounds=rounds, seconds=1e9,
     )  # fmt: skip
@@ -272,7 +274,7 @@ def wait_for_members(node_port: int, count: int) -> None:
     raise TimeoutError(f"{count} nodes did not find each other")
 
 
-def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> None:
+def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> Iterator[Row]:
     """Measure reads by another node."""
     make_file(folder / "files" / "blob", SIZE // 2)
     authority = folder / "ca"
@@ -327,13 +329,13 @@ def tls(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds
     def ranges(server: Server) -> Callable[[], Request]:
         return random_ranges(f"/contents/{key}" if server.is_node else "/blob", SIZE // 2, MIB)
 
-    table(
-        "hot ranges of 1 MiB over mutual TLS", servers, ranges,
+    yield compare(
+        "1 MiB for a peer, mutual TLS", servers, ranges,
         connections=8, rounds=rounds, seconds=seconds,
     )  # fmt: skip
 
 
-def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _seconds: float) -> None:
+def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _seconds: float) -> Iterator[Row]:
     """Measure reads that need a download from upstream."""
     rounds *= COLD_ROUNDS_TIMES
     total = COLD_CHUNKS * rounds
@@ -351,7 +353,7 @@ def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _secon
     stack.enter_context(running_nginx(folder, store, f"server {{ listen 127.0.0.1:{store}; }}"))
     (folder / "proxy").mkdir()
     nginx = stack.enter_context(running_nginx(folder / "proxy", proxy, config))
-    servers = [Server("nginx proxy_cache", proxy, nginx), *start_nodes(folder, stack, programs, "--no-prefetch")]
+    servers = [Server("nginx", proxy, nginx), *start_nodes(folder, stack, programs, "--no-prefetch")]
     for connections in (1, 4):
         numbers = random.Random(2).sample(range(total), total)
         left = {server.name: list(numbers) for server in servers}
@@ -366,8 +368,8 @@ def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _secon
                 return iter_once([(url, {"Range": f"bytes={n * MIB}-{(n + 1) * MIB - 1}"}) for n in chunks])
             return iter_once([(f"/c/{number}?{query}", {}) for number in chunks])
 
-        table(
-            f"cold ranges of 1 MiB, {COLD_CHUNKS} a round", servers, fresh,
+        yield compare(
+            "1 MiB that is not cached yet", servers, fresh,
             connections=connections, rounds=rounds, seconds=1e9, before=lambda: prepare_memory(folder),
         )  # fmt: skip
 
@@ -393,7 +395,7 @@ def prepare_memory(folder: Path) -> None:
             memory[page] = 1
 
 
-def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> None:
+def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, seconds: float) -> Iterator[Row]:
     """Measure small requests, which are mostly overhead."""
     nothing = {
         "mediaType": "application/vnd.oci.empty.v1+json",
@@ -418,15 +420,15 @@ def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, secon
         target = f"/blobs/http://127.0.0.1:{store}/blob" if server.is_node else "/blob"
         return random_ranges(target, 64 * MIB, 4 << 10)
 
-    table(
+    yield compare(
         "a manifest of 2 KiB", servers, manifests, connections=32, rounds=rounds, seconds=seconds, small=True,
     )  # fmt: skip
-    table(
-        "hot ranges of 4 KiB", servers, ranges, connections=32, rounds=rounds, seconds=seconds, small=True,
+    yield compare(
+        "ranges of 4 KiB", servers, ranges, connections=32, rounds=rounds, seconds=seconds, small=True,
     )  # fmt: skip
 
 
-PARTS: dict[str, Callable[[Path, ExitStack, Programs, int, float], None]] = {
+PARTS: dict[str, Callable[[Path, ExitStack, Programs, int, float], Iterator[Row]]] = {
     "hot": hot,
     "tls": tls,
     "cold": cold,

@@ -1,12 +1,12 @@
 """Measures a flash crowd and a rolling update with real processes: nodes pull the same image over links slower than the machine.
 
-In a flash crowd all nodes pull at the same time, in a rolling update one after another.
+In a flash crowd all nodes pull at the same time, in a rolling update three of them one after another.
 
 Each node is in a separate network namespace with 100 Mbit/s in both directions, and mutual TLS between peers. Upstream is a real
 docker-registry, and nginx for `/blobs`, on a host with 200 Mbit/s. Clients read like containerd: whole blobs, three in parallel, and compare
 all bytes. For comparison, the same clients pull directly from upstream: one alone, which can use its whole link, and all eight, which share
 upstream's link. Nodes find each other by Serf, and pull a small image first, like nodes of a running cluster. There is one round per image,
-each with new nodes, and the median round is the result. `--peerd FILE`, given twice, measures two versions in turn.
+each with new nodes, and the median round is the result. `--against FILE` measures another version in turn with this one.
 `python -m bench.flashcrowd`; exits with 1 if the slowest node of a flash crowd took more than 1.35 times as long as a single client without
 peerd, the slowest of a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. `--picture FILE` draws the download
 rate of each node.
@@ -14,7 +14,6 @@ rate of each node.
 
 import argparse
 import json
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -29,6 +28,7 @@ from pathlib import Path
 
 from bench import processors
 from bench.picture import BLUE, RED, Axis, Line, Panel, draw
+from bench.report import check, print_table
 from bench.servers import cpu_seconds, peak_mib
 from tests.containerd.fleet import REGISTRY_PORT, RegistryHost, running_registry_host
 from tests.containerd.network import Host, network
@@ -41,6 +41,7 @@ MIB = 1 << 20
 GIB = 1 << 30
 LAYERS = 4
 FORMER_MIB = 8
+NODES_IN_TURN = 3
 COPIES_MAX = 1.05
 REGISTRY_NAME = "registry.test"
 SAMPLE_SECONDS = 0.5
@@ -63,9 +64,9 @@ class Crowd:
         seconds: duration for each node.
         copies: how often upstream sent the content.
         past_nodes: the part that clients requested directly from upstream because a node did not answer; all of it without nodes.
-        busy, kept_back: CPU use of this machine (`processors.Shares`).
+        busy: CPU use of this machine (`processors.Shares`).
         cpu_seconds: CPU time of the nodes.
-        received, sent: bytes on the links of the nodes, including frame headers.
+        received: bytes on the links of the nodes, including frame headers.
         memory_mib: largest peak memory of a node since its start.
         samples: traffic over time, with the seconds since the start.
     """
@@ -74,10 +75,8 @@ class Crowd:
     copies: float = 0.0
     past_nodes: float = 0.0
     busy: float = 0.0
-    kept_back: float = 0.0
     cpu_seconds: float = 0.0
     received: int = 0
-    sent: int = 0
     memory_mib: float = 0.0
     samples: list[tuple[float, Traffic]] = field(default_factory=list)
 
@@ -127,9 +126,9 @@ class Case:
 
 
 CASES = [
-    Case("/v2, all at once", "/v2", in_turn=False, multiple_max=1.35),
-    Case("/blobs, all at once", "/blobs", in_turn=False, multiple_max=1.35),
-    Case("/v2, one after another", "/v2", in_turn=True, multiple_max=1.05),
+    Case("an image, all at once", "/v2", in_turn=False, multiple_max=1.35),
+    Case("files by URL, all at once", "/blobs", in_turn=False, multiple_max=1.35),
+    Case("an image, three nodes in turn", "/v2", in_turn=True, multiple_max=1.05),
 ]
 
 
@@ -141,10 +140,10 @@ def main() -> int:
     parser.add_argument("--link", type=int, default=100, help="link speed of a node in Mbit/s, in both directions")
     parser.add_argument("--upstream", type=int, default=200, help="link speed of upstream in Mbit/s")
     parser.add_argument("--rounds", type=int, default=3, help="rounds through the nodes")
-    parser.add_argument("--peerd", type=Path, action="append", help="program to measure; the first one's goals count")
+    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     parser.add_argument("--picture", type=Path, default=PICTURE)
     arguments = parser.parse_args()
-    programs: list[Path | None] = arguments.peerd or [None]
+    programs: list[Path | None] = [None, arguments.against] if arguments.against else [None]
     with tempfile.TemporaryDirectory(prefix="peerd-bench-") as name, ExitStack() as stack:
         world = stack.enter_context(running_world(Path(name), arguments))
         number = count()
@@ -153,11 +152,6 @@ def main() -> int:
             return published(world, f"image-{next(number)}", arguments.size)
 
         first = dict(list(world.hosts.items())[:1])
-        size = arguments.size
-        print(
-            f"{arguments.nodes} nodes of {arguments.link} Mbit/s, upstream {arguments.upstream} Mbit/s; {size} MiB in "
-            f"{LAYERS} layers: at least {size * MIB * 8 / (arguments.link * 1e6):.1f} s on a node's link, without frame headers"
-        )
         alone = {case: crowd(world, ENDPOINTS[case.endpoint](world, image()), [], first) for case in CASES}
         straight = {
             case: crowd(world, ENDPOINTS[case.endpoint](world, image()), [], world.hosts, in_turn=case.in_turn)
@@ -173,13 +167,13 @@ def main() -> int:
                     for case, results in through.items():
                         wanted = ENDPOINTS[case.endpoint](world, image())
                         results[which].append(crowd(world, wanted, pids, world.hosts, in_turn=case.in_turn))
-    met = True
-    columns = ("slowest s", "median s", "copies", "past nodes", "CPU busy", "CPU s/GiB in", "GiB out", "memory MiB")
-    print(f"\n{'':12}{''.join(f'{column:>14}' for column in columns)}")
-    for case, results in through.items():
-        met &= report(case, alone[case], straight[case], results, programs)
+    print_table(
+        ("pulls", "slowest node without peerd", "with peerd", "copies without peerd", "with peerd", "CPUs busy"),
+        (row(case, straight[case], middle(results[0])) for case, results in through.items()),
+    )
+    met = [report(case, alone[case], results) for case, results in through.items()]
     arguments.picture.write_text(picture(world, straight[CASES[0]], middle(through[CASES[0]][0])))
-    return 0 if met else 1
+    return 0 if all(met) else 1
 
 
 def middle(rounds: Sequence[Crowd]) -> Crowd:
@@ -264,8 +258,10 @@ ENDPOINTS = {"/v2": pull, "/blobs": read_files}
 def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Host], *, in_turn: bool = False) -> Crowd:
     """Run the clients of these hosts, through the nodes with these pids, or directly if there are none.
 
-    They run at the same time, or `in_turn`.
+    They run at the same time, or a few of them `in_turn`.
     """
+    if in_turn:
+        hosts = dict(list(hosts.items())[:NODES_IN_TURN])
     result, size = Crowd(), want.what.size
     known = {str(digest): data for digest, data in want.what.image.blobs.items()}
     clients = {name: Client(host, DOOR if nodes else None, known=known) for name, host in hosts.items()}
@@ -293,9 +289,8 @@ def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Ho
     after = traffic_of(world)
     ports = [host.port for host in world.hosts.values()]
     result.received = sum(after.to_host[port] - before.to_host[port] for port in ports)
-    result.sent = sum(after.from_host[port] - before.from_host[port] for port in ports)
     result.past_nodes = sum(client.tally.from_origin for client in clients.values()) / size
-    result.busy, result.kept_back = processors.since(ticks)
+    result.busy = processors.since(ticks).busy
     result.cpu_seconds = cpu_seconds(*nodes) - cpu
     result.memory_mib = max(map(peak_mib, nodes), default=0.0)
     result.copies = (want.sent() - sent) / size
@@ -313,32 +308,24 @@ def traffic_of(world: World) -> Traffic:
     )
 
 
-def report(
-    case: Case, alone: Crowd, straight: Crowd, results: Sequence[Sequence[Crowd]], programs: Sequence[Path | None]
-) -> bool:
-    """Print the results of a case; returns whether the first program met its goals."""
-    middles = [middle(rounds) for rounds in results]
-    print(f"{case.name}:")
-    names = [str(program) if program else "peerd" for program in programs]
-    for name, one in zip(["no mirror", *names], [straight, *middles], strict=True):
-        values = [one.slowest, statistics.median(one.seconds.values()), one.copies, one.past_nodes, one.busy]
-        if one.cpu_seconds:
-            values += [one.cpu_per_gib, one.cpu_seconds / one.sent * GIB, one.memory_mib]
-        print(f"{name if len(name) < 12 else name + chr(10):12}{''.join(f'{value:14.2f}' for value in values)}")
-    for name, rounds in zip(names, results, strict=True) if len(names) > 1 else ():
-        print(
-            f"all rounds of {name}: "
-            + ", ".join(f"{one.slowest:.1f} s, {one.cpu_per_gib:.1f} CPU s/GiB" for one in rounds)
-        )
-    for name, one in zip(names[1:], middles[1:], strict=True):
-        print(f"CPU per GiB received, compared with {name}: {middles[0].cpu_per_gib / one.cpu_per_gib:.2f}")
-    multiple, copies = middles[0].slowest / alone.slowest, middles[0].copies
-    met = multiple <= case.multiple_max and copies <= COPIES_MAX
-    print(
-        f"{'met' if met else 'MISSED'}: {multiple:.2f} times one client's {alone.slowest:.1f} s (at most {case.multiple_max}), "
-        f"{copies:.2f} copies (at most {COPIES_MAX})"
-    )
-    return met
+def row(case: Case, straight: Crowd, through: Crowd) -> tuple[str, ...]:
+    """Return the row of a case in the table."""
+    seconds = f"{straight.slowest:.1f} s", f"{through.slowest:.1f} s"
+    return case.name, *seconds, f"{straight.copies:.2f}", f"{through.copies:.2f}", f"{100 * through.busy:.0f} %"
+
+
+def report(case: Case, alone: Crowd, results: Sequence[Sequence[Crowd]]) -> bool:
+    """Print the rounds of each version; returns whether this version met its goals."""
+    print(f"{case.name}; one client alone takes {alone.slowest:.1f} s:")
+    for name, rounds in zip(("peerd", "other version"), results, strict=False):
+        for one in rounds:
+            print(
+                f"  {name}: {one.slowest:.1f} s, {one.copies:.2f} copies, of which {one.past_nodes:.2f} bypassed the "
+                f"nodes, {one.cpu_per_gib:.1f} CPU s/GiB, {one.memory_mib:.0f} MiB of memory"
+            )
+    ours = middle(results[0])
+    is_met = check("time relative to one client", ours.slowest / alone.slowest, at_most=case.multiple_max)
+    return check("copies", ours.copies, at_most=COPIES_MAX) and is_met
 
 
 def picture(world: World, straight: Crowd, through: Crowd) -> str:

@@ -9,9 +9,9 @@ import argparse
 import http.client
 import sys
 import tempfile
-import time
 from pathlib import Path
 
+from bench.report import check, print_table
 from bench.servers import free_port, peak_mib, running_nginx, running_node
 
 GOAL_MIB = 120
@@ -23,18 +23,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--gib", type=int, default=4, help="size of the file")
     size = parser.parse_args().gib << 30
-    worst = 0.0
-    print(f"{'cache':>8}  {'GiB/s':>6}  {'peak MiB':>8}   (goal: at most {GOAL_MIB})")
-    for cache in (f"{(size >> 30) * 2 + 2}GiB", "1GiB"):
+    peaks = {}
+    for name, cache in (("fits the file", f"{(size >> 30) * 2 + 2}GiB"), ("1 GiB", "1GiB")):
         with tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder:
-            peak, seconds = measure(Path(folder), size, cache)
-        print(f"{cache:>8}  {size / (1 << 30) / seconds:6.2f}  {peak:8.0f}", flush=True)
-        worst = max(worst, peak)
-    return 1 if worst > GOAL_MIB else 0
+            peaks[name] = measure(Path(folder), size, cache)
+    print_table(("cache", "peak memory"), ((name, f"{peak:.0f} MiB") for name, peak in peaks.items()))
+    return 0 if check("peak memory in MiB", max(peaks.values()), at_most=GOAL_MIB) else 1
 
 
-def measure(folder: Path, size: int, cache: str) -> tuple[float, float]:
-    """Return the node's peak resident memory in MiB, and the seconds that the download took."""
+def measure(folder: Path, size: int, cache: str) -> float:
+    """Return the node's peak resident memory in MiB."""
     (folder / "files").mkdir()
     with (folder / "files" / "large").open("wb") as file:
         file.truncate(size)
@@ -43,10 +41,8 @@ def measure(folder: Path, size: int, cache: str) -> tuple[float, float]:
         running_nginx(folder, upstream, f"server {{ listen 127.0.0.1:{upstream}; }}"),
         running_node(folder, node_port, "--cache-size", cache) as node,
     ):
-        began = time.monotonic()
         read_through(node_port, f"/blobs/http://127.0.0.1:{upstream}/large", size)
-        seconds = time.monotonic() - began
-        return peak_mib(node.pid), seconds
+        return peak_mib(node.pid)
 
 
 def read_through(port: int, path: str, size: int) -> None:

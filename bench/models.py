@@ -1,4 +1,4 @@
-"""Measures how long eight nodes take to load a model of 1 GiB at the same time, through peerd and directly from the hub.
+"""Measures how long eight nodes take to load a model at the same time, through peerd and directly from the hub.
 
 Each node and the hub are in separate network namespaces with links of 400 Mbit/s. The hub is the fake one of the tests. Clients read the
 whole file and compare it with the original.
@@ -19,6 +19,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from bench.report import check, print_table
 from tests.containerd.network import Host, network
 from tests.support.client import Client, Place
 from tests.support.hosted import DOOR, running_hosted_nodes
@@ -32,7 +33,7 @@ def main() -> int:
     """Measure and print the table; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=8)
-    parser.add_argument("--size", type=int, default=1024, help="file size in MiB")
+    parser.add_argument("--size", type=int, default=256, help="file size in MiB")
     parser.add_argument("--link", type=int, default=400, help="Mbit/s of each host in each direction")
     arguments = parser.parse_args()
     rng = random.Random(1)
@@ -52,18 +53,13 @@ def main() -> int:
         stack.enter_context(running_hosted_nodes(Path(folder), hosts, *options))
         through = load(hub, hosts, data, through_nodes=True)
         copies = hub.copies(data) - sent
-    print(f"{arguments.nodes} nodes, a file of {arguments.size} MiB, lines of {arguments.link} Mbit/s")
-    print(f"{'seconds':>14}  {'direct':>8}  {'peerd':>8}")
-    print(f"{'median':>14}  {statistics.median(direct):8.1f}  {statistics.median(through):8.1f}")
-    print(f"{'slowest':>14}  {max(direct):8.1f}  {max(through):8.1f}")
-    print(f"{'copies':>14}  {sent:8.2f}  {copies:8.2f}")
-    share = max(through) / max(direct)
-    is_met = share <= SHARE_MAX and copies <= COPIES_MAX
-    print(
-        f"{'met' if is_met else 'MISSED'}: {share:.2f} of the time without peerd (at most {SHARE_MAX}), "
-        f"{copies:.2f} copies (at most {COPIES_MAX})"
+    results = (("without peerd", direct, sent), ("with peerd", through, copies))
+    print_table(
+        ("", "slowest node", "median node", "copies from the hub"),
+        ((name, f"{max(times):.1f} s", f"{statistics.median(times):.1f} s", f"{n:.2f}") for name, times, n in results),
     )
-    return 0 if is_met else 1
+    is_met = check("share of the time without peerd", max(through) / max(direct), at_most=SHARE_MAX)
+    return 0 if check("copies", copies, at_most=COPIES_MAX) and is_met else 1
 
 
 def load(hub: Hub, hosts: Mapping[str, Host], data: bytes, *, through_nodes: bool) -> list[float]:

@@ -26,6 +26,7 @@ from app.cache.layout import Layout, Meta, proof_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from bench.cluster import NODE, certify, files_of
+from bench.report import check, print_table
 from bench.servers import cpu_seconds, free_port, resident_mib, running, running_node
 
 RSS_MIB = 130
@@ -67,13 +68,12 @@ def main() -> int:
             with transferring(port, digests[:TRANSFERS]):
                 time.sleep(arguments.seconds)
                 resident = resident_mib(node.pid)
-    print(
-        f"{arguments.members} members of {arguments.keys} keys, {arguments.chunks} chunks in the cache\n"
-        f"  idle processor time          {idle:6.2f} %    (goal: at most {IDLE_PERCENT})\n"
-        f"  resident, idle               {at_rest:6.0f} MiB\n"
-        f"  resident, {TRANSFERS} transfers        {resident:6.0f} MiB  (goal: at most {RSS_MIB})"
+    print_table(
+        ("members", "CPU when idle", "memory when idle", f"memory with {TRANSFERS} transfers"),
+        [(f"{arguments.members:,}", f"{idle:.1f} % of a core", f"{at_rest:.0f} MiB", f"{resident:.0f} MiB")],
     )
-    return 0 if idle <= IDLE_PERCENT and resident <= RSS_MIB else 1
+    is_met = check("idle CPU time in %", idle, at_most=IDLE_PERCENT)
+    return 0 if check("memory in MiB", resident, at_most=RSS_MIB) and is_met else 1
 
 
 def fill(cache: Path, chunks: int) -> list[str]:

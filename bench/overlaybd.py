@@ -14,9 +14,9 @@ proxy, it sends every read as it is. `cold` is a node in a cluster that lacks th
 after the first has run the trace and has the whole layer. Nodes have default options and mutual TLS. They keep running
 between rounds, and each round has a new layer.
 
-A line shows the medians of the rounds: the seconds spent waiting for reads, the MiB that a host had received by the last
-read, the seconds from the first read until all nodes had the whole layer, and the copies that the registry had sent by
-then. `--against` measures another version of peerd in turn with this one. Exits with 1 if a goal is missed.
+A row shows the medians of the rounds: the seconds spent waiting for reads, the seconds from the first read until the
+cold nodes had the whole layer, and the copies that the registry had sent by then. `--against` measures another version
+of peerd in turn with this one. Exits with 1 if a goal is missed.
 """
 
 import argparse
@@ -37,6 +37,7 @@ from typing import Any, NamedTuple
 from bench import replay
 from bench.long_link import long_link
 from bench.replay import MIB, Player, Trace
+from bench.report import check, print_table
 from tests.containerd.fleet import REGISTRY_NAME, HostedNode
 from tests.containerd.network import Host, network
 from tests.support import made
@@ -114,9 +115,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     arguments = parser.parse_args()
-    print(f"medians of {arguments.rounds}; goal for each layer: complete within {COMPLETE_SECONDS_MAX} s")
-    print(f"{'':15}{'waited s':>9}{'MiB':>7}{'complete s':>12}{'copies':>8}{'× direct':>10}")
-    is_met = True
+    is_met, rows = True, []
     for name in arguments.cases or CASES:
         case = CASES[name]
         print(f"{case.title}:", flush=True)
@@ -128,6 +127,8 @@ def main() -> int:
         is_met &= report(case.goals, ours)
         for other in others:
             report_other(ours, other)
+        rows.append(row(case, medians(ours)))
+    print_table(("reads and network", "without peerd", "cold", "from a peer", "layer complete", "copies"), rows)
     return 0 if is_met else 1
 
 
@@ -230,34 +231,35 @@ def medians(rounds: Sequence[Round]) -> Round:
 
 
 def report(goals: Mapping[str, float], rounds: Sequence[Round]) -> bool:
-    """Print the lines of a case; returns whether its goals are met."""
+    """Print the rounds of a case; returns whether its goals are met."""
     results, is_met = medians(rounds), True
     for line, result in results.items():
-        multiple = result.seconds / results[DIRECT].seconds
-        verdicts = {f"goal {goals[line]}": multiple <= goals[line]} if line in goals else {}
-        if line == CROWD:
-            verdicts[f"{COPIES_MAX} copies"] = result.copies <= COPIES_MAX
-        if any(one[line].complete_seconds > COMPLETE_SECONDS_MAX for one in rounds):
-            verdicts["complete"] = False
-        is_met &= all(verdicts.values())
         each = " ".join(f"{one[line].seconds:.2f}" for one in rounds)
-        said = "".join(f"  {goal}: {'met' if met else 'MISSED'}" for goal, met in verdicts.items())
-        print(f"{_cells(line, result)}{multiple:10.2f}  ({each} s){said}", flush=True)
-    return is_met
+        print(f"  {line}: {each} s, {result.received_mib:.1f} MiB received until the last read", flush=True)
+    for line, goal in goals.items():
+        is_met &= check(f"{line}, ratio", results[line].seconds / results[DIRECT].seconds, at_most=goal)
+    if CROWD in results:
+        is_met &= check("copies", results[CROWD].copies, at_most=COPIES_MAX)
+    complete = max(result.complete_seconds for one in rounds for line, result in one.items() if line != DIRECT)
+    return check("seconds until the layer is complete", complete, at_most=COMPLETE_SECONDS_MAX) and is_met
 
 
 def report_other(ours: Sequence[Round], other: Sequence[Round]) -> None:
-    """Print the lines of another version, and how long this version waited in comparison."""
-    print(" other version:")
-    report({}, other)
+    """Print how long this version waited, relative to another."""
     mine, its = medians(ours), medians(other)
     ratios = (f"{line} {mine[line].seconds / its[line].seconds:.2f}" for line in mine if line != DIRECT)
-    print(f" peerd/it: {', '.join(ratios)}", flush=True)
+    print(f"  relative to the other version: {', '.join(ratios)}", flush=True)
 
 
-def _cells(line: str, result: Result) -> str:
-    complete = "" if line == DIRECT else f"{result.complete_seconds:.1f}"
-    return f"  {line:13}{result.seconds:9.2f}{result.received_mib:7.1f}{complete:>12}{result.copies:8.2f}"
+def row(case: Case, results: Round) -> tuple[str, ...]:
+    """Return the row of a case in the table."""
+    direct, cold = results[DIRECT].seconds, results[CROWD if case.crowd else COLD]
+
+    def waited(result: Result | None) -> str:
+        return "" if result is None else f"{result.seconds:.2f} s ({result.seconds / direct:.2f})"
+
+    complete, copies = f"{cold.complete_seconds:.0f} s", f"{cold.copies:.2f}"
+    return case.title, f"{direct:.2f} s", waited(cold), waited(results.get(PEER)), complete, copies
 
 
 if __name__ == "__main__":

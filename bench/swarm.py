@@ -8,19 +8,19 @@
 Nodes have 1 Gbit/s, the registry 10, and latency is 1 ms. Each node reads 512 chunks of 1 MiB. In a flash crowd all nodes start within a tenth
 of a second, and 1 % of them are slow (a fifth of the link speed) or fail during the download, half of these without leaving the cluster.
 Durations are multiples of the time that a node's own link needs. docs/swarm.md explains the results. The same seed gives the same results.
-Exits with 1 if a result misses its goal. A run with all four sizes also draws the completion times and how a chunk spreads.
+Exits with 1 if a result misses its goal. A run of the default sizes up to 1,000 or more also draws the completion times and how a chunk spreads.
 """
 
 import argparse
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Executor, Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from bench.picture import BLUE, GREY, RED, Axis, Line, Panel, draw
+from bench.report import print_table
 from bench.side_by_side import processes
 from bench.simulation import Choices, Outcome, flash_crowd, rolling
 from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S
@@ -57,14 +57,12 @@ def main() -> int:
     parser.add_argument("--chunks", type=int, default=512)
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
-    print(
-        f"{'':44} {'slowest':>7} {'median':>7} {'upstream':>8} {'zone':>6} {'requests':>8} {'hedges':>7} {'CPU s':>6}"
-    )
     with processes() as pool:
         runs = Runs(pool, arguments.chunks, arguments.seed)
         # Start all before printing the first: the largest takes as long as many others, which can use the other CPUs meanwhile.
         begun = [LINES[line](runs, arguments.nodes, arguments.up_to) for line in arguments.lines]
         met = [print_result() for print_result in begun]
+    print_table(("scenario", "slowest node", "median node", "copies", "copies per zone"), runs.table)
     return 0 if all(met) else 1
 
 
@@ -73,41 +71,38 @@ class Row:
     """A line of the table whose simulation is running."""
 
     name: str
-    running: "Future[tuple[Outcome, float]]"
+    running: "Future[Outcome]"
+    table: list[tuple[str, ...]]
 
     def print_result(self) -> Outcome:
-        """Wait for the result and print it."""
-        outcome, seconds = self.running.result()
+        """Wait for the result, print its details, and add it to the table."""
+        outcome = self.running.result()
         print(
-            f"{self.name:44} {outcome.slowest:7.3f} {outcome.median:7.3f} {outcome.upstream_copies:8.3f} "
-            f"{outcome.zone_copies:6.2f} {outcome.requests_per_chunk:8.1f} {outcome.hedges:7d} {seconds:6.0f}"
-            + (f"   in vain {outcome.copies_in_vain:.2f}" if outcome.copies_in_vain else ""),
+            f"{self.name}: {outcome.requests_per_chunk:.1f} requests per chunk, {outcome.hedges} hedged requests, "
+            f"{outcome.copies_in_vain:.2f} copies to nodes that did not want them",
             flush=True,
         )
+        figures = outcome.slowest, outcome.median, outcome.upstream_copies, outcome.zone_copies
+        self.table.append((self.name, *(f"{figure:.2f}" for figure in figures)))
         return outcome
 
 
 @dataclass(frozen=True)
 class Runs:
-    """Settings that all simulations share."""
+    """Settings that all simulations share, and the table of their results."""
 
     pool: Executor
     chunks: int
     seed: int
+    table: list[tuple[str, ...]] = field(default_factory=list)
 
     def begin(self, name: str, scenario: Callable[..., Outcome], nodes: int, **options: Any) -> Row:
         """Queue a simulation; it starts when a CPU is free."""
-        return Row(name, self.pool.submit(_timed, scenario, nodes, seed=self.seed, chunks=self.chunks, **options))
+        return Row(name, self.pool.submit(scenario, nodes, seed=self.seed, chunks=self.chunks, **options), self.table)
 
 
 PrintResult = Callable[[], bool]
 """Prints the lines of a scenario, and returns whether its goals were met."""
-
-
-def _timed(scenario: Callable[..., Outcome], nodes: int, **options: Any) -> tuple[Outcome, float]:
-    began = time.process_time()
-    outcome = scenario(nodes, **options)
-    return outcome, time.process_time() - began
 
 
 def crowd(runs: Runs, nodes: Sequence[int] | None, up_to: int) -> PrintResult:
@@ -121,7 +116,7 @@ def crowd(runs: Runs, nodes: Sequence[int] | None, up_to: int) -> PrintResult:
 
     def print_result() -> bool:
         outcomes = {count: rows[count].print_result() for count in sizes}
-        if tuple(outcomes) == SIZES:
+        if not nodes and SPREAD_OF in outcomes:
             (PICTURES / "completion-times.svg").write_text(completion_times(outcomes, runs.chunks))
             (PICTURES / "chunk-spread.svg").write_text(chunk_spread(outcomes[SPREAD_OF]))
         return all(one.slowest <= SLOWEST_MAX and one.upstream_copies <= UPSTREAM_MAX for one in outcomes.values())
@@ -137,10 +132,10 @@ def completion_times(outcomes: Mapping[int, Outcome], chunks: int) -> str:
     slowest = [(count, one.slowest * line) for count, one in outcomes.items()]
     median = [(count, one.median * line) for count, one in outcomes.items()]
     lines = [
-        Line("straight", RED, straight, 2.5),
+        Line("without peerd", RED, straight, 2.5),
         Line("slowest, peerd", BLUE, slowest, 2.5),
         Line("median, peerd", BLUE, median),
-        Line("own line", GREY, [(count, line) for count in outcomes]),
+        Line("a node's own link", GREY, [(count, line) for count in outcomes]),
     ]
     panel = Panel(f"{chunks * CHUNK_SIZE_BYTES >> 20} MiB for each node (simulation)", lines)
     return draw([panel], title="Completion times", x=Axis("nodes", log=True), y=Axis("seconds", log=True))

@@ -6,7 +6,7 @@ peer      from a node that has the blob, over mutual TLS
 upstream  from nginx with TLS
 distant   the same with a round trip of 50 ms
 
-Each measurement has new nodes, each in a separate network namespace. A line shows the medians of the rounds. The sender is the peer or
+Each measurement has new nodes, each in a separate network namespace. A row shows the medians of the rounds. The sender is the peer or
 nginx, and `requests` counts its responses with bytes of the blob. `disk` is what the receiver wrote to files and did not delete before the
 kernel's write-back, per byte pulled. `--against` measures another version of peerd in turn with this one. Exits with 1 if the receiver's
 peak memory exceeds its goal.
@@ -27,6 +27,7 @@ from typing import NamedTuple
 from bench.client import Load, load
 from bench.dataplane import MIB, iter_once, make_file, prepare_memory
 from bench.long_link import long_link
+from bench.report import check, print_table
 from bench.servers import cpu_seconds, peak_mib, running_nginx, written_bytes
 from tests.containerd.fleet import REGISTRY_NAME, HostedNode, certificates
 from tests.containerd.network import Host, network
@@ -34,9 +35,9 @@ from tests.support.hosted import running_hosted_nodes
 from tests.support.nodes import wait_until_agreed
 
 CASES = {
-    "peer": "from a peer over mutual TLS",
-    "upstream": "from upstream over TLS",
-    "distant": "from upstream over TLS, round trip 50 ms",
+    "peer": "a peer, mutual TLS",
+    "upstream": "upstream, TLS",
+    "distant": "upstream, TLS, 50 ms away",
 }
 ROUND_TRIP_SECONDS = 0.05
 MEMORY_MIB_MAX = 130
@@ -53,7 +54,7 @@ server {{
 
 
 class Result(NamedTuple):
-    """One line of the table. CPU times are in seconds per GiB, and `disk` in bytes per byte."""
+    """One pull. CPU times are in seconds per GiB, and `disk` in bytes per byte."""
 
     mib_per_second: float
     receiver_cpu: float
@@ -64,8 +65,14 @@ class Result(NamedTuple):
     disk: float
 
 
-COLUMNS = ("MiB/s", "receiver s/GiB", "sender s/GiB", "both s/GiB", "peak MiB", "requests", "disk")
-DECIMALS = (0, 2, 2, 2, 0, 0, 2)
+COLUMNS = {
+    "speed": "{0.mib_per_second:.0f} MiB/s",
+    "receiver's CPU": "{0.receiver_cpu:.1f} s/GiB",
+    "sender's CPU": "{0.sender_cpu:.1f} s/GiB",
+    "peak memory": "{0.peak_mib:.0f} MiB",
+    "requests": "{0.requests:.0f}",
+    "bytes to disk per byte": "{0.disk:.2f}",
+}
 
 
 @dataclass(frozen=True)
@@ -103,19 +110,19 @@ def main() -> int:
     parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     arguments = parser.parse_args()
     programs = {"peerd": None} | ({"other version": arguments.against} if arguments.against else {})
-    print(f"one blob of {arguments.size} MiB; medians of {arguments.rounds}, CPU time in s/GiB")
-    print(f"  {'':14}{''.join(f'{column:>{_width(column)}}' for column in COLUMNS)}")
-    peak = 0.0
+    medians = {}
     with new_world(arguments.size * MIB) as world:
         for case in arguments.cases or CASES:
             results: dict[str, list[Result]] = {name: [] for name in programs}
             for _ in range(arguments.rounds):
                 for name, program in programs.items():
                     results[name].append(measure(world, case, program))
-            report(CASES[case], results)
-            peak = max(peak, median_of(results["peerd"]).peak_mib)
-    print(f"peak memory: goal at most {MEMORY_MIB_MAX} MiB: {'met' if peak <= MEMORY_MIB_MAX else 'MISSED'}")
-    return 0 if peak <= MEMORY_MIB_MAX else 1
+            print_rounds(CASES[case], results)
+            medians[CASES[case]] = median_of(results["peerd"])
+    rows = ((title, *(cell.format(one) for cell in COLUMNS.values())) for title, one in medians.items())
+    print_table(("source", *COLUMNS), rows)
+    peak = max(one.peak_mib for one in medians.values())
+    return 0 if check("peak memory in MiB", peak, at_most=MEMORY_MIB_MAX) else 1
 
 
 @contextmanager
@@ -173,25 +180,16 @@ def median_of(rounds: Sequence[Result]) -> Result:
     return Result(*map(statistics.median, zip(*rounds, strict=True)))
 
 
-def report(title: str, results: dict[str, list[Result]]) -> None:
-    """Print the medians and all speeds of each version, and the ratios of the first version to the second."""
+def print_rounds(title: str, results: dict[str, list[Result]]) -> None:
+    """Print the rounds of each version, and the ratios of this version's medians to those of the other."""
     print(f"{title}:")
     for name, rounds in results.items():
-        speeds = " ".join(f"{one.mib_per_second:.0f}" for one in rounds)
-        print(f"{_line(name, median_of(rounds), DECIMALS)}  ({speeds} MiB/s)", flush=True)
+        each = ", ".join(f"{one.mib_per_second:.0f} MiB/s with {one.both_cpu:.2f} CPU s/GiB" for one in rounds)
+        print(f"  {name}: {each}", flush=True)
     ours, *others = map(median_of, results.values())
     for other in others:
-        ratios = [one / its if its else float("nan") for one, its in zip(ours, other, strict=True)]
-        print(_line("peerd/it", ratios, [2] * len(ratios)), flush=True)
-
-
-def _line(name: str, values: Sequence[float], decimals: Sequence[int]) -> str:
-    cells = zip(values, COLUMNS, decimals, strict=True)
-    return f"  {name:14}" + "".join(f"{value:{_width(column)}.{places}f}" for value, column, places in cells)
-
-
-def _width(column: str) -> int:
-    return len(column) + 2
+        speed, cpu = ours.mib_per_second / other.mib_per_second, ours.both_cpu / other.both_cpu
+        print(f"  relative to the other version: speed {speed:.2f}, CPU time of both sides {cpu:.2f}", flush=True)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,8 @@ import signal
 import subprocess
 import sys
 
+from bench.__main__ import with_table
+
 BENCHMARK = ["timeit", "-n1", "-r1", "-s", "import os, time; print(os.getpid(), flush=True)", "time.sleep(60)"]
 
 
@@ -19,3 +21,14 @@ def test_interrupt_ends_benchmarks() -> None:
         finally:
             process.kill()
             os.kill(benchmark, signal.SIGTERM)
+
+
+def test_page_gets_only_the_table_of_a_benchmark() -> None:
+    page = "# Page\n<!-- a -->\nold\n<!-- /a -->\nText.\n<!-- b -->\nkept\n<!-- /b -->\n"
+    output = "round 1\n| x |\n| - |\nMISSED: x 2 (goal: at most 1)\n"
+    assert with_table(page, "a", output, "Today.") == page.replace("old\n", "\n| x |\n| - |\n\nToday.\n\n")
+
+
+def test_failed_benchmark_leaves_the_page_unchanged() -> None:
+    page = "<!-- a -->\nold\n<!-- /a -->\n"
+    assert with_table(page, "a", "Traceback (most recent call last):\n", "Today.") == page
