@@ -8,7 +8,7 @@ from contextlib import contextmanager
 QUIET_SECONDS = 0.25
 """After a miss, one more chunk may be prefetched at a time for each such time without another miss."""
 
-START_SECONDS, TRICKLE_SECONDS = 5.0, 1.0
+START_SECONDS, TRICKLE_SECONDS = 15.0, 1.0
 """If misses go on for longer than most programs need to start, one chunk is prefetched in each TRICKLE_SECONDS."""
 
 FAR_CHUNKS = 4
