@@ -10,13 +10,15 @@ cluster's limit before each request to upstream, and keeps its lease, because no
 
 import asyncio
 import logging
+import math
 import time
 import weakref
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import pairwise
 from typing import Protocol
+
+from cachetools import FIFOCache, TTLCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -111,10 +113,10 @@ class Flights:
         self._fills: dict[tuple[Entry, int], Fill] = {}
         self._drives: dict[Fill, asyncio.Task[None]] = {}
         self._pending: dict[Entry, int] = {}
-        self._aside: OrderedDict[tuple[Entry, int], Fill] = OrderedDict()
+        self._aside: FIFOCache[tuple[Entry, int], Fill] = FIFOCache(ASIDE_CHUNKS)
         self._streams: dict[Entry, list[Stream]] = {}
         self._run_lengths: weakref.WeakKeyDictionary[Entry, runs.Length] = weakref.WeakKeyDictionary()
-        self._suspects: dict[ContentKey, float] = {}
+        self._suspects: TTLCache[ContentKey, None] = TTLCache(math.inf, SUSPECT_SECONDS, cache.clock)
         self._on_committed = on_committed
         self._on_changed = on_changed
 
@@ -237,13 +239,11 @@ class Flights:
 
     def suspect(self, key: ContentKey) -> None:
         """Ask only upstream for this content for a while, because data from peers may have failed verification."""
-        now = self._cache.clock()
-        self._suspects = {known: until for known, until in self._suspects.items() if until > now}
-        self._suspects[key] = now + SUSPECT_SECONDS
+        self._suspects[key] = None
 
     def is_suspect(self, key: ContentKey) -> bool:
         """Whether peers must not be asked for this content now."""
-        return self._suspects.get(key, self._cache.clock()) > self._cache.clock()
+        return key in self._suspects
 
     def _offers(self, content: Content, fill: Fill) -> Iterator[Offer]:
         suspect = _is_lost(fill.entry, fill.index) or self.is_suspect(content.key)
@@ -441,8 +441,6 @@ class Flights:
             fill.entry.saw(fill.index, checksum)
             self._aside[fill.entry, fill.index] = fill
             asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
-            while len(self._aside) > ASIDE_CHUNKS:
-                self._aside.popitem(last=False)
         fill.finish()
         self._ended(fill)
         self._on_committed(content, fill)

@@ -4,8 +4,9 @@ This and other nodes cache the resolutions of names for a while, so a node may s
 not served until upstream itself reports it again.
 """
 
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+
+from cachetools import FIFOCache
 
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
@@ -33,7 +34,7 @@ class Replaced:
         self._expire = expire
         self._announce = announce
         self._clock = clock
-        self._versions: OrderedDict[ContentKey, tuple[Name, float]] = OrderedDict()
+        self._versions: FIFOCache[ContentKey, tuple[Name, float]] = FIFOCache(REPLACED_MAX)
 
     async def changed(self, content: Content) -> None:
         """Upstream has another version, which the next clients must get, on this and other nodes."""
@@ -46,9 +47,6 @@ class Replaced:
         """Record that upstream has replaced version `key` of the file `name`. Returns whether this was unknown."""
         is_news = key not in self._versions
         self._versions[key] = name, self._clock()
-        self._versions.move_to_end(key)
-        if len(self._versions) > REPLACED_MAX:
-            self._versions.popitem(last=False)
         await self._expire(name)
         return is_news
 
