@@ -60,7 +60,7 @@ class Fill:
         self.waiting = 0
         self._loop = loop
         self._waiters: list[asyncio.Future[None]] = []
-        self._is_told = False
+        self._is_notified = False
         self._has_reserved = False
         self.lock = threading.Lock()
         self.position = self.released = self._moved_at = self.span.start
@@ -98,7 +98,7 @@ class Fill:
         self.waiting += 1  # Before the check: a thread that releases more bytes reads it afterwards.
         try:
             while self.released <= position and not self.has_ended:
-                await self.told()
+                await self.next_change()
         finally:
             self.waiting -= 1
 
@@ -107,7 +107,7 @@ class Fill:
         """Whether the chunk is complete or its fetch has failed."""
         return self.done or self.error is not None
 
-    def told(self) -> asyncio.Future[None]:
+    def next_change(self) -> asyncio.Future[None]:
         """A future that is done at the next change, or already done if the fill has ended."""
         woken = self._loop.create_future()
         if self.has_ended:
@@ -119,10 +119,10 @@ class Fill:
     async def ended(self) -> None:
         """Wait until the chunk is complete or its fetch has failed. Does not count as a client that waits."""
         while not self.has_ended:
-            await self.told()
+            await self.next_change()
 
     def _notify(self) -> None:
-        self._is_told = False  # Before waking them, so that later releases notify again.
+        self._is_notified = False  # Before waking them, so that later releases notify again.
         waiters, self._waiters = self._waiters, []
         for woken in waiters:
             if not woken.done():
@@ -241,8 +241,8 @@ class Fill:
         """Release all written bytes to the clients. Called from a thread."""
         self.hash_released = self._hash
         self.released = self.position
-        if self.waiting and not self._is_told:  # One notification is enough while the event loop is busy.
-            self._is_told = True
+        if self.waiting and not self._is_notified:  # One notification is enough while the event loop is busy.
+            self._is_notified = True
             self._loop.call_soon_threadsafe(self._notify)
 
     def _write(self, data: bytes | memoryview) -> None:

@@ -224,10 +224,10 @@ class Flights:
     def received(self, entry: Entry) -> int:
         """A number that grows whenever anything of this entry is received, or waits for a limit."""
         fills = (fill for (of, _), fill in self._fills.items() if of is entry)
-        under_way = sum(fill.position - fill.span.start + fill.want.ticks for fill in fills)
+        in_flight = sum(fill.position - fill.span.start + fill.want.ticks for fill in fills)
         streams = sum(stream.urgency.ticks for stream in self._streams.get(entry, ()))
         parts = 0 if entry.parts is None else entry.parts.progress()
-        return entry.held_bytes + entry.dropped_bytes + under_way + streams + parts
+        return entry.held_bytes + entry.dropped_bytes + in_flight + streams + parts
 
     def progress(self, entry: Entry) -> int:
         """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.
@@ -279,7 +279,7 @@ class Flights:
                         break
                 if fill.done:
                     return
-            fill.fail(await self._told(problems, content, fill.index))
+            fill.fail(await self._final_error(problems, content, fill.index))
         except NotNow as error:
             fill.fail(without_frames(error))
         except BaseException:
@@ -308,9 +308,9 @@ class Flights:
         finally:
             del self._queued[fill]
 
-    async def _told(self, problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:
+    async def _final_error(self, problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:
         """The error to report to clients that wait for a chunk. Calls `on_changed` if upstream has another version."""
-        error = _most_telling(problems, content, index)
+        error = _most_informative(problems, content, index)
         if isinstance(error, ContentChanged):
             await self._on_changed(content)
         return error
@@ -525,7 +525,7 @@ def _is_lost(entry: Entry, index: int) -> bool:
     return entry.verified and entry.checksum(index) is None
 
 
-def _most_telling(problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:
+def _most_informative(problems: Sequence[PeerdError], content: Content, index: int) -> PeerdError:
     """The most informative error: those of upstream take precedence over our own."""
     for kind in (ContentChanged, NotNow, UpstreamError, ContentError):
         for problem in problems:

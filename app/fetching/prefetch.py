@@ -100,12 +100,12 @@ class Prefetcher:
         self._enabled = enabled
         self._slots = Slots(CHUNKS_AT_ONCE)
         self._begun = 0
-        self._under_way: dict[Entry, _Plan] = {}
+        self._plans: dict[Entry, _Plan] = {}
         self._stopped_at: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
 
     def is_running(self, entry: Entry) -> bool:
         """Whether the entry is being prefetched for clients that read only some of it."""
-        plan = self._under_way.get(entry)
+        plan = self._plans.get(entry)
         return plan is not None and not plan.whole
 
     def read(self, content: Content, entry: Entry, first: int, *, whole: bool, streak: int = 0) -> bool:
@@ -114,17 +114,17 @@ class Prefetcher:
         Returns whether the entry is being prefetched.
         """
         scanned = streak // entry.meta.chunk_size
-        if (plan := self._under_way.get(entry)) is not None:
+        if (plan := self._plans.get(entry)) is not None:
             plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
             return True
         if not (self._enabled or whole) or not self._fits(entry) or entry.whole or entry.folder is None:
             return False
-        if entry.meta.size + sum(other.meta.size for other in self._under_way) > self._cache.limit:
+        if entry.meta.size + sum(other.meta.size for other in self._plans) > self._cache.limit:
             return False
         stopped_at = self._stopped_at.get(entry)
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
             return False
-        self._under_way[entry] = _Plan(first, whole, scanned)
+        self._plans[entry] = _Plan(first, whole, scanned)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -135,12 +135,12 @@ class Prefetcher:
                 for worker in range(CHUNKS_AT_ONCE):
                     workers.create_task(self._work(content, entry, self._begun, worker))
         finally:
-            del self._under_way[entry]
+            del self._plans[entry]
             self._on_end(entry)
 
     async def _turn(self, entry: Entry, worker: int) -> AbstractContextManager[None]:
         """Wait until this worker may fetch a chunk, within the returned block, or until there is nothing left to do."""
-        plan = self._under_way[entry]
+        plan = self._plans[entry]
         while not (plan.whole or worker < plan.scanned or entry.whole) and self._is_wanted(entry):
             if self._pause.may_begin():
                 return self._pause.running()
@@ -171,7 +171,7 @@ class Prefetcher:
                 return
 
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
-        plan, length = self._under_way[entry], self._flights.run_length(entry)
+        plan, length = self._plans[entry], self._flights.run_length(entry)
         if length:
             index = next_in_order((wanted & ~plan.in_runs) or wanted, plan.first)
             length = length if plan.whole else 1

@@ -30,7 +30,7 @@ Arguments = TypeVarTuple("Arguments")
 AHEAD_CHUNKS = 32
 """How far the stream may be ahead of the furthest chunk that a client waits for."""
 
-PATIENCE_SECONDS = 15.0
+IDLE_SECONDS = 15.0
 """How long the stream waits for a client to need more, before it closes its connection. It waits longer for clients that still read the file,
 because another stream would receive all of it again from the beginning."""
 
@@ -205,7 +205,7 @@ class Stream:
         with self._more_wanted:
             self._waits_before = index
             while not self._more_wanted.wait_for(
-                lambda: self.ended or index < self._wanted + self._ahead, timeout=PATIENCE_SECONDS
+                lambda: self.ended or index < self._wanted + self._ahead, timeout=IDLE_SECONDS
             ):
                 self.ended = not self.entry.readers
             self._waits_before = None

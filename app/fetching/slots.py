@@ -4,7 +4,7 @@ Every other slot that becomes free goes to the file that was started first, the 
 only, all layers of an image would be complete at the same time: nothing would be left to prefetch while the client
 starts with its next layers, and a client that unpacks layers in order would wait as long for the first as for the last.
 If all slots went to the first file, all nodes that start at the same time would look for the same few chunks.
-docs/swarm.md has the measurements.
+`python -m bench.swarm --lines layers` compares this with turns only.
 """
 
 import asyncio

@@ -377,7 +377,7 @@ async def test_chunk_fetched_again_is_held_for_its_full_time(tmp_path: Path, mon
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.fetching.sequential.PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("app.fetching.sequential.IDLE_SECONDS", 0.1)
 
 
 @pytest.mark.usefixtures("impatient")

@@ -48,7 +48,7 @@ def executor() -> Iterator[ThreadPoolExecutor]:
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """End passes through a file soon after the last request for a chunk."""
-    monkeypatch.setattr("app.fetching.sequential.PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("app.fetching.sequential.IDLE_SECONDS", 0.1)
 
 
 @pytest.fixture(autouse=True)
