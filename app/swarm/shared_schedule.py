@@ -18,8 +18,7 @@ from starlette.routing import Route
 
 from app.content.json_text import parsed
 from app.errors import SourceError
-from app.fetching.limit import BOOKING_SECONDS_MAX, Keeper
-from app.fetching.schedule import Booking
+from app.fetching.limit import BOOKING_SECONDS_MAX, Booking, Keeper
 from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient
 from app.swarm.policy import Answer, Roster, chunk_hash

@@ -10,8 +10,7 @@ import pytest
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.source import SourceKind, Want
-from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
-from app.fetching.schedule import BURST_SECONDS, RETRY_SECONDS_MAX, Booking, Schedule
+from app.fetching.limit import BURST_SECONDS, RETRY_SECONDS_MAX, Booking, Keeper, Limit, Limits, OwnSchedule, Schedule
 from tests.content.core import CHUNK, Conduct, FakeSource, heart, ignores_ranges, pattern
 from tests.support.virtual_time import in_virtual_time
 
