@@ -14,7 +14,6 @@ from app.containerd.config import (
 )
 from app.containerd.mirrors import (
     HostsTomlRefused,
-    MirrorOptions,
     RegistryName,
     entry_of,
     hosts_toml,
@@ -26,19 +25,20 @@ from app.containerd.mirrors import (
     unused_files,
 )
 from app.doctor.facts import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
+from app.settings import Settings
 
 
-def observe_mirroring(options: MirrorOptions, url: str | None = None) -> MirroringFacts:
+def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFacts:
     """Collect the facts. Blocks for seconds if containerd does not answer.
 
     `url` is the node's own URL, if it differs from that in the options.
     """
-    containerd = observe_containerd(options.containerd_socket)
+    containerd = observe_containerd(settings.containerd_socket)
     return MirroringFacts(
         containerd=containerd,
-        config=observe_config(options, containerd.version),
-        mirrors=observe_mirrors(options, Release.parse(containerd.version) if containerd.version else None),
-        mirror_url=url or mirror_url(options),
+        config=observe_config(settings, containerd.version),
+        mirrors=observe_mirrors(settings, Release.parse(containerd.version) if containerd.version else None),
+        mirror_url=url or mirror_url(settings),
     )
 
 
@@ -50,9 +50,9 @@ def observe_containerd(path: Path) -> ContainerdFacts:
         return ContainerdFacts(path, None, str(error))
 
 
-def observe_config(options: MirrorOptions, version: str | None) -> ConfigFacts:
+def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
     """The settings for mirrors, as a containerd of this version reads them."""
-    path, folder = options.containerd_config, mirror_folder(options).path
+    path, folder = settings.containerd_config, mirror_folder(settings).path
     try:
         config = read_config(path, Release.parse(version) if version else None)
     except ConfigUnreadable as error:
@@ -63,7 +63,7 @@ def observe_config(options: MirrorOptions, version: str | None) -> ConfigFacts:
         config,
         folder,
         is_linked=joined_path(config.config_path).resolve() == folder.resolve(),
-        is_newer=_changed(path, config) > _changed_at(options.containerd_socket, default=float("inf")),
+        is_newer=_changed(path, config) > _changed_at(settings.containerd_socket, default=float("inf")),
     )
 
 
@@ -80,10 +80,10 @@ def _changed_at(path: Path, default: float = 0.0) -> float:
         return default
 
 
-def observe_mirrors(options: MirrorOptions, running: Release | None = None) -> tuple[MirrorFileFacts, ...]:
+def observe_mirrors(settings: Settings, running: Release | None = None) -> tuple[MirrorFileFacts, ...]:
     """What containerd, of the release `running`, reads for each registry that should be mirrored."""
-    folder, folders = mirror_folder(options), search_path(options)
-    names = [one.name for one in mirrored_registries(options, folder)]
+    folder, folders = mirror_folder(settings), search_path(settings)
+    names = [one.name for one in mirrored_registries(settings, folder)]
     return tuple(_observe_mirror(folders, folder.path, name, running) for name in names)
 
 

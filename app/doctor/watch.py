@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from app.concurrency.tasks import Tasks
-from app.containerd.mirrors import MirrorOptions
 from app.doctor.facts import MirroringFacts
 from app.doctor.finding import Finding, Verdict
 from app.doctor.mirroring import examine_mirroring
 from app.doctor.observe_mirroring import observe_mirroring
+from app.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +65,7 @@ class MirroringFaults:
 
 @asynccontextmanager
 async def watched_mirroring(
-    options: MirrorOptions, disk: _Disk, report: Callable[[frozenset[str]], None]
+    settings: Settings, disk: _Disk, report: Callable[[frozenset[str]], None]
 ) -> AsyncIterator[MirroringFaults]:
     """Provide the current faults within this block.
 
@@ -73,9 +73,9 @@ async def watched_mirroring(
     """
     faults = MirroringFaults()
     async with Tasks() as tasks:
-        if options.hosts:
+        if settings.hosts:
             tasks.create_task(
-                _watch(faults, partial(disk, partial(observe_mirroring, options)), report), name="checking containerd"
+                _watch(faults, partial(disk, partial(observe_mirroring, settings)), report), name="checking containerd"
             )
         yield faults
 

@@ -14,7 +14,7 @@ from app.containerd.config.config_toml import (
     read_config,
 )
 from app.containerd.config.version import Release
-from app.containerd.mirrors import install as mirrors_module
+from app.containerd.mirrors import install
 from app.containerd.mirrors.install import mirror_folder
 from app.doctor import Verdict
 from app.doctor.mirroring import check_config
@@ -136,7 +136,7 @@ def test_settings_are_those_of_containerd(
     assert set(config.mirrors) == set(mirrors)
     assert set(config.tls) == (set() if has_default else set(configs))
 
-    monkeypatch.setattr(mirrors_module, "release_at", lambda _: programs.release)
+    monkeypatch.setattr(install, "release_at", lambda _: programs.release)
     options = load_settings({"containerd_config": str(path)}, {})
     assert mirror_folder(options).path == (config.config_path or (USUAL_MIRROR_FOLDER,))[0], (
         "`peerd hosts` writes to the folder that containerd reads"

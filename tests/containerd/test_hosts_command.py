@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from app.cli import main
-from app.containerd.mirrors import install as mirrors
+from app.containerd.mirrors import install
 from tests.support.program import UNPRIVILEGED
 
 
@@ -136,8 +136,8 @@ def test_configuration_that_only_root_can_read(tmp_path: Path) -> None:
 def test_invalid_configuration_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It may name another folder than the usual one."""
     usual = tmp_path / "certs.d"
-    monkeypatch.setattr(mirrors, "DEFAULT_MIRROR_FOLDERS", (usual,))
-    monkeypatch.setattr(mirrors, "USUAL_MIRROR_FOLDER", usual)
+    monkeypatch.setattr(install, "DEFAULT_MIRROR_FOLDERS", (usual,))
+    monkeypatch.setattr(install, "USUAL_MIRROR_FOLDER", usual)
     config = tmp_path / "config.toml"
     config.write_text("version = \n")
     options = ("--containerd-config", config, "--containerd-socket", tmp_path / "absent")

@@ -12,8 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app.containerd.mirrors import hosts_dir, hosts_toml
-from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFile
-from app.containerd.mirrors.originals import Outcome
+from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFile, Outcome
 from app.containerd.mirrors.registry_name import RegistryName
 from tests.containerd.hosts_texts import hosts_texts
 

@@ -2,37 +2,24 @@
 
 import tomllib
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 import tomlkit
 
 from app.containerd.config.version import Release
+from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import Done, install_mirrors, keep_mirrors, restore_mirrors
-from app.containerd.mirrors.originals import Outcome
 from app.doctor.observe_mirroring import observe_mirrors
-from app.settings.values import Address, MirroredRegistry, RegistryLocation
+from app.settings import Settings, load_settings
 
 ADMINISTRATORS = '# my own\nserver = "https://quay.example"\n'
 
-ADDRESS = Address("127.0.0.1", 5000)
 
-
-@dataclass(frozen=True)
-class Options:
-    """The options of a node with these `--hosts`."""
-
-    hosts: tuple[MirroredRegistry, ...]
-    hosts_dir: Path
-    containerd_config: Path = Path("/nonexistent")
-    containerd_socket: Path = Path("/nonexistent")
-    http_addr: Address = ADDRESS
-    registry: tuple[RegistryLocation, ...] = ()
-
-    @classmethod
-    def of(cls, folder: Path, *names: str) -> "Options":
-        return cls(tuple(MirroredRegistry.parse(name) for name in names), folder)
+def settings_for(folder: Path, *hosts: str, config: Path = Path("/nonexistent"), **options: str) -> Settings:
+    """The settings of a node with this `--hosts-dir` and these `--hosts`, on a machine without containerd."""
+    paths = {"hosts_dir": str(folder), "containerd_config": str(config), "containerd_socket": "/nonexistent"}
+    return load_settings({"hosts": hosts, **paths, **options}, {})
 
 
 def mirrored(folder: Path) -> set[str]:
@@ -44,7 +31,7 @@ def folder(tmp_path: Path) -> Path:
     """A folder with mirror files for three registries. quay.io also has an original file."""
     (tmp_path / "quay.io").mkdir()
     (tmp_path / "quay.io" / "hosts.toml").write_text(ADMINISTRATORS)
-    install_mirrors(Options.of(tmp_path, "docker.io", "quay.io", "example.local:5000"))
+    install_mirrors(settings_for(tmp_path, "docker.io", "quay.io", "example.local:5000"))
     return tmp_path
 
 
@@ -55,7 +42,7 @@ def test_files_have_header_with_registry_name(name: str, folder: Path) -> None:
 
 
 def test_removed_registries_are_restored(folder: Path) -> None:
-    assert keep_mirrors(Options.of(folder, "docker.io", "ghcr.io")) == [
+    assert keep_mirrors(settings_for(folder, "docker.io", "ghcr.io")) == [
         Done("docker.io", Outcome.UNCHANGED),
         Done("ghcr.io", Outcome.INSTALLED),
         Done("example.local_5000_", Outcome.RESTORED),
@@ -68,18 +55,18 @@ def test_removed_registries_are_restored(folder: Path) -> None:
 
 @pytest.mark.parametrize("name", ["example.local:5000", "http://example.local:5000"])
 def test_listed_registry_is_kept(name: str, folder: Path) -> None:
-    keep_mirrors(Options.of(folder, name))
+    keep_mirrors(settings_for(folder, name))
     assert mirrored(folder) == {"example.local_5000_"}
 
 
 def test_default_replaces_single_registries(folder: Path) -> None:
-    keep_mirrors(Options.of(folder, "_default"))
+    keep_mirrors(settings_for(folder, "_default"))
     assert mirrored(folder) == {"_default"}
 
 
 def test_failed_restore_does_not_affect_others(folder: Path) -> None:
     (folder / "quay.io" / "hosts.toml").write_bytes(b"\xff")
-    done = {one.name: one for one in keep_mirrors(Options.of(folder, "ghcr.io"))}
+    done = {one.name: one for one in keep_mirrors(settings_for(folder, "ghcr.io"))}
     assert f"{folder}, quay.io" in str(done["quay.io"].refusal)
     assert done["docker.io"].outcome is Outcome.RESTORED
     assert (folder / "quay.io" / "hosts.toml").read_bytes() == b"\xff"
@@ -88,20 +75,20 @@ def test_failed_restore_does_not_affect_others(folder: Path) -> None:
 def test_unreadable_file_without_peerd_is_ignored(folder: Path) -> None:
     (folder / "gcr.io").mkdir()
     (folder / "gcr.io" / "hosts.toml").write_bytes(b"\xff")
-    assert [one.name for one in keep_mirrors(Options.of(folder, "docker.io", "quay.io"))] == [
+    assert [one.name for one in keep_mirrors(settings_for(folder, "docker.io", "quay.io"))] == [
         *("docker.io", "quay.io", "example.local_5000_")
     ]
-    assert {one.outcome for one in restore_mirrors(Options.of(folder))} == {Outcome.RESTORED}
+    assert {one.outcome for one in restore_mirrors(settings_for(folder))} == {Outcome.RESTORED}
 
 
 def test_mirror_in_symlinked_folder_is_kept(tmp_path: Path) -> None:
     (tmp_path / "shared").mkdir()
     (tmp_path / "docker.io").symlink_to("shared")
-    assert keep_mirrors(Options.of(tmp_path, "docker.io")) == [Done("docker.io", Outcome.INSTALLED)]
+    assert keep_mirrors(settings_for(tmp_path, "docker.io")) == [Done("docker.io", Outcome.INSTALLED)]
     assert mirrored(tmp_path) == {"docker.io", "shared"}
 
 
-def two_folders(tmp_path: Path, *names: str) -> Options:
+def two_folders(tmp_path: Path, *names: str) -> Settings:
     """The options of a node whose containerd searches two empty folders, `first` and `second`."""
     first, second, config = tmp_path / "first", tmp_path / "second", tmp_path / "config.toml"
     first.mkdir()
@@ -109,14 +96,15 @@ def two_folders(tmp_path: Path, *names: str) -> Options:
     config.write_text(
         f'version = 2\n[plugins."io.containerd.grpc.v1.cri".registry]\nconfig_path = "{first}:{second}"\n'
     )
-    return replace(Options.of(first, *names), containerd_config=config)
+    return settings_for(first, *names, config=config)
 
 
 def test_byte_order_mark_is_reported_for_containerd_2(folder: Path) -> None:
     file = folder / "docker.io" / "hosts.toml"
     file.write_text(f"\ufeff{file.read_text()}")
     errors = [
-        observe_mirrors(Options.of(folder, "docker.io"), running)[0].error for running in (Release(1, 7), Release(2, 0))
+        observe_mirrors(settings_for(folder, "docker.io"), running)[0].error
+        for running in (Release(1, 7), Release(2, 0))
     ]
     assert errors == [None, f"{file}: it begins with a byte-order mark, so containerd 2 ignores it"]
 

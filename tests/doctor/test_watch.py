@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd.mirrors import install as mirrors
+from app.containerd.mirrors import install
 from app.doctor import watch
 from app.doctor.finding import Finding, Verdict
 from app.doctor.mirroring import examine_mirroring
@@ -53,11 +53,11 @@ async def test_fault_is_reported_until_advice_is_followed(
     containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(watch, "CHECK_SECONDS", 0.01)
-    monkeypatch.setattr(mirrors, "USUAL_MIRROR_FOLDER", tmp_path)
+    monkeypatch.setattr(install, "USUAL_MIRROR_FOLDER", tmp_path)
     caplog.set_level("INFO", watch.__name__)
     options = {"hosts": "ghcr.io", "containerd_config": str(containerd.config)}
     settings = load_settings({**options, "containerd_socket": str(containerd.socket)}, {})
-    mirrors.install_mirrors(settings)
+    install.install_mirrors(settings)
     metrics = Metrics("a")
 
     def faults() -> float | None:

@@ -4,7 +4,6 @@ from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, node_url
 from app.containerd.mirrors.install import (
     Done,
-    MirrorOptions,
     former_folders,
     install_mirrors,
     mirror_folder,
@@ -23,7 +22,6 @@ __all__ = [
     "Done",
     "HostsDir",
     "HostsTomlRefused",
-    "MirrorOptions",
     "RegistryName",
     "entry_of",
     "former_folders",

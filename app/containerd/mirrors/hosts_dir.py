@@ -16,31 +16,53 @@ The records `none-before-peerd` and `no-folder-before-peerd` hold the settings t
 from `_default` or from a later folder of `config_path`, usually none. It does not look there once the registry has a
 folder here (`lookup`).
 
-Every step is one atomic rename, link or unlink (`originals`). After a crash at any point, containerd finds a complete
-file, and the next `install` or `restore` continues from there.
+Every step is one atomic rename, link or unlink, and a record always exists before its file is changed. After a crash at
+any point, containerd finds a complete file, and the next `install` or `restore` continues from there. If a file was
+edited after peerd was added, the edit is kept.
 """
 
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from pathlib import Path
 
 from app.containerd.mirrors import hosts_toml, joined_path, managed_list
-from app.containerd.mirrors.atomic_write import TEMPORARY, read, restore_original, sync, write
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, Mirror
-from app.containerd.mirrors.lookup import FILE, HostSettings, entries, entry_of, settings_in
-from app.containerd.mirrors.originals import Outcome, Record, install_file, is_edited, is_made_by_peerd, record_of
+from app.containerd.mirrors.lookup import FILE, HostSettings, certificates_in, entries, entry_of, settings_in
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.errors import PeerdError
 
+_TEMPORARY = ".hosts.toml.peerd-new"
 _NEW_FOLDER = ".peerd-new"
 _OLD_FOLDER = ".peerd-old"
 _MADE_BY_PEERD = ".made-by-peerd"
 
 _FOLDER_MODE = 0o755
+_FILE_MODE = 0o644
+
+
+class Record(StrEnum):
+    """What was there before peerd. The value is the name of the record."""
+
+    FILE = "hosts.toml.before-peerd"
+    NO_FILE = "hosts.toml.none-before-peerd"
+    NO_FOLDER = "hosts.toml.no-folder-before-peerd"
+
+
+class Outcome(StrEnum):
+    """The result for one registry."""
+
+    INSTALLED = "installed"
+    UNCHANGED = "unchanged"
+    RESTORED = "restored"
+    BLOCK_REMOVED = "edited since: only peerd's block taken out"
+    LEFT = "edited since, and nothing in it is marked as peerd's: left as it is"
+    NOT_INSTALLED = "not installed"
 
 
 class HostsDirRefused(PeerdError):
@@ -110,7 +132,7 @@ class HostsDir:
         return self._restore_first(registry.folders)
 
     def restore_folder(self, name: str) -> Outcome:
-        """The same for a folder that `files` names. Raises HostsDirRefused."""
+        """Restore one of the `installed_folders`, byte for byte. Raises HostsDirRefused."""
         return self._restore_first((name,))
 
     def files(self) -> list[MirrorFile]:
@@ -126,25 +148,17 @@ class HostsDir:
     def installed_folders(self) -> list[str]:
         """Folders in which there is something to restore. Raises HostsDirRefused."""
         with self._reporting("all registries"):
-            installed_folders = {
-                path.name for path in self._folders() if record_of(path) is not None or _has_block(path / FILE)
-            }
+            names = {path.name for path in self._folders() if _record_of(path) is not None or _has_block(path / FILE)}
             # Another program may have rewritten a file that a node is about to put back.
-            return sorted(
-                installed_folders
-                | {
-                    one.new_folder
-                    for one in managed_list.registries(self.path)
-                    if not installed_folders & set(one.folders)
-                }
-            )
+            kept = managed_list.registries(self.path)
+            return sorted(names | {one.new_folder for one in kept if names.isdisjoint(one.folders)})
 
     def registries_only_in_later_folders(self) -> list[RegistryName]:
         """Registries with an entry in a later folder, and none or only peerd's in this one. Raises HostsDirRefused."""
         with self._reporting("all registries"):
             found = dict.fromkeys(registry for root in self.later for registry in entries(root))
             here = {registry: self.folder(registry) for registry in found if registry.text != DEFAULT}
-            return [one for one, folder in here.items() if folder is None or record_of(folder) is Record.NO_FOLDER]
+            return [one for one, folder in here.items() if folder is None or _record_of(folder) is Record.NO_FOLDER]
 
     def folder(self, registry: RegistryName) -> Path | None:
         """The registry's own folder, as containerd would find it."""
@@ -157,28 +171,28 @@ class HostsDir:
             return self._install_folder(registry, mirror)
         if self._is_shared(folder):
             mirror = Mirror(mirror.url, server=None)
-        if record_of(folder) is not Record.NO_FOLDER:
-            return install_file(folder, mirror, None)
+        if _record_of(folder) is not Record.NO_FOLDER:
+            return _install_file(folder, mirror, None)
         # If links make this the folder of several registries, the one that peerd made it for decides.
         owner = RegistryName.of_folder(folder.resolve().name) or registry
-        return install_file(folder, mirror, self._hidden_settings(owner))
+        return _install_file(folder, mirror, self._hidden_settings(owner))
 
     def _install_folder(self, registry: RegistryName, mirror: Mirror) -> Outcome:
         """Create a folder and its files in one step, because an empty one would hide `_default` from containerd."""
         hidden = self._hidden_settings(registry)
         new = self.path / _NEW_FOLDER
         new.mkdir(_FOLDER_MODE)
-        write(new / Record.NO_FOLDER, hidden.text)
-        write(new / FILE, hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client)))
-        sync(new)
+        _write(new / Record.NO_FOLDER, hidden.text)
+        _write(new / FILE, hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client)))
+        _sync(new)
         new.rename(self.path / registry.new_folder)
-        sync(self.path)
+        _sync(self.path)
         return Outcome.INSTALLED
 
     def _hidden_settings(self, registry: RegistryName) -> HostSettings:
         """The settings that containerd would use for a registry if peerd had made no folder for it."""
         default = self.path / DEFAULT
-        if registry.text != DEFAULT and default.is_dir() and not is_made_by_peerd(default):
+        if registry.text != DEFAULT and default.is_dir() and not _is_made_by_peerd(default):
             return settings_in(default, f"../{DEFAULT}/")
         entry = entry_of(registry, self.later)
         return settings_in(entry, f"{entry}/") if entry is not None else HostSettings()
@@ -211,43 +225,38 @@ class HostsDir:
 
     def _restore(self, folder: Path) -> Outcome:
         file = folder / FILE
-        record = record_of(folder)
+        record = _record_of(folder)
         if record is None:
-            if not file.is_file() or not hosts_toml.is_installed(text := read(file)):
+            if not file.is_file() or not hosts_toml.is_installed(text := _read(file)):
                 return Outcome.NOT_INSTALLED
-            write(file, hosts_toml.remove(text), like=file)
+            _write(file, hosts_toml.remove(text), like=file)
             return Outcome.BLOCK_REMOVED
         before = folder / record
-        if file.exists() and is_edited(file, before):
-            is_marked = hosts_toml.is_installed(text := read(file))
+        if file.exists() and _is_edited(file, before):
+            is_marked = hosts_toml.is_installed(text := _read(file))
             if is_marked:
-                write(file, hosts_toml.remove(text), like=file)
+                _write(file, hosts_toml.remove(text), like=file)
             before.unlink()
-            sync(folder)
+            _sync(folder)
             return Outcome.BLOCK_REMOVED if is_marked else Outcome.LEFT
-        match record:
-            case Record.FILE:
-                restore_original(before, file)
-            case Record.NO_FILE:
-                file.unlink(missing_ok=True)
-                before.unlink()
-            case Record.NO_FOLDER if {entry.name for entry in folder.iterdir()} <= {FILE, record}:
-                # The folder itself, not an administrator's link to it.
-                folder.resolve().rename(self.path / _OLD_FOLDER)
-                sync(self.path)
-                self._remove_leftovers(None)
-                return Outcome.RESTORED
-            case Record.NO_FOLDER:
-                # An administrator has added files to the folder.
-                file.unlink(missing_ok=True)
-                before.unlink()
-        sync(folder)
+        if record is Record.NO_FOLDER and {entry.name for entry in folder.iterdir()} <= {FILE, record}:
+            # The folder itself, not an administrator's link to it. A folder to which they have added files stays.
+            folder.resolve().rename(self.path / _OLD_FOLDER)
+            _sync(self.path)
+            self._remove_leftovers(None)
+            return Outcome.RESTORED
+        if record is Record.FILE:
+            _restore_original(before, file)
+        else:
+            file.unlink(missing_ok=True)
+            before.unlink()
+        _sync(folder)
         return Outcome.RESTORED
 
     def _create_root(self) -> None:
         if not self.path.exists():
             self.path.mkdir(_FOLDER_MODE, parents=True)
-            write(self.path / _MADE_BY_PEERD, "")
+            _write(self.path / _MADE_BY_PEERD, "")
 
     def _remove_root(self) -> None:
         """Remove the whole folder if it was made here and nothing is left in it."""
@@ -257,8 +266,8 @@ class HostsDir:
 
     def _remove_leftovers(self, folder: Path | None) -> None:
         """Remove temporary files that a crash left behind. containerd never reads them."""
-        if folder is not None and (folder / TEMPORARY).exists():  # On a read-only disk, unlink(2) fails for any name.
-            (folder / TEMPORARY).unlink()
+        if folder is not None and (folder / _TEMPORARY).exists():  # On a read-only disk, unlink(2) fails for any name.
+            (folder / _TEMPORARY).unlink()
         for name in (_NEW_FOLDER, _OLD_FOLDER):
             if (self.path / name).exists():
                 shutil.rmtree(self.path / name)
@@ -266,12 +275,9 @@ class HostsDir:
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
         """Lock the folder against other peerd processes. This needs no lock file, so none is left behind."""
-        descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
+        with _opened(self.path) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             yield
-        finally:
-            os.close(descriptor)
 
     @contextlib.contextmanager
     def _reporting(self, what: str) -> Iterator[None]:
@@ -289,6 +295,96 @@ class HostsDir:
             raise HostsDirRefused(f"{self.path}, {what}: {place}{error.strerror}") from error
 
 
+def _is_made_by_peerd(folder: Path) -> bool:
+    """Whether peerd made the folder, and its file was not edited since."""
+    record, file = folder / Record.NO_FOLDER, folder / FILE
+    return record.exists() and file.exists() and not _is_edited(file, record)
+
+
+def _is_edited(file: Path, before: Path) -> bool:
+    """Whether the file was edited since peerd was added.
+
+    The texts also differ if the original `before` is a symbolic link and its target was edited. Then the file is only
+    out of date.
+    """
+    text = _read(file)
+    if hosts_toml.remove(text) == hosts_toml.remove(_read(before)):
+        return False
+    is_outdated = before.is_symlink() and before.stat().st_mtime_ns > file.stat().st_mtime_ns
+    return not (is_outdated and hosts_toml.is_installed(text))
+
+
+def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> Outcome:
+    """Add peerd to the file of an existing folder. The file may be missing.
+
+    `hidden`: if peerd made the folder, the settings that containerd would use from elsewhere without it.
+    """
+    file = folder / FILE
+    if file.is_symlink() and not file.exists():
+        raise HostsTomlRefused(f"it is a symbolic link to {file.readlink()}, which does not exist")
+    current = _read(file) if file.exists() else None
+    base = hosts_toml.remove(current or "")
+    record = _record_of(folder)
+    if record is Record.FILE and current is None:
+        (folder / record).unlink()  # Deleted since, so there is nothing to put back.
+        record = None
+    if record is not None and current is not None:
+        if _is_edited(file, folder / record):
+            record = _replace_record(folder, record, base)
+        else:
+            base = hosts_toml.remove(_read(folder / record))
+    # The file was not edited, but the settings that it hides may have been.
+    is_outdated = hidden is not None and record is Record.NO_FOLDER and base != hidden.text
+    if hidden is not None and is_outdated:
+        base = hidden.text
+    if not hosts_toml.has_hosts(base):
+        own_certificates = certificates_in(folder, "")
+        certificates = own_certificates if own_certificates.ca or own_certificates.client or hidden is None else hidden
+        mirror = replace(mirror, ca=certificates.ca, client=certificates.client)
+    new_text = hosts_toml.install(base, mirror)
+    if is_outdated:
+        _write(folder / Record.NO_FOLDER, base)
+    if new_text == current:
+        return Outcome.UNCHANGED
+    if record is None:
+        _record_original(folder, current)
+    _write(file, new_text, like=file if current is not None else None)
+    return Outcome.INSTALLED
+
+
+def _record_of(folder: Path) -> Record | None:
+    """The record in a folder, if any."""
+    return next((before for before in Record if os.path.lexists(folder / before)), None)
+
+
+def _replace_record(folder: Path, record: Record, base: str) -> Record:
+    """Let `restore` put back the text of an edited file, without peerd's block."""
+    _write(folder / Record.FILE, base, like=folder / FILE)
+    if record is not Record.FILE:
+        (folder / record).unlink()
+    return Record.FILE
+
+
+def _record_original(folder: Path, current: str | None) -> None:
+    """Record what is there before the file is changed for the first time."""
+    file, record = folder / FILE, folder / Record.FILE
+    if current is None:
+        _write(folder / Record.NO_FILE, "")
+    elif hosts_toml.is_installed(current):
+        # peerd's block is in the file, but the record was lost.
+        _write(record, hosts_toml.remove(current), like=file)
+    else:
+        try:
+            # A hard link to the file keeps its owner and times. If it is a symbolic link, this links to the link
+            # itself.
+            os.link(file, record, follow_symlinks=False)
+        except OSError as error:
+            if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.EMLINK, errno.EXDEV, errno.ENOSYS):
+                raise
+            _write(record, current, like=file)
+        _sync(folder)
+
+
 def _has_block(file: Path) -> bool:
     """Whether a file contains peerd's block. It may be another program's file, and not even be UTF-8."""
     return file.is_file() and hosts_toml.is_installed(_lossy_text(file))
@@ -297,3 +393,49 @@ def _has_block(file: Path) -> bool:
 def _lossy_text(file: Path) -> str:
     """The text to show to users, also if the file has another encoding."""
     return file.read_bytes().decode(errors="replace")
+
+
+def _restore_original(record: Path, file: Path) -> None:
+    """Replace the file by the recorded original, atomically."""
+    if os.path.lexists(file) and os.path.samestat(record.lstat(), file.lstat()):
+        # Both names belong to one file, as after a crash before the first write. rename(2) does nothing then.
+        record.unlink()
+    else:
+        record.rename(file)
+
+
+def _read(file: Path) -> str:
+    """The text of a file. Line ends are not translated."""
+    return file.read_bytes().decode()
+
+
+def _write(file: Path, text: str, *, like: Path | None = None) -> None:
+    """Replace a file atomically, with the mode and owner of `like`. It is on disk when this returns."""
+    temporary = file.with_name(_TEMPORARY)
+    with temporary.open("wb") as opened:
+        opened.write(text.encode())
+        if like is not None:
+            status = like.stat()
+            os.fchown(opened.fileno(), status.st_uid, status.st_gid)
+            os.fchmod(opened.fileno(), status.st_mode & 0o7777)
+        else:
+            os.fchmod(opened.fileno(), _FILE_MODE)
+        opened.flush()
+        os.fsync(opened.fileno())
+    temporary.rename(file)
+    _sync(file.parent)
+
+
+def _sync(folder: Path) -> None:
+    """Write renames in a folder to disk, so that they survive a power failure."""
+    with _opened(folder) as descriptor:
+        os.fsync(descriptor)
+
+
+@contextlib.contextmanager
+def _opened(folder: Path) -> Iterator[int]:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)

@@ -5,43 +5,14 @@ from dataclasses import dataclass
 from functools import partial
 from os.path import realpath
 from pathlib import Path
-from typing import Protocol
 
 from app.containerd.config import DEFAULT_MIRROR_FOLDERS, USUAL_MIRROR_FOLDER, ConfigUnreadable, read_config, release_at
 from app.containerd.mirrors import managed_list
-from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused
+from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.hosts_toml import node_url
-from app.containerd.mirrors.originals import Outcome
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
-from app.settings.values import Address, MirroredRegistry, RegistryLocation
-
-
-class MirrorOptions(Protocol):
-    """The settings of a node that determine its mirror files."""
-
-    @property
-    def hosts(self) -> tuple[MirroredRegistry, ...]:
-        """`--hosts`."""
-
-    @property
-    def hosts_dir(self) -> Path | None:
-        """`--hosts-dir`."""
-
-    @property
-    def containerd_config(self) -> Path:
-        """`--containerd-config`."""
-
-    @property
-    def containerd_socket(self) -> Path:
-        """`--containerd-socket`."""
-
-    @property
-    def http_addr(self) -> Address:
-        """`--http-addr`."""
-
-    @property
-    def registry(self) -> tuple[RegistryLocation, ...]:
-        """`--registry`."""
+from app.settings import Settings
+from app.settings.values import MirroredRegistry, RegistryLocation
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,99 +30,99 @@ class Done:
     refusal: str | None = None
 
 
-def search_path(options: MirrorOptions) -> tuple[Path, ...]:
+def search_path(settings: Settings) -> tuple[Path, ...]:
     """The folders that containerd searches, in its order; only `--hosts-dir` if containerd's configuration lacks it.
 
     If the configuration cannot be read, containerd may still run with the previous one. Mirror files then keep the
     settings that registries have in the usual folders.
     """
     try:
-        folders = read_config(options.containerd_config, release_at(options.containerd_socket)).config_path
+        folders = read_config(settings.containerd_config, release_at(settings.containerd_socket)).config_path
     except ConfigUnreadable:
         folders = DEFAULT_MIRROR_FOLDERS
-    if options.hosts_dir is not None and realpath(options.hosts_dir) not in map(realpath, folders):
-        return (options.hosts_dir,)
+    if settings.hosts_dir is not None and realpath(settings.hosts_dir) not in map(realpath, folders):
+        return (settings.hosts_dir,)
     return folders or (USUAL_MIRROR_FOLDER,)
 
 
-def mirror_folder(options: MirrorOptions) -> HostsDir:
+def mirror_folder(settings: Settings) -> HostsDir:
     """`--hosts-dir`, by the name that containerd's configuration has for it, or the first folder that containerd searches."""
-    folders = search_path(options)
-    index = [*map(realpath, folders)].index(realpath(options.hosts_dir)) if options.hosts_dir is not None else 0
+    folders = search_path(settings)
+    index = [*map(realpath, folders)].index(realpath(settings.hosts_dir)) if settings.hosts_dir is not None else 0
     return HostsDir(folders[index], folders[index + 1 :])
 
 
-def former_folders(options: MirrorOptions, folder: HostsDir) -> tuple[HostsDir, ...]:
+def former_folders(settings: Settings, folder: HostsDir) -> tuple[HostsDir, ...]:
     """Other folders in which there may be mirrors, because containerd or peerd used them earlier: the usual one."""
-    is_only = options.hosts_dir is not None or folder.path.resolve() == USUAL_MIRROR_FOLDER.resolve()
+    is_only = settings.hosts_dir is not None or folder.path.resolve() == USUAL_MIRROR_FOLDER.resolve()
     return () if is_only else (HostsDir(USUAL_MIRROR_FOLDER),)
 
 
-def mirrored_registries(options: MirrorOptions, folder: HostsDir) -> tuple[MirroredRegistry, ...]:
+def mirrored_registries(settings: Settings, folder: HostsDir) -> tuple[MirroredRegistry, ...]:
     """The registries of `--hosts`, and with `_default` also those that only have an entry in a later folder.
 
     containerd reads a `_default` before a later folder, so these registries need their own files to keep their
     settings. Later folders that peerd may not list are left out.
     """
-    named = {RegistryName(one.name) for one in options.hosts}
+    named = {RegistryName(one.name) for one in settings.hosts}
     if RegistryName(DEFAULT) not in named:
-        return options.hosts
+        return settings.hosts
     try:
         hidden = [registry for registry in folder.registries_only_in_later_folders() if registry not in named]
     except HostsDirRefused:
-        return options.hosts
-    return (*options.hosts, *(MirroredRegistry(registry.text, "https") for registry in hidden))
+        return settings.hosts
+    return (*settings.hosts, *(MirroredRegistry(registry.text, "https") for registry in hidden))
 
 
-def mirror_url(options: MirrorOptions) -> str:
+def mirror_url(settings: Settings) -> str:
     """The URL at which containerd reaches this node."""
-    return node_url(options.http_addr.host, options.http_addr.port)
+    return node_url(settings.http_addr.host, settings.http_addr.port)
 
 
 def install_mirrors(
-    options: MirrorOptions, folder: HostsDir | None = None, *, only: Callable[[RegistryName], bool] | None = None
+    settings: Settings, folder: HostsDir | None = None, *, only: Callable[[RegistryName], bool] | None = None
 ) -> list[Done]:
     """Make this node the first host of every registry of `--hosts`, even if some of them are refused. Blocks.
 
     `folder` is the `mirror_folder`, if the caller has it already: finding it requires containerd's version. `only`
     selects registries. It is called while no other process changes the files.
     """
-    folder, url = folder or mirror_folder(options), mirror_url(options)
+    folder, url = folder or mirror_folder(settings), mirror_url(settings)
 
     def install(mirrored: MirroredRegistry) -> Outcome:
         registry = RegistryName(mirrored.name)
-        return folder.install(registry, url, server=_server(mirrored, options.registry), only=only)
+        return folder.install(registry, url, server=_server(mirrored, settings.registry), only=only)
 
-    return [_result_of(one.name, partial(install, one)) for one in mirrored_registries(options, folder)]
+    return [_result_of(one.name, partial(install, one)) for one in mirrored_registries(settings, folder)]
 
 
-def keep_mirrors(options: MirrorOptions, folder: HostsDir | None = None) -> list[Done]:
+def keep_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[Done]:
     """Install the mirrors, and restore files that peerd wrote earlier for other registries or in another folder. Blocks.
 
     A node with `--hosts` serves only these registries, so a file for another one would only delay each pull by a
     request.
     """
-    folder = folder or mirror_folder(options)
-    done = install_mirrors(options, folder)
-    names = [name for one in mirrored_registries(options, folder) for name in RegistryName(one.name).folders]
+    folder = folder or mirror_folder(settings)
+    done = install_mirrors(settings, folder)
+    names = [name for one in mirrored_registries(settings, folder) for name in RegistryName(one.name).folders]
     named = {(folder.path / name).resolve() for name in names}  # Folders may be symbolic links to each other.
     done += _restore_if(folder, lambda path: path.resolve() not in named)
-    for former in former_folders(options, folder):
+    for former in former_folders(settings, folder):
         if not managed_list.registries(
             former.path
         ):  # Otherwise another node with another containerd keeps its mirrors there.
-            done += _restore_if(former, lambda path: _has_host(path, mirror_url(options)))
+            done += _restore_if(former, lambda path: _has_host(path, mirror_url(settings)))
     return done
 
 
-def restore_mirrors(options: MirrorOptions, folder: HostsDir | None = None) -> list[Done]:
+def restore_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[Done]:
     """Restore the files of `--hosts`, or all files if it names none. Blocks. Raises HostsDirRefused.
 
     `folder` is one of the `former_folders`; None for the one in use.
     """
-    folder = folder or mirror_folder(options)
-    if options.hosts:
-        names = [one.name for one in mirrored_registries(options, folder)]
+    folder = folder or mirror_folder(settings)
+    if settings.hosts:
+        names = [one.name for one in mirrored_registries(settings, folder)]
         return [_result_of(name, partial(folder.restore, RegistryName(name))) for name in names]
     return [_result_of(name, partial(folder.restore_folder, name)) for name in folder.installed_folders()]
 

@@ -14,11 +14,11 @@ from typing import Any
 from app.concurrency.tasks import Tasks
 from app.containerd.config import ConfigUnreadable, read_config, release_at
 from app.containerd.mirrors import hosts_toml
-from app.containerd.mirrors.hosts_dir import HostsDir
-from app.containerd.mirrors.install import Done, MirrorOptions, install_mirrors, keep_mirrors, mirror_folder, mirror_url
+from app.containerd.mirrors.hosts_dir import HostsDir, Outcome
+from app.containerd.mirrors.install import Done, install_mirrors, keep_mirrors, mirror_folder, mirror_url
 from app.containerd.mirrors.managed_list import KeptList
-from app.containerd.mirrors.originals import Outcome
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
+from app.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -30,15 +30,15 @@ _Stamps = frozenset[tuple[Path, int, int, int]]
 
 
 @asynccontextmanager
-async def kept_mirrors(options: MirrorOptions, disk: _Disk) -> AsyncIterator[None]:
+async def kept_mirrors(settings: Settings, disk: _Disk) -> AsyncIterator[None]:
     """Write the mirror files of `--hosts`, and keep them within this block. `disk` calls a function in a thread.
 
     A node without `--hosts` leaves all files alone, because `peerd hosts` manages them.
     """
-    if not options.hosts:
+    if not settings.hosts:
         yield
         return
-    keeper = MirrorKeeper(options)
+    keeper = MirrorKeeper(settings)
     for done in await disk(keeper.start):
         if done.refusal is not None:
             log.warning("the mirror file of %s is left as it was: %s", done.name, done.refusal)
@@ -67,8 +67,8 @@ async def _check(keeper: "MirrorKeeper", disk: _Disk) -> None:
 class MirrorKeeper:
     """The mirror files of `--hosts`, from a node's start to its end. All methods block."""
 
-    def __init__(self, options: MirrorOptions) -> None:
-        self._options = options
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
         self._folder: HostsDir
         self._kept: KeptList | None = None
         self._handled_stamps: _Stamps | None = None
@@ -76,9 +76,9 @@ class MirrorKeeper:
 
     def start(self) -> list[Done]:
         """Write the files."""
-        self._folder = mirror_folder(self._options)
-        done = keep_mirrors(self._options, self._folder)
-        self._write_list(RegistryName(one.name) for one in self._options.hosts)
+        self._folder = mirror_folder(self._settings)
+        done = keep_mirrors(self._settings, self._folder)
+        self._write_list(RegistryName(one.name) for one in self._settings.hosts)
         return done
 
     def check(self) -> list[Done]:
@@ -94,7 +94,7 @@ class MirrorKeeper:
             self._last_stamps = stamps
             return []
         before, self._folder = self._folder, self._current_folder()
-        done = install_mirrors(self._options, self._folder, only=self._is_kept)
+        done = install_mirrors(self._settings, self._folder, only=self._is_kept)
         is_lost = self._kept.is_deleted or self._folder.path != before.path
         if is_lost and (remaining := self._kept.registries()):
             self._write_list(remaining)
@@ -110,12 +110,12 @@ class MirrorKeeper:
 
     def _current_folder(self) -> HostsDir:
         """The folder that containerd searches first. It stays the same until containerd can read its configuration."""
-        options = self._options
+        settings = self._settings
         try:
-            read_config(options.containerd_config, release_at(options.containerd_socket))
+            read_config(settings.containerd_config, release_at(settings.containerd_socket))
         except ConfigUnreadable:
             return self._folder
-        return mirror_folder(options)
+        return mirror_folder(settings)
 
     def _write_list(self, registries: Iterable[RegistryName]) -> None:
         """Write the list of kept registries.
@@ -134,21 +134,21 @@ class MirrorKeeper:
         """Whether to install the mirror of a registry again: not after `restore`, nor if it belongs to another node."""
         kept = self._kept.registries() if self._kept else set()
         if registry not in kept:
-            listed = {RegistryName(one.name) for one in self._options.hosts}
+            listed = {RegistryName(one.name) for one in self._settings.hosts}
             # Files that are only needed because of a kept `_default` are kept with it.
             return registry not in listed and RegistryName(DEFAULT) in kept
         folder = self._folder.folder(registry)
         file = folder / "hosts.toml" if folder else None
         text = file.read_bytes().decode() if file and file.exists() else ""
-        return not hosts_toml.is_installed(text) or mirror_url(self._options) in hosts_toml.hosts(text)
+        return not hosts_toml.is_installed(text) or mirror_url(self._settings) in hosts_toml.hosts(text)
 
     def _stamps(self) -> _Stamps:
         """Everything on which mirror files depend, with the time of its last change.
 
         This includes containerd's socket, because containerd creates a new one when it starts.
         """
-        options = self._options
-        return frozenset(_stamped([options.containerd_config, options.containerd_socket, *self._entries()]))
+        settings = self._settings
+        return frozenset(_stamped([settings.containerd_config, settings.containerd_socket, *self._entries()]))
 
     def _entries(self) -> Iterator[Path]:
         for root in (self._folder.path, *self._folder.later):
