@@ -18,7 +18,7 @@ from app.containerd.store.shared_blobs import SharedBlobs
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.source import Content, Stat
+from app.content.source import Content, SourceKind, Stat
 from app.errors import Unobtainable
 from tests.content.core import CHUNK, UPSTREAM, FakeSource, Heart, heart, pattern, read
 
@@ -152,3 +152,11 @@ async def test_blob_that_came_through_the_cache_keeps_its_checksums(
         entry = it.cache.get(first.meta.key)
         assert not entry.owned
         assert [await it.cache.check(entry, index) for index in (0, 1)] == [True, False]
+
+
+async def test_chunks_are_offered_untrusted(tmp_path: Path) -> None:
+    data = pattern(CHUNK)
+    async with shared(tmp_path, data) as (core, store, entry, _):
+        blobs = SharedBlobs(core.cache, store, SimpleNamespace(), tasks=core.tasks)
+        content = Content(entry.meta.key, Digest.of(data), len(data), Stat(len(data), None), UPSTREAM)
+        assert [(offer.kind, offer.trusted) for offer in blobs.offers(content, 0)] == [(SourceKind.CONTAINERD, False)]

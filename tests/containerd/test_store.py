@@ -17,7 +17,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
-from app.content.source import Content, SourceKind, Stat
+from app.content.source import Content, Stat
 from app.errors import SourceUnavailable
 from tests.containerd.daemon import Containerd
 from tests.containerd.oci import OciImage, build_image
@@ -131,7 +131,7 @@ async def test_missing_platform_is_not_shared(environment: Environment) -> None:
     async with environment.store().running() as store:
         await environment.until_shared(image.digests)
         assert store.shared(image.foreign) is None
-        assert list(store.offers(content_of(image.foreign, 7), 0)) == []
+        assert not store.can_serve(content_of(image.foreign, 7))
 
 
 async def test_discarded_layer_is_not_shared(environment: Environment) -> None:
@@ -220,12 +220,11 @@ async def test_bytes_of_all_blobs(environment: Environment, by_file: bool) -> No
         await environment.until_shared(image.digests)
         for digest, data in image.blobs.items():
             for span in (ByteRange(0, len(data)), ByteRange(len(data) // 3, len(data) // 2), ByteRange(0, 1)):
-                [offer] = store.offers(content_of(digest, len(data)), 0)
-                assert (offer.kind, offer.trusted) == (SourceKind.CONTAINERD, False)
+                assert store.can_serve(content_of(digest, len(data)))
                 sink = BytesSink()
-                await offer.fetch(span, sink)
+                await store.fetch(digest, span, sink)
                 assert sink.data == data[span.start : span.stop]
-        assert list(store.offers(content_of(image.config, len(image.blobs[image.config]) + 1), 0)) == []
+        assert not store.can_serve(content_of(image.config, len(image.blobs[image.config]) + 1))
 
 
 async def test_open_file_outlives_deletion(environment: Environment) -> None:
@@ -341,7 +340,7 @@ async def test_restart_of_containerd_withdraws_nothing(environment: Environment)
         changes = environment.advertised.changes
         await asyncio.to_thread(environment.containerd.stop, signal.SIGKILL)
         await eventually(lambda: "away" in repr(store), "away")
-        assert list(store.offers(content_of(first.config, len(first.blobs[first.config])), 0)) == []
+        assert not store.can_serve(content_of(first.config, len(first.blobs[first.config])))
         with pytest.raises(SourceUnavailable, match="away"):
             await store.fetch(first.config, ByteRange(0, 1), BytesSink())
         await asyncio.to_thread(environment.containerd.start)
@@ -362,9 +361,9 @@ async def test_files_are_served_without_containerd(environment: Environment) -> 
         await asyncio.to_thread(environment.containerd.stop)
         await eventually(lambda: "away" in repr(store), "away")
         data = image.blobs[image.layers[0]]
-        [offer] = store.offers(content_of(image.layers[0], len(data)), 0)
+        assert store.can_serve(content_of(image.layers[0], len(data)))
         sink = BytesSink()
-        await offer.fetch(ByteRange(0, len(data)), sink)
+        await store.fetch(image.layers[0], ByteRange(0, len(data)), sink)
         assert sink.data == data
 
 

@@ -8,9 +8,7 @@ from hypothesis import strategies as st
 
 from app.cache import advertised
 from app.cache.hashing import checksum_of
-from app.containerd.store.advertise import added_keys, removed_keys, resolutions
-from app.containerd.store.checksums import ChunkChecksums
-from app.containerd.store.events import Coalescer
+from app.containerd.store.content_store import ChunkChecksums, Coalescer
 from app.containerd.store.inventory import Change, Inventory, SharedBlob, difference
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
@@ -91,10 +89,10 @@ def test_advertised_keys() -> None:
     blob = SharedBlob(DIGESTS[0], 7, "type")
     change = Change((blob,), (DIGESTS[1],), {"ghcr.io/org/app:v1": DIGESTS[0]}, ("ghcr.io/org/app:v0",))
     names = {tag: Name.of_tag("ghcr.io", "org/app", tag) for tag in ("v0", "v1")}
-    assert added_keys(change) == [str(DIGESTS[0]), advertised.name(names["v1"].identity)]
-    assert removed_keys(change) == [str(DIGESTS[1]), advertised.name(names["v0"].identity)]
+    assert change.added_keys() == [str(DIGESTS[0]), advertised.name(names["v1"].identity)]
+    assert change.removed_keys() == [str(DIGESTS[1]), advertised.name(names["v0"].identity)]
     inventory = Inventory({DIGESTS[0]: blob}, change.tags_added)
-    assert resolutions(inventory) == {names["v1"]: Resolution(7, DIGESTS[0], "type")}
+    assert inventory.resolutions() == {names["v1"]: Resolution(7, DIGESTS[0], "type")}
 
 
 @pytest.mark.parametrize("inventory", [Inventory(), Inventory({DIGESTS[0]: SharedBlob(DIGESTS[0], 1, "a")}, {})])

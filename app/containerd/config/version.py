@@ -9,6 +9,7 @@ import grpc
 from google.protobuf.empty_pb2 import Empty
 
 from app.containerd._pb import version_pb2
+from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.errors import PeerdError
 
 _TIMEOUT_SECONDS = 5.0
@@ -44,20 +45,11 @@ def version_at(socket: Path) -> str:
 @lru_cache(4)
 def _version_of(socket: Path, _inode: int, _created_at: int) -> str:
     """Ask each containerd only once. It creates a new socket when it starts."""
-    # Go's server rejects gRPC's default, which is derived from the socket's path.
-    options = [("grpc.default_authority", "localhost"), ("grpc.use_local_subchannel_pool", 1)]
-    service = version_pb2.DESCRIPTOR.services_by_name["Version"]
-    with grpc.insecure_channel(f"unix://{socket.absolute()}", options=options) as channel:
-        call = channel.unary_unary(
-            f"/{service.full_name}/Version",
-            request_serializer=Empty.SerializeToString,
-            response_deserializer=version_pb2.VersionResponse.FromString,
-        )
+    with grpc.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS) as channel:
         try:
-            return str(call(Empty(), timeout=_TIMEOUT_SECONDS).version)
+            return str(stub(channel, version_pb2, "Version", "Version")(Empty(), timeout=_TIMEOUT_SECONDS).version)
         except grpc.RpcError as error:
-            # gRPC describes each address that it has tried. Only the last error is useful.
-            raise VersionUnknown(f"{error.code().name}: {(error.details() or '').rpartition('error: ')[2]}") from error
+            raise VersionUnknown(reason_of(error)) from error
 
 
 def release_at(socket: Path) -> Release | None:

@@ -2,31 +2,26 @@
 
 Owns the paths, metadata and timeouts of the calls, and interprets their errors. An object lasts for one connection:
 when containerd restarts, its calls fail with `ContainerdUnavailable`, and the caller must create another.
-
-The client classes that grpcio-tools generates require exactly the version of grpcio that they were made with. There are
-few calls, so this module creates them from the compiled service descriptors.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self
 
 import grpc
 import grpc.aio
-from google.protobuf.descriptor import ServiceDescriptor
 from google.protobuf.empty_pb2 import Empty
 
 from app.containerd._pb import content_pb2, events_pb2, images_pb2, version_pb2
+from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.containerd.store.image import Image
 from app.containerd.store.inventory import HeldBlob
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
-from app.errors import BadRequest, PeerdError
+from app.errors import BadRequest, SourceUnavailable
 
-# containerd's own limit for one message (`grpc.max_send_message_size`, 16 MiB). gRPC's default of 4 MiB is too small
-# for the list of images on a large node.
-_MESSAGE_SIZE_BYTES_MAX = 16 << 20
 # For calls that containerd answers from its database. There is no limit for reading bytes and waiting for events.
 _CALL_TIMEOUT_SECONDS = 10.0
 
@@ -37,11 +32,11 @@ _PROTECTS = "containerd.io/gc.ref.content"
 _EVENT_FILTERS = ('topic~="^/images/"', 'topic=="/content/delete"')
 
 
-class ContainerdUnavailable(PeerdError):
+class ContainerdUnavailable(SourceUnavailable):
     """The socket is absent, containerd is restarting, or it does not answer in time."""
 
 
-class BlobAbsent(PeerdError):
+class BlobAbsent(SourceUnavailable):
     """containerd does not have this blob, or no longer has it."""
 
 
@@ -57,22 +52,12 @@ class ContainerdApi:
         self._socket = socket
         self._metadata = (("containerd-namespace", namespace),)
         self._namespace = namespace
-        self._channel: Any = grpc.aio.insecure_channel(
-            f"unix://{socket.absolute()}",
-            options=[
-                ("grpc.max_receive_message_length", _MESSAGE_SIZE_BYTES_MAX),
-                # gRPC shares connections between channels to one address, but a restarted containerd needs a new
-                # connection.
-                ("grpc.use_local_subchannel_pool", 1),
-                # Go's server rejects gRPC's default, which is derived from the socket's path.
-                ("grpc.default_authority", "localhost"),
-            ],
-        )
-        self._version = self._unary(version_pb2, "Version", "Version", version_pb2.VersionResponse)
-        self._images = self._unary(images_pb2, "Images", "List", images_pb2.ListImagesResponse)
-        self._contents = self._stream(content_pb2, "Content", "List", content_pb2.ListContentResponse)
-        self._read = self._stream(content_pb2, "Content", "Read", content_pb2.ReadContentResponse)
-        self._subscribe = self._stream(events_pb2, "Events", "Subscribe", events_pb2.Envelope)
+        self._channel: Any = grpc.aio.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS)
+        self._version = stub(self._channel, version_pb2, "Version", "Version")
+        self._images = stub(self._channel, images_pb2, "Images", "List")
+        self._contents = stub(self._channel, content_pb2, "Content", "List")
+        self._read = stub(self._channel, content_pb2, "Content", "Read")
+        self._subscribe = stub(self._channel, events_pb2, "Events", "Subscribe")
 
     async def __aenter__(self) -> Self:
         return self
@@ -82,21 +67,15 @@ class ContainerdApi:
 
     async def version(self) -> str:
         """The version, e.g. `1.6.20~ds1`. Raises ContainerdUnavailable."""
-        try:
-            response = await self._version(Empty(), timeout=_CALL_TIMEOUT_SECONDS)
-        except grpc.aio.AioRpcError as error:
-            raise self._unavailable(error) from error
-        version: str = response.version
-        return version
+        with self._calling():
+            return str((await self._version(Empty(), timeout=_CALL_TIMEOUT_SECONDS)).version)
 
     async def images(self) -> list[Image]:
         """All images of the namespace, except those with an unknown kind of digest. Raises ContainerdUnavailable."""
-        try:
+        with self._calling():
             response = await self._images(
                 images_pb2.ListImagesRequest(), timeout=_CALL_TIMEOUT_SECONDS, metadata=self._metadata
             )
-        except grpc.aio.AioRpcError as error:
-            raise self._unavailable(error) from error
         images = []
         for image in response.images:
             digest = _digest(image.target.digest)
@@ -109,14 +88,12 @@ class ContainerdApi:
         """All complete blobs of the namespace. Raises ContainerdUnavailable."""
         held: dict[Digest, HeldBlob] = {}
         request = content_pb2.ListContentRequest()
-        try:
+        with self._calling():
             async for response in self._contents(request, timeout=_CALL_TIMEOUT_SECONDS, metadata=self._metadata):
                 for info in response.info:
                     digest = _digest(info.digest)
                     if digest is not None:
                         held[digest] = HeldBlob(info.size, _protected_by(info.labels))
-        except grpc.aio.AioRpcError as error:
-            raise self._unavailable(error) from error
         return held
 
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:
@@ -168,32 +145,14 @@ class ContainerdApi:
         raise ContainerdUnavailable(f"containerd at {self._socket} ended the stream of events")
 
     def _unavailable(self, error: grpc.aio.AioRpcError) -> ContainerdUnavailable:
-        # gRPC describes each address that it has tried. Only the last error is useful.
-        reason = (error.details() or "").rpartition("error: ")[2]
-        return ContainerdUnavailable(f"containerd at {self._socket}: {error.code().name}: {reason}")
+        return ContainerdUnavailable(f"containerd at {self._socket}: {reason_of(error)}")
 
-    def _unary(self, file: Any, service: str, method: str, response: Any) -> Any:
-        return self._channel.unary_unary(
-            _path(file.DESCRIPTOR.services_by_name[service], method),
-            request_serializer=_serialize,
-            response_deserializer=response.FromString,
-        )
-
-    def _stream(self, file: Any, service: str, method: str, response: Any) -> Any:
-        return self._channel.unary_stream(
-            _path(file.DESCRIPTOR.services_by_name[service], method),
-            request_serializer=_serialize,
-            response_deserializer=response.FromString,
-        )
-
-
-def _path(service: ServiceDescriptor, method: str) -> str:
-    return f"/{service.full_name}/{service.methods_by_name[method].name}"
-
-
-def _serialize(message: Any) -> bytes:
-    data: bytes = message.SerializeToString()
-    return data
+    @contextmanager
+    def _calling(self) -> Iterator[None]:
+        try:
+            yield
+        except grpc.aio.AioRpcError as error:
+            raise self._unavailable(error) from error
 
 
 def _protected_by(labels: Mapping[str, str]) -> frozenset[Digest]:

@@ -12,19 +12,17 @@ Owns the connection, as containerd may restart at any time or be missing, and th
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
+import os
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
+from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
-from app.containerd.store.advertise import resolutions
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
-from app.containerd.store.blob_reader import BlobReader
-from app.containerd.store.checksums import ChunkChecksums
-from app.containerd.store.events import Coalescer
 from app.containerd.store.image import ShareRule
 from app.containerd.store.inventory import Change, Inventory, SharedBlob, difference, take_inventory
 from app.content.byte_range import ByteRange
@@ -32,11 +30,14 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.manifest_document import BlobDescriptor, children
 from app.content.names import Name, Resolution
-from app.content.source import Content, Offer, Sink, SourceKind, Stat
+from app.content.source import Content, Sink, Stat
 from app.errors import BadRequest, SourceUnavailable
 from app.settings import Settings
 
 _log = logging.getLogger(__name__)
+
+# Large enough to keep a disk busy, small enough that an abandoned read ends soon.
+_PIECE_SIZE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +62,7 @@ class Timing:
 
 
 class ContainerdStore:
-    """Shared content of containerd. A `Source` of blobs, and a `Catalogue` of blobs and tags.
+    """Shared content of containerd. A `Catalogue` of blobs and tags, which also reads their bytes.
 
     Args:
         socket: containerd's socket, which may be missing.
@@ -89,7 +90,7 @@ class ContainerdStore:
         self._namespace = namespace
         self._rule = rule
         self._executor = executor
-        self._reader = BlobReader(content_dir, executor)
+        self._content_dir = content_dir
         self._on_change = on_change
         self._timing = timing or Timing()
         self._events = Coalescer(self._timing.quiet_seconds, self._timing.max_seconds)
@@ -145,13 +146,11 @@ class ContainerdStore:
                     return Stat(blob.size, None, blob.media_type)
         return None
 
-    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:  # noqa: ARG002 -- complete blobs have all chunks
-        """One offer for a shared digest of the same size; none for anything else, or while nothing can be read."""
-        if content.digest is None or not content.key.names_digest:
-            return
-        blob = self.shared(content.digest)
-        if blob is not None and blob.size == content.size and (self._reader.reads_files or self._api is not None):
-            yield _ContainerdOffer(self, blob.digest)
+    def can_serve(self, content: Content) -> bool:
+        """Whether the content is a shared blob of the same size, and can be read now."""
+        blob = self.shared(content.digest) if content.digest is not None and content.key.names_digest else None
+        is_readable = self._content_dir is not None or self._api is not None
+        return blob is not None and blob.size == content.size and is_readable
 
     # Bytes.
 
@@ -162,11 +161,11 @@ class ContainerdStore:
         `fetch` may still get the bytes through the API.
         """
         blob = self.shared(digest)
-        return self._reader.open_file(digest, blob.size) if blob is not None else None
+        return self._open(blob) if blob is not None else None
 
     def withdraw_deleted(self, digest: Digest) -> None:
         """Withdraw a shared blob whose file was deleted. Blocks while the file is looked for."""
-        if self.shared(digest) is not None and self._reader.is_deleted(digest):
+        if self.shared(digest) is not None and (path := self._path(digest)) is not None and not path.exists():
             self._lose(digest, f"containerd's file of {digest} was deleted")
 
     async def fetch(self, digest: Digest, span: ByteRange, sink: Sink) -> None:
@@ -228,17 +227,60 @@ class ContainerdStore:
             raise SourceUnavailable(f"containerd does not share {digest}")
         return blob
 
-    async def _pieces(self, blob: SharedBlob, span: ByteRange) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes of `span`. Raises SourceUnavailable, and withdraws a missing blob."""
+    def _path(self, digest: Digest) -> Path | None:
+        """Where containerd stores a complete blob (`plugins/content/local/store.go`); None without a content folder."""
+        return None if self._content_dir is None else self._content_dir / "blobs" / digest.algorithm / digest.hex
+
+    def _open(self, blob: SharedBlob) -> OpenFile | None:
+        """The file of a blob; None if it cannot be opened or has another size. Blocks."""
+        if (path := self._path(blob.digest)) is None:
+            return None
         try:
-            async with aclosing(self._reader.pieces(blob.digest, blob.size, span, self._api)) as pieces:
-                async for piece in pieces:
+            file = OpenFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        except OSError as error:
+            _log.debug("%s cannot be opened (%s): containerd's API is asked", path, error.strerror)
+            return None
+        return file if os.fstat(file.fileno()).st_size == blob.size else None
+
+    async def _pieces(self, blob: SharedBlob, span: ByteRange) -> AsyncGenerator[bytes, None]:
+        """Yield all bytes of `span` in order: from the blob's file if that is readable, otherwise through the API.
+
+        Raises:
+            BlobAbsent: the blob no longer exists, is too short, or cannot be read. It is withdrawn.
+            ContainerdUnavailable: there is no file, and containerd does not answer.
+        """
+        file = await asyncio.get_running_loop().run_in_executor(self._executor, self._open, blob)
+        if file is not None:
+            source = self._file_pieces(file, blob.digest, span)
+        elif self._api is not None:
+            source = self._api.read(blob.digest, span.start, len(span))
+        else:
+            raise ContainerdUnavailable(f"containerd is away, and there is no file of {blob.digest} to read")
+        position = span.start
+        try:
+            async with aclosing(source):
+                async for piece in source:
+                    position += len(piece)
                     yield piece
+            if position != span.stop:
+                raise BlobAbsent(f"containerd's {blob.digest} ends at byte {position} of {blob.size}")
         except BlobAbsent as error:
             self._lose(blob.digest, str(error))
-            raise SourceUnavailable(str(error)) from error
-        except ContainerdUnavailable as error:
-            raise SourceUnavailable(str(error)) from error
+            raise
+
+    async def _file_pieces(self, file: OpenFile, digest: Digest, span: ByteRange) -> AsyncGenerator[bytes, None]:
+        """Yield the bytes of `span`, or fewer if the file ends before. Raises BlobAbsent."""
+        loop, position = asyncio.get_running_loop(), span.start
+        while position < span.stop:
+            count = min(_PIECE_SIZE_BYTES, span.stop - position)
+            try:
+                piece = await loop.run_in_executor(self._executor, os.pread, file.fileno(), count, position)
+            except OSError as error:
+                raise BlobAbsent(f"containerd's file of {digest} cannot be read at byte {position}: {error}") from error
+            if not piece:
+                return
+            position += len(piece)
+            yield piece
 
     async def _read_checked(self, blob: SharedBlob) -> bytes:
         data = b""
@@ -270,10 +312,10 @@ class ContainerdStore:
                     away_since, retry_seconds, is_logged = loop.time(), self._timing.retry_seconds_min, False
                 if not is_logged:
                     # Once for each absence, which may last for as long as the node runs.
-                    _log.info("%s; peerd keeps looking for it", _first_error(errors))
+                    _log.info("%s; peerd keeps looking for it", errors.exceptions[0])
                     is_logged = True
             self._api = self._version = None
-            if not self._reader.reads_files and loop.time() - away_since > self._timing.grace_seconds:
+            if self._content_dir is None and loop.time() - away_since > self._timing.grace_seconds:
                 self._set_shared(Inventory())
             await asyncio.sleep(retry_seconds)
             retry_seconds = min(2 * retry_seconds, self._timing.retry_seconds_max)
@@ -333,7 +375,7 @@ class ContainerdStore:
         change = difference(self._shared, inventory)
         self._shared = inventory
         if change:
-            self._names = resolutions(inventory)
+            self._names = inventory.resolutions()
             _log.debug("containerd: %d blobs more, %d fewer", len(change.added), len(change.removed))
             self._on_change(change)
 
@@ -367,23 +409,81 @@ def store_for(settings: Settings, executor: Executor, on_change: Callable[[Chang
     )
 
 
-class _ContainerdOffer:
-    """A blob's bytes from containerd. Not trusted, as they were not verified since containerd pulled the blob."""
+@dataclass(slots=True)
+class Coalescer:
+    """Wakes one waiter for any number of events, so that peerd lists images only once.
 
-    kind = SourceKind.CONTAINERD
-    name = "containerd"
-    trusted = False
+    Pulling one image causes a handful of events within milliseconds, and starting a node's pods causes hundreds. The two
+    limits are those of Serf's coalescer (`serf/coalesce.go`).
 
-    def __init__(self, store: ContainerdStore, digest: Digest) -> None:
-        self._store = store
+    Attributes:
+        quiet_seconds: a burst is over if there is no event for this time.
+        max_seconds: a burst is reported at most this long after its first event, even if it never ends.
+    """
+
+    quiet_seconds: float
+    max_seconds: float
+    _notified: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def notify(self) -> None:
+        """Report an event."""
+        self._notified.set()
+
+    async def wait_for_burst(self, *, timeout_seconds: float) -> bool:
+        """Wait for the end of a burst. Returns False if none begins within `timeout_seconds`."""
+        try:
+            async with asyncio.timeout(timeout_seconds):
+                await self._notified.wait()
+        except TimeoutError:
+            return False
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.max_seconds
+        while self._notified.is_set():
+            self._notified.clear()
+            try:
+                async with asyncio.timeout_at(min(loop.time() + self.quiet_seconds, deadline)):
+                    await self._notified.wait()
+            except TimeoutError:
+                break
+            if loop.time() >= deadline:
+                # The latest events belong to the burst that is reported now.
+                self._notified.clear()
+        return True
+
+
+class ChunkChecksums:
+    """Hashes a blob from its first byte to its last. Blocks meanwhile."""
+
+    def __init__(self, digest: Digest, chunk_size_bytes: int) -> None:
         self._digest = digest
+        self._chunk_size_bytes = chunk_size_bytes
+        self._blob_hash = digest.hasher()
+        self._chunk_hash = ChunkHash()
+        self._chunk_bytes = 0
+        self._checksums: list[bytes] = []
 
-    async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        await self._store.fetch(self._digest, span, sink)
+    def update(self, data: bytes) -> None:
+        """Add the next bytes."""
+        self._blob_hash.update(data)
+        view = memoryview(data)
+        while view:
+            piece = view[: self._chunk_size_bytes - self._chunk_bytes]
+            self._chunk_hash.update(piece)
+            self._chunk_bytes += len(piece)
+            view = view[len(piece) :]
+            if self._chunk_bytes == self._chunk_size_bytes:
+                self._end_chunk()
 
+    def finish(self) -> tuple[bytes, ...] | None:
+        """The checksum of each chunk; the last chunk may be shorter.
 
-def _first_error(errors: BaseExceptionGroup[ContainerdUnavailable]) -> BaseException:
-    error: BaseException = errors
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
+        None if the digest of the whole blob does not match.
+        """
+        if self._chunk_bytes:
+            self._end_chunk()
+        return tuple(self._checksums) if self._blob_hash.hexdigest() == self._digest.hex else None
+
+    def _end_chunk(self) -> None:
+        self._checksums.append(self._chunk_hash.digest())
+        self._chunk_hash = ChunkHash()
+        self._chunk_bytes = 0

@@ -1,4 +1,4 @@
-"""Which content of containerd is shared, and how that changes. Pure.
+"""Which content of containerd is shared, how that changes, and the keys that advertise it. Pure.
 
 Taking an inventory is cheap however many images there are. It lists images and complete blobs, with one call each, and
 reads only new manifests. Manifests are content-addressed, so their references are remembered for as long as the blob
@@ -8,10 +8,12 @@ exists.
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from app.cache import advertised
 from app.containerd.store.image import Image, ImageName, ShareRule
 from app.content.digest import Digest
+from app.content.key import ContentKey
 from app.content.manifest_document import BlobDescriptor
-from app.content.names import Name
+from app.content.names import Name, Resolution
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +54,14 @@ class Inventory:
     updated_at: Mapping[str, float] = field(default_factory=dict)
     repositories: Mapping[Name, set[Digest]] = field(default_factory=dict)
 
+    def resolutions(self) -> dict[Name, Resolution]:
+        """The digest, size and media type behind each tag, for other nodes and the resolver."""
+        by_name = {}
+        for tag, digest in self.tags.items():
+            blob = self.blobs[digest]
+            by_name[_name(tag)] = Resolution(blob.size, digest, blob.media_type, seen_at=self.updated_at.get(tag, 0.0))
+        return by_name
+
 
 @dataclass(frozen=True, slots=True)
 class Change:
@@ -66,6 +76,14 @@ class Change:
 
     def __bool__(self) -> bool:
         return self != Change()
+
+    def added_keys(self) -> list[str]:
+        """The keys, as other nodes look them up, of the content that can be served from now on."""
+        return _keys((blob.digest for blob in self.added), self.tags_added, self.repositories_added)
+
+    def removed_keys(self) -> list[str]:
+        """The keys of the content that can no longer be served."""
+        return _keys(self.removed, self.tags_removed, self.repositories_removed)
 
 
 def difference(before: Inventory, after: Inventory) -> Change:
@@ -120,3 +138,15 @@ async def take_inventory(
         if name.reference is not None and image.target.digest in blobs:
             tags[name.reference], updated_at[name.reference] = image.target.digest, image.updated_at
     return Inventory(blobs, tags, updated_at, repositories)
+
+
+def _keys(blobs: Iterable[Digest], tags: Iterable[str], repositories: Iterable[Name]) -> list[str]:
+    keys = [advertised.whole(ContentKey.of_digest(digest)) for digest in blobs]
+    return keys + [advertised.name(name.identity) for name in (*map(_name, tags), *repositories)]
+
+
+def _name(reference: str) -> Name:
+    image = ImageName.parse(reference)
+    if image is None or image.tag is None:
+        raise ValueError(f"not a tag of an inventory: {reference!r}")
+    return Name.of_tag(image.registry, image.repository, image.tag)

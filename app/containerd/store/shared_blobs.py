@@ -14,7 +14,7 @@ against these from then on. A blob that came through the cache has valid checksu
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -25,7 +25,6 @@ from app.cache.hashing import hash_of
 from app.cache.layout import GONE, PRESENT, Meta
 from app.cache.open_file import OpenFile
 from app.concurrency.tasks import Tasks
-from app.containerd.store.advertise import added_keys, removed_keys
 from app.containerd.store.content_store import ContainerdStore
 from app.containerd.store.inventory import Change, SharedBlob
 from app.content.byte_range import ByteRange
@@ -33,7 +32,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
-from app.content.source import Content, Offer, Sink, SourceKind, WrappedOffer
+from app.content.source import Content, Offer, Sink, SourceKind
 from app.errors import BadRequest, SourceError, SourceUnavailable
 
 log = logging.getLogger(__name__)
@@ -47,9 +46,10 @@ class StoreEntry(Entry):
 
     owned = False
 
-    def __init__(self, blob: SharedBlob, chunk_size: int, shared_blobs: "SharedBlobs") -> None:
+    def __init__(self, blob: SharedBlob, chunk_size: int, store: ContainerdStore, shared_blobs: "SharedBlobs") -> None:
         super().__init__(_meta(blob, chunk_size), None)
         self._digest = blob.digest
+        self._store = store
         self._shared_blobs = shared_blobs
         self._is_verified = False
         self.states = bytearray([PRESENT]) * self.meta.chunks
@@ -58,10 +58,12 @@ class StoreEntry(Entry):
         self.held_bytes = self.meta.size
 
     def file(self) -> OpenFile:
-        """Containerd's file. Raises OSError."""
+        """Containerd's file. Raises OSError, and stops sharing the blob if containerd has deleted the file."""
         held = self._file() if self._file is not None else None
         if held is None:
-            held = self._shared_blobs.open_file(self._digest)
+            if (held := self._store.open_file(self._digest)) is None:
+                self._store.withdraw_deleted(self._digest)
+                raise FileNotFoundError(f"containerd has no readable file of {self._digest} any more")
             self._hold(held)
         return held
 
@@ -105,7 +107,7 @@ class StoreEntry(Entry):
 
         Clients that read this entry get these chunks from other sources.
         """
-        self._shared_blobs.reject(self._digest)
+        self._store.reject(self._digest)
         for index in chunks:
             self.states[index] = GONE
         self._was_sent.update(chunks)
@@ -132,44 +134,28 @@ class SharedBlobs:
 
     def changed(self, change: Change) -> None:
         """Apply a change of containerd's content. To be called on the event loop."""
-        self._advertiser.gone(removed_keys(change))
-        self._advertiser.held(added_keys(change))
+        self._advertiser.gone(change.removed_keys())
+        self._advertiser.held(change.added_keys())
         for digest in change.removed:
             self._verifications.pop(digest, None)
             entry = self._cache.get(ContentKey.of_digest(digest))
             if isinstance(entry, StoreEntry):
                 self._cache.forget(entry)
-        self._adopt(change.added)
-
-    def _adopt(self, blobs: Iterable[SharedBlob]) -> None:
-        for blob in blobs:
+        for blob in change.added:
             if self._store.open_file(blob.digest) is not None:
-                entry = StoreEntry(blob, self.chunk_size, self)
+                entry = StoreEntry(blob, self.chunk_size, self._store, self)
                 if (known := self._cache.get(entry.meta.key)) is not None:
                     entry.inherit_checksums(known)
                 self._cache.adopt(entry)
-
-    def open_file(self, digest: Digest) -> OpenFile:
-        """Containerd's file of a blob. Raises OSError, and stops sharing the blob if containerd has deleted the file."""
-        file = self._store.open_file(digest)
-        if file is None:
-            self._store.withdraw_deleted(digest)
-            raise FileNotFoundError(f"containerd has no readable file of {digest} any more")
-        return file
-
-    def reject(self, digest: Digest) -> None:
-        """Stop sharing a blob that is corrupt."""
-        self._store.reject(digest)
 
     def remembered(self, name: Name) -> Resolution | None:
         """What a tag resolves to in containerd."""
         return self._store.remembered(name)
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
-        """See `Source.offers`."""
-        if content.digest is not None:
-            for offer in self._store.offers(content, chunk):
-                yield _VerifiedOffer(offer, self, content.digest, chunk)
+        """One offer for a chunk of a shared blob; none for other content, or while nothing can be read."""
+        if content.digest is not None and self._store.can_serve(content):
+            yield _ContainerdOffer(self._store, self, content.digest, chunk)
 
     # For other nodes, if containerd's files cannot be read
 
@@ -220,7 +206,7 @@ class SharedBlobs:
             return all(hash_of(file.fileno(), entry.span(index)) == checksums[index] for index in chunks)
 
         if not await asyncio.to_thread(write_chunks):
-            self.reject(blob.digest)
+            self._store.reject(blob.digest)
             raise SourceUnavailable("it has changed since it was hashed")
         for index in chunks:
             entry.commit(index, checksums[index], self._cache.clock())
@@ -259,10 +245,15 @@ class SharedBlobs:
             result.set_result(checksums)
 
 
-@dataclass(frozen=True, slots=True)
-class _VerifiedOffer(WrappedOffer):
-    """containerd's offer of a chunk, with the checksum that the chunk must have."""
+@dataclass(frozen=True, slots=True, eq=False)
+class _ContainerdOffer:
+    """A chunk from containerd. It is not trusted, but checked against its checksum, because disks can corrupt data."""
 
+    kind = SourceKind.CONTAINERD
+    name = "containerd"
+    trusted = False
+
+    store: ContainerdStore
     shared_blobs: SharedBlobs
     digest: Digest
     chunk: int
@@ -270,7 +261,7 @@ class _VerifiedOffer(WrappedOffer):
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
         checksums = await self.shared_blobs.verify(self.digest, self.shared_blobs.chunk_size)
         sink.expect_checksum(checksums[self.chunk])
-        await self.offer.fetch(span, sink)
+        await self.store.fetch(self.digest, span, sink)
 
 
 def _meta(blob: SharedBlob, chunk_size: int) -> Meta:
