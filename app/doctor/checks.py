@@ -1,24 +1,110 @@
-"""Turns facts into findings. Pure: no check does any I/O."""
+"""The facts about a node, and the checks that turn them into findings. Pure: no check does any I/O."""
 
 import datetime as dt
 from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
 
-from app.doctor.facts import (
-    CertificateFacts,
-    ClockFacts,
-    DiskFacts,
-    EndpointFacts,
-    Facts,
-    ListenerFacts,
-    NodeFacts,
-)
 from app.doctor.finding import Finding, failed, ok, warning
-from app.doctor.mirroring import examine_mirroring
-from app.doctor.overlaybd import check_overlaybd
+from app.doctor.mirroring import MirroringFacts, examine_mirroring
+from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
 
 _CERTIFICATE_DAYS_MIN = 14
 # With less free space, a disk that other programs also write to is practically full.
 _FREE_BYTES_MIN = 1 << 30
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointFacts:
+    """Whether peerd answers at the URL in the mirror files. `other_program` describes another program there, as a clause."""
+
+    url: str
+    error: str | None = None
+    other_program: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ListenerFacts:
+    """Whether a member's listener can be reached from here. `listener` is `peer` or `gossip`.
+
+    `distrust` says what is wrong between the member's certificate and this node's, as a clause about the member.
+    """
+
+    member: str
+    is_this_node: bool
+    listener: str
+    address: str
+    error: str | None = None
+    distrust: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFacts:
+    """The node at `--node`, and its members by state."""
+
+    url: str
+    state: str | None = None
+    version: str | None = None
+    membership: str | None = None
+    alive: int = 0
+    failed: int = 0
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateFacts:
+    """This node's certificate.
+
+    Attributes:
+        file: of `--tls-cert`.
+        wanted_name: the name that other nodes expect in it.
+        names: the names that it contains.
+        is_trusted: whether it is signed by the CA of `--tls-ca`.
+        matches_key: whether `--tls-key` is its key.
+        valid_from, valid_until: when it is valid.
+    """
+
+    file: Path
+    wanted_name: str
+    names: tuple[str, ...] = ()
+    is_trusted: bool = False
+    matches_key: bool = False
+    valid_from: dt.datetime | None = None
+    valid_until: dt.datetime | None = None
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ClockFacts:
+    """This machine's clock. `synchronised` is None if the kernel does not report it."""
+
+    now: dt.datetime
+    synchronised: bool | None
+
+
+@dataclass(frozen=True, slots=True)
+class DiskFacts:
+    """The disk of the cache folder: its free bytes, the cache's current and maximum size, and what it leaves free."""
+
+    folder: Path
+    free_bytes: int = 0
+    used_bytes: int = 0
+    quota_bytes: int = 0
+    min_free_bytes: int = 0
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Facts(MirroringFacts):
+    """All facts. `certificate` is None for a node without TLS, `endpoint` if no registry is mirrored."""
+
+    endpoint: EndpointFacts | None
+    node: NodeFacts
+    listeners: tuple[ListenerFacts, ...]
+    certificate: CertificateFacts | None
+    clock: ClockFacts
+    disk: DiskFacts
+    overlaybd: OverlaybdFacts | None = None
 
 
 def examine(facts: Facts) -> list[Finding]:

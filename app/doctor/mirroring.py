@@ -1,14 +1,76 @@
 """Checks whether containerd asks this node for images, and what to do if not. Pure. `peerd serve` uses it, too."""
 
+from dataclasses import dataclass
+from pathlib import Path
+
 from app.containerd.config import ContainerdConfig, Release, plugin_section
 from app.containerd.mirrors import joined_path
-from app.doctor.facts import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
 from app.doctor.finding import Finding, failed, ok, warning
 
 # The first version with `hosts.toml`.
 _OLDEST_CONTAINERD = (1, 5)
 # Version of config.toml from which on plugins have names such as io.containerd.grpc.v1.cri.
 _VERSION_OF_FULL_NAMES = 2
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerdFacts:
+    """The containerd at a socket."""
+
+    socket: Path
+    version: str | None
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigFacts:
+    """containerd's `config.toml`, and the folder of mirror files that peerd writes to.
+
+    Attributes:
+        path: the file.
+        config: its settings; None if it is missing or invalid, and `error` has the reason.
+        mirror_folder: the folder.
+        is_missing: whether there is no file.
+        is_forbidden: whether only other users can read it.
+        is_linked: whether peerd made the link that containerd needs to find the folder if `config_path` has several.
+        is_newer: whether the file has changed since containerd started and read it.
+    """
+
+    path: Path
+    config: ContainerdConfig | None
+    mirror_folder: Path
+    error: str | None = None
+    is_missing: bool = False
+    is_forbidden: bool = False
+    is_linked: bool = False
+    is_newer: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorFileFacts:
+    """The file that containerd reads for one registry. `hosts` has its hosts in order; None if there is no file.
+
+    `hidden` are files with settings in a later folder of `config_path`, which containerd does not read because of this
+    one.
+    `is_writable`: whether this process may write to the folder of mirror files.
+    """
+
+    registry: str
+    file: Path
+    hosts: tuple[str, ...] | None
+    error: str | None = None
+    hidden: tuple[str, ...] = ()
+    is_writable: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class MirroringFacts:
+    """What determines whether containerd asks this node. `mirror_url` is the URL that mirror files must contain."""
+
+    containerd: ContainerdFacts
+    config: ConfigFacts
+    mirrors: tuple[MirrorFileFacts, ...]
+    mirror_url: str
 
 
 def examine_mirroring(facts: MirroringFacts) -> dict[str, list[Finding]]:
@@ -40,7 +102,7 @@ def check_containerd(facts: ContainerdFacts, *, mirrored: bool) -> Finding:
 def check_config(facts: ConfigFacts, version: str | None) -> Finding:
     """Whether containerd reads the folder of mirror files."""
     subject, config = "config_path", facts.config
-    running = Release.parse(version) if version else None
+    running = Release.parse(version)
     if config is None:
         if not facts.is_missing:
             advice = "run peerd as root" if facts.is_forbidden else "correct the file and restart containerd"

@@ -8,6 +8,7 @@ import socket
 import ssl
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,7 +21,7 @@ from app.client import api
 from app.client.identity import NotPeerd, recognise
 from app.client.node import Node, NodeUnreachable, fault_text
 from app.containerd.mirrors import mirror_url, node_url
-from app.doctor.facts import (
+from app.doctor.checks import (
     CertificateFacts,
     ClockFacts,
     DiskFacts,
@@ -28,20 +29,24 @@ from app.doctor.facts import (
     Facts,
     ListenerFacts,
     NodeFacts,
-    OverlaybdFacts,
 )
 from app.doctor.observe_mirroring import nearest_existing, observe_mirroring
-from app.doctor.overlaybd import USUAL_CONFIG
+from app.doctor.overlaybd import USUAL_CONFIG, OverlaybdFacts
 from app.doctor.pem import PemUnreadable, read_certificates, read_key
-from app.doctor.trust import client_context, distrust
 from app.errors import PeerdError
+from app.http1 import Connection, NotHttp, TlsHangUp, ask
+from app.server.certificates import Certificates
+from app.server.rejections import reason_of
 from app.settings import Address, Settings, TlsFiles
+from app.swarm.protocol import LOAD_PATH
+from peerd_gossip.transport.tls_errors import fault_of
 
 _ANSWER_SECONDS = 5.0
 # Enough to find a closed port, without connecting to a thousand members.
 _MEMBERS_MAX = 32
 # adjtimex(2): what it returns when the clock is not synchronised.
 _TIME_ERROR = 5
+_GOSSIP = "h2"
 
 
 def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFIG) -> Facts:
@@ -116,28 +121,67 @@ def observe_listeners(node: Node, files: TlsFiles | None) -> tuple[ListenerFacts
         if address
     ]
     with ThreadPoolExecutor(16) as threads:
-        return tuple(threads.map(partial(_check_listener, client_context(files)), listeners))
+        return tuple(threads.map(partial(_check_listener, _client_context(files)), listeners))
 
 
 def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> ListenerFacts:
     address = Address.parse(listener.address)
     try:
         with socket.create_connection((address.host, address.port), timeout=_ANSWER_SECONDS) as connection:
-            found = distrust(connection, tls, listener.member, _ANSWER_SECONDS) if tls is not None else None
+            found = _distrust(connection, tls, listener.member, _ANSWER_SECONDS) if tls is not None else None
             return replace(listener, distrust=found)
     except OSError as error:
         return replace(listener, error=fault_text(error))
+
+
+def _client_context(files: TlsFiles | None) -> ssl.SSLContext | None:
+    """The TLS context for connections to members; None without usable certificates.
+
+    Unusable certificates have a separate finding.
+    """
+    if files is None:
+        return None
+    try:
+        context = Certificates(files).client()
+    except (OSError, ValueError):
+        return None
+    context.set_alpn_protocols([_GOSSIP])  # The peer listener ignores this.
+    return context
+
+
+def _distrust(connected: socket.socket, tls: ssl.SSLContext, member: str, seconds: float) -> str | None:
+    """Why the two nodes do not trust each other, as a clause about the member; None if they do.
+
+    Raises OSError if the member does not answer within `seconds`.
+    """
+    with closing(Connection(connected)) as connection:
+        try:
+            connection.start_tls(tls, f"{member}.peerd")
+            connection.in_thread(connection.shake_hands, seconds)
+        except ssl.SSLCertVerificationError as error:
+            return f"its certificate {fault_of(error.verify_message)}"
+        except (ssl.SSLError, TlsHangUp) as error:
+            return f"it does not speak TLS as members do ({reason_of(error) or 'it hangs up'})"
+        # With TLS 1.3, the handshake ends here before the member has checked this node's certificate. Only a response
+        # shows that it was accepted.
+        try:
+            if connection.tls is not None and connection.tls.selected_alpn_protocol() == _GOSSIP:
+                # An HTTP/2 server sends the first frame.
+                is_accepted = bool(connection.in_thread(lambda: connection.receive(1), seconds))
+            else:
+                is_accepted = ask(connection, "GET", LOAD_PATH, {"Host": member}, silence_seconds=seconds).status != 403
+        except (ssl.SSLError, ConnectionError, NotHttp) as error:
+            reason = reason_of(error)
+            return f"it refuses this node's certificate{f' ({reason})' if reason else ''}"
+    return None if is_accepted else "it refuses this node's certificate"
 
 
 def observe_certificate(files: TlsFiles, node_name: str) -> CertificateFacts:
     """The content of this node's certificate, and whether the cluster's CA signed it."""
     expected_name = f"{node_name}.peerd"
     try:
-        certificate, authorities, key = (
-            read_certificates(files.cert)[0],
-            read_certificates(files.ca),
-            read_key(files.key),
-        )
+        certificate = read_certificates(files.cert)[0]
+        authorities, key = read_certificates(files.ca), read_key(files.key)
     except PemUnreadable as error:
         return CertificateFacts(files.cert, expected_name, error=str(error))
     try:

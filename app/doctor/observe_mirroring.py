@@ -24,7 +24,7 @@ from app.containerd.mirrors import (
     search_path,
     unused_files,
 )
-from app.doctor.facts import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
+from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
 from app.settings import Settings
 
 
@@ -37,7 +37,7 @@ def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFa
     return MirroringFacts(
         containerd=containerd,
         config=observe_config(settings, containerd.version),
-        mirrors=observe_mirrors(settings, Release.parse(containerd.version) if containerd.version else None),
+        mirrors=observe_mirrors(settings, Release.parse(containerd.version)),
         mirror_url=url or mirror_url(settings),
     )
 
@@ -54,7 +54,7 @@ def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
     """The settings for mirrors, as a containerd of this version reads them."""
     path, folder = settings.containerd_config, mirror_folder(settings).path
     try:
-        config = read_config(path, Release.parse(version) if version else None)
+        config = read_config(path, Release.parse(version))
     except ConfigUnreadable as error:
         is_forbidden = isinstance(error.__cause__, PermissionError)
         return ConfigFacts(path, None, folder, str(error), is_missing=is_missing(path), is_forbidden=is_forbidden)
@@ -63,21 +63,23 @@ def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
         config,
         folder,
         is_linked=joined_path(config.config_path).resolve() == folder.resolve(),
-        is_newer=_changed(path, config) > _changed_at(settings.containerd_socket, default=float("inf")),
+        is_newer=_is_newer(path, config, settings.containerd_socket),
     )
 
 
-def _changed(path: Path, config: ContainerdConfig) -> float:
-    """When the configuration was last changed."""
+def _is_newer(path: Path, config: ContainerdConfig, socket: Path) -> bool:
+    """Whether the file or one of its drop-ins has changed since containerd started, which is when it made its socket."""
     drop_ins = config.drop_ins.glob("*.toml") if config.drop_ins else ()
-    return max(_changed_at(one) for one in (path, *drop_ins))
+    started_at = _modified_at(socket)
+    return started_at > 0 and any(_modified_at(file) > started_at for file in (path, *drop_ins))
 
 
-def _changed_at(path: Path, default: float = 0.0) -> float:
+def _modified_at(path: Path) -> float:
+    """In seconds since the epoch; 0 if the file is missing."""
     try:
         return path.stat().st_mtime
     except OSError:
-        return default
+        return 0.0
 
 
 def observe_mirrors(settings: Settings, running: Release | None = None) -> tuple[MirrorFileFacts, ...]:

@@ -6,11 +6,11 @@ The rules are those of overlaybd's `src/config.h`, `src/image_service.cpp` and `
 import json
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
 from app.containerd.mirrors import node_url
-from app.doctor.facts import OverlaybdFacts
-from app.doctor.finding import Finding, Verdict, failed, ok
+from app.doctor.finding import Finding, Verdict, failed, ok, warning
 from app.settings import Address
 
 USUAL_CONFIG = Path("/etc/overlaybd/overlaybd.json")
@@ -20,16 +20,22 @@ _ADDRESS = re.compile(r"(?:http://)?(?P<host>[^/:]+)(?::(?P<port>[0-9]{1,5}))?/b
 _LOOPBACK = ("127.0.0.1", "::1")
 
 
+@dataclass(frozen=True, slots=True)
+class OverlaybdFacts:
+    """overlaybd's configuration file, the node's `--http-addr`, and the names and addresses of this machine."""
+
+    file: Path
+    listener: Address
+    content: bytes = b""
+    own_hosts: tuple[str, ...] = ()
+    error: str | None = None
+
+
 def check_overlaybd(facts: OverlaybdFacts) -> Finding:
     """Whether overlaybd can read its configuration, and has this node as its proxy."""
     file = facts.file
     if facts.error is not None:
-        return Finding(
-            _SUBJECT,
-            Verdict.WARNING,
-            f"{file} cannot be read: {facts.error}",
-            "check --overlaybd-config, or run as root",
-        )
+        return warning(_SUBJECT, f"{file} cannot be read: {facts.error}", "check --overlaybd-config, or run as root")
     try:
         config = _parse(facts.content)
     except ValueError as error:

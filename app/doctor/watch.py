@@ -10,9 +10,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from app.concurrency.tasks import Tasks
-from app.doctor.facts import MirroringFacts
 from app.doctor.finding import Finding, Verdict
-from app.doctor.mirroring import examine_mirroring
+from app.doctor.mirroring import MirroringFacts, examine_mirroring
 from app.doctor.observe_mirroring import observe_mirroring
 from app.settings import Settings
 
@@ -23,6 +22,7 @@ CHECK_SECONDS = 30.0
 (`app/containerd/mirrors/watcher.py`)."""
 
 _Disk = Callable[[Callable[[], MirroringFacts]], Awaitable[MirroringFacts]]
+_Report = Callable[[frozenset[str]], None]
 
 
 class MirroringFaults:
@@ -64,9 +64,7 @@ class MirroringFaults:
 
 
 @asynccontextmanager
-async def watched_mirroring(
-    settings: Settings, disk: _Disk, report: Callable[[frozenset[str]], None]
-) -> AsyncIterator[MirroringFaults]:
+async def watched_mirroring(settings: Settings, disk: _Disk, report: _Report) -> AsyncIterator[MirroringFaults]:
     """Provide the current faults within this block.
 
     `disk` calls a function in a thread. `report` is called with the reasons after each check.
@@ -74,20 +72,14 @@ async def watched_mirroring(
     faults = MirroringFaults()
     async with Tasks() as tasks:
         if settings.hosts:
-            tasks.create_task(
-                _watch(faults, partial(disk, partial(observe_mirroring, settings)), report), name="checking containerd"
-            )
+            tasks.create_task(_watch(faults, settings, disk, report), name="checking containerd")
         yield faults
 
 
-async def _watch(
-    faults: MirroringFaults,
-    observe: Callable[[], Awaitable[MirroringFacts]],
-    report: Callable[[frozenset[str]], None],
-) -> None:
+async def _watch(faults: MirroringFaults, settings: Settings, disk: _Disk, report: _Report) -> None:
     while True:
         previous = faults.first
-        faults.check(examine_mirroring(await observe()))
+        faults.check(examine_mirroring(await disk(partial(observe_mirroring, settings))))
         report(frozenset(faults.by_reason))
         if faults.first != previous:
             if faults.first is not None:

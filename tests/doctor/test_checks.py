@@ -7,19 +7,17 @@ from pathlib import Path
 import pytest
 
 from app.containerd.config.config_toml import ContainerdConfig, plugin_section
-from app.doctor.checks import examine
-from app.doctor.facts import (
+from app.doctor.checks import (
     CertificateFacts,
     ClockFacts,
-    ConfigFacts,
-    ContainerdFacts,
     DiskFacts,
     EndpointFacts,
     Facts,
     ListenerFacts,
-    MirrorFileFacts,
     NodeFacts,
+    examine,
 )
+from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts
 
 NOW = dt.datetime(2026, 3, 1, 12, 0, tzinfo=dt.UTC)
 CERTS_D = Path("/etc/containerd/certs.d")

@@ -8,8 +8,7 @@ from click.testing import CliRunner
 
 from app.cli import main
 from app.doctor import Finding, Verdict, observe
-from app.doctor.facts import OverlaybdFacts
-from app.doctor.overlaybd import check_overlaybd
+from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
 from app.settings import Address
 
 LOOPBACK = "127.0.0.1:30000"

@@ -88,7 +88,8 @@ def show(*, settings: Settings) -> None:
     if not files:
         click.echo(f"{folder.path}: no mirror files")
     for file in files:
-        click.secho(f"{folder.path / file.folder / 'hosts.toml'}: {_state_text(file.installed)}", bold=True)
+        state = "peerd is the first host" if file.installed else "not changed by peerd"
+        click.secho(f"{folder.path / file.folder / 'hosts.toml'}: {state}", bold=True)
         click.echo(file.text if file.text.endswith("\n") else f"{file.text}\n")
 
 
@@ -107,10 +108,6 @@ def _check_configuration(settings: Settings, *, must_be_valid: bool = True) -> N
             if config.is_forbidden or must_be_valid:
                 raise PeerdError(fault)
             click.echo(fault, err=True)
-
-
-def _state_text(installed: bool) -> str:
-    return "peerd is the first host" if installed else "not changed by peerd"
 
 
 def _report(results: Iterable[tuple[HostsDir, Done]]) -> None:

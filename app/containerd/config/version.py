@@ -27,9 +27,9 @@ class Release(NamedTuple):
     patch: int = 0
 
     @classmethod
-    def parse(cls, version: str) -> "Release | None":
-        """Parse a version. Returns None for text without one, such as that of a build from source."""
-        match = re.search(r"(\d+)\.(\d+)(?:\.(\d+))?", version)
+    def parse(cls, version: str | None) -> "Release | None":
+        """Parse a version. Returns None if it is unknown or has no numbers, like that of a build from source."""
+        match = re.search(r"(\d+)\.(\d+)(?:\.(\d+))?", version or "")
         return cls(int(match[1]), int(match[2]), int(match[3] or 0)) if match else None
 
 
