@@ -1,7 +1,7 @@
 """Consent: a client gets from peerd what upstream would give it. docs/security.md states the rule.
 
 `gate` applies the rule to all content, in front of every source. `access` describes blobs, manifests and files to it,
-and `app.hub` models. `rule` has the decisions without I/O, `records` and `memory` what upstream has answered, and
+and `app.hub` models. `rule` has the decisions without I/O, `records` stores what upstream has answered, and
 `outages` decides how long to wait for an answer.
 """
 

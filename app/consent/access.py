@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TypeVar
 from urllib.parse import urlsplit
 
 from app.concurrency.single_flight import SingleFlight
@@ -32,7 +32,7 @@ from app.errors import (
 )
 from app.reading.library import Found, Library, Readable
 from app.reading.manifests import FoundManifest, Manifests, by_digest
-from app.upstream import ListPage, normal_registry, normal_repository
+from app.upstream import ListPage, UpstreamSource, normal_registry, normal_repository
 
 T = TypeVar("T")
 InRegistry = BlobInRegistry | ManifestInRegistry
@@ -54,25 +54,6 @@ class Staleness(Enum):
     """It has already failed to get the tag from the registry."""
 
 
-class Upstream(Protocol):
-    """What is needed of upstream. `alone`: with the client's credential only, never with this node's."""
-
-    async def stat(self, location: Location, *, alone: bool) -> Stat:
-        """Size and version of a blob or file."""
-
-    async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool) -> ManifestStat:
-        """Digest, media type and size of a manifest."""
-
-    async def list_page(self, location: ListInRegistry, *, alone: bool) -> ListPage:
-        """A page of referrers or tags."""
-
-    async def node_secret(self, location: InRegistry) -> str | None:
-        """Identifies this node's credentials for a location, if it has any."""
-
-    def is_trusted(self, registry: str) -> bool:
-        """Whether the operator has named a registry. Any client may have set up another one."""
-
-
 class Access:
     """`Library` and `Manifests` behind a gate. `registry_hosts` as in `digest_in_url`."""
 
@@ -82,7 +63,7 @@ class Access:
         outages: Outages,
         library: Library,
         manifests: Manifests,
-        upstream: Upstream,
+        upstream: UpstreamSource,
         *,
         registry_hosts: Collection[str],
     ) -> None:

@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 from functools import partial, reduce
 from typing import Generic, Literal, Protocol, TypeVar
 
+from cachetools import FIFOCache
+
 from app.concurrency.single_flight import SingleFlight
-from app.consent.memory import ConsentMemory, Granted
 from app.consent.outages import SILENT_IMAGE_SECONDS, SILENT_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.records import Records
 from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Standing, Verdict, without_upstream
@@ -34,6 +35,7 @@ from app.errors import (
     UpstreamUnavailable,
     anew,
 )
+from app.observability.metrics import Metrics
 from app.reading.fingerprints import Fingerprints
 from app.upstream import challenges
 
@@ -50,6 +52,8 @@ STRICT_REFUSED_SECONDS, STRICT_PUBLIC_SECONDS = 30.0, 3600.0
 
 ANONYMOUS_SECONDS = 2.0
 """How long to wait for an anonymous request if a credential can be tried next. It may be waiting after a 429."""
+
+CONSENTS_MAX = 16_384
 
 StaleKind = Literal["tag", "file", "model"]
 
@@ -122,14 +126,33 @@ class Witnesses(Protocol):
         """The report of one node that has the content, or of several if `thorough`."""
 
 
-class Tally(Protocol):
-    """Counts decisions."""
+@dataclass(frozen=True, slots=True)
+class Granted:
+    """Upstream consents to the content with this key, and reported this size in bytes."""
 
-    def consent(self, answer: str, source: str) -> None:
-        """Upstream's answer was `given`, `refused` or `unknown`, and came from `memory`, a `peer` or `upstream`."""
+    key: ContentKey | None
+    size: int | None
 
-    def served_stale(self, kind: StaleKind) -> None:
-        """A client got an old version, because upstream did not answer."""
+
+Decision = Granted | PeerdError
+"""Consent, or the error with which upstream refused."""
+
+
+class ConsentMemory:
+    """Upstream's last answer to each request and credential, by their hash. Beyond `limit`, the oldest are forgotten."""
+
+    def __init__(self, clock: Callable[[], float], limit: int = CONSENTS_MAX) -> None:
+        self._clock = clock
+        self._decisions: FIFOCache[bytes, tuple[float, Decision]] = FIFOCache(limit)
+
+    def get(self, seal: bytes, seconds: float = float("inf")) -> Decision | None:
+        """Upstream's last answer, if it was requested less than `seconds` ago."""
+        requested_at, decision = self._decisions.get(seal, (0.0, None))
+        return decision if self._clock() - requested_at < seconds else None
+
+    def put(self, seal: bytes, decision: Decision, *, requested_at: float) -> None:
+        """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
+        self._decisions[seal] = requested_at, decision
 
 
 class Gate:
@@ -144,7 +167,7 @@ class Gate:
         witnesses: Witnesses | None,
         delegate: Delegate,
         fingerprints: Fingerprints,
-        tally: Tally,
+        tally: Metrics,
         ttl_seconds: float,
         clock: Callable[[], float],
     ) -> None:
@@ -156,7 +179,7 @@ class Gate:
         self._witnesses = witnesses
         self._delegate = delegate
         self._fingerprints = fingerprints
-        self._tally = tally
+        self._metrics = tally
         self._clock = clock
         self._memory = ConsentMemory(clock)
         self._hash = KeyedHash()
@@ -228,7 +251,7 @@ class Gate:
 
     def served_stale(self, kind: StaleKind, what: object, age_seconds: float, reason: PeerdError) -> None:
         """Count and log an old version."""
-        self._tally.served_stale(kind)
+        self._metrics.served_stale(kind)
         log.warning("serving the last known version of %s, from %.0f s ago: %s", what, age_seconds, reason)
 
     # Upstream's answers
@@ -247,7 +270,7 @@ class Gate:
             if (version := self._remembered(subject, identity)) is not None:
                 with suppress(WrongSize):
                     opened = await version.open(version.size)
-                    self._tally.consent("given", "memory")
+                    self._metrics.consent("given", "memory")
                     return opened
         return None
 
@@ -306,7 +329,7 @@ class Gate:
 
         if (size := await self._asking_nodes.ask((self._seal(subject, ANONYMOUS), delegate), ask)) is None:
             return None
-        self._tally.consent("given", "peer")
+        self._metrics.consent("given", "peer")
         return replace(fixed, size=size)
 
     def _recent_refusal(self, subject: Subject[T], identity: Identity) -> PeerdError | None:
@@ -321,14 +344,14 @@ class Gate:
     async def _ask_upstream(self, subject: Subject[T], identity: Identity) -> Version[T]:
         """Get upstream's consent for an identity, and remember its answer. Raises its errors."""
         if (refusal := self._recent_refusal(subject, identity)) is not None:
-            self._tally.consent("refused", "memory")
+            self._metrics.consent("refused", "memory")
             raise anew(refusal)
         # The time before the request: upstream may revoke the credential while it answers.
         seal, began = self._seal(subject, identity), self._clock()
         try:
             version = await subject.ask(identity)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
-            self._tally.consent("refused", "upstream")
+            self._metrics.consent("refused", "upstream")
             await self._withdraw(subject, identity, error)
             self._memory.put(seal, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
@@ -337,12 +360,12 @@ class Gate:
         except Inconclusive:
             raise
         except PeerdError as error:
-            self._tally.consent("unknown", "upstream")
+            self._metrics.consent("unknown", "upstream")
             if isinstance(error, SourceLied):  # Such as a page that asks for a login.
                 await self._withdraw(subject, identity, error)
             raise
         answered_at = self._clock() - version.age_seconds
-        self._tally.consent("given", "upstream" if answered_at >= began else "memory")
+        self._metrics.consent("given", "upstream" if answered_at >= began else "memory")
         self._memory.put(seal, Granted(version.key, version.size), requested_at=min(began, answered_at))
         return version
 

@@ -6,11 +6,12 @@ is known to the next client.
 """
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
+
+from cachetools import TTLCache
 
 from app.concurrency.single_flight import look_at
 from app.concurrency.tasks import Tasks
@@ -90,10 +91,13 @@ class Outages:
     ) -> None:
         self._is_down = is_down
         self._tasks = tasks
-        self._down_hosts: _Recent[bool] = _Recent(KNOWN_SECONDS, clock)
         self._clock = clock
-        self._hung: _Recent[bool] = _Recent(KNOWN_SECONDS, clock)
-        self._served: _Recent[tuple[Substitute[Any], PeerdError]] = _Recent(min(REUSE_SECONDS, ttl_seconds), clock)
+        self._down_hosts: TTLCache[str, bool] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
+        # Requests that recently timed out, and whether that was an outage.
+        self._hung: TTLCache[Hashable, bool] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
+        self._served: TTLCache[Hashable, tuple[Substitute[Any], PeerdError]] = TTLCache(
+            REMEMBERED_MAX, min(REUSE_SECONDS, ttl_seconds), clock
+        )
         self._without_client = 0
 
     async def answer(
@@ -127,7 +131,7 @@ class Outages:
             finally:
                 self._continue(asking)
             if substitute.is_reusable:
-                self._served.put(request, (substitute, reason))
+                self._served[request] = (substitute, reason)
         return await substitute.serve(reason)
 
     async def _ask(self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]]) -> T:
@@ -136,11 +140,11 @@ class Outages:
             value = await ask()
         except NoAnswer as failure:
             if self._clock() - began >= SILENT_SECONDS:
-                self._hung.put(request, failure.is_outage)
+                self._hung[request] = failure.is_outage
             raise
         except asyncio.CancelledError:
             if self._clock() - began >= BACKGROUND_SECONDS:
-                self._hung.put(request, value=False)
+                self._hung[request] = False
             raise
         except PeerdError:
             self._answered(request, location)
@@ -149,9 +153,9 @@ class Outages:
         return value
 
     def _answered(self, request: Hashable, location: Requested) -> None:
-        self._down_hosts.discard(location.host)
-        self._hung.discard(request)
-        self._served.discard(request)
+        self._down_hosts.pop(location.host, None)
+        self._hung.pop(request, None)
+        self._served.pop(request, None)
 
     async def _give_up(
         self,
@@ -178,9 +182,9 @@ class Outages:
     async def _probe(self, location: Requested) -> bool:
         seconds = KNOWN_PROBE_SECONDS if self._down_hosts.get(location.host) else PROBE_SECONDS
         if is_down := await self._is_down(location, seconds):
-            self._down_hosts.put(location.host, is_down)
+            self._down_hosts[location.host] = is_down
         else:
-            self._down_hosts.discard(location.host)
+            self._down_hosts.pop(location.host, None)
         return is_down
 
     def _continue(self, asking: asyncio.Task[T]) -> None:
@@ -198,29 +202,3 @@ class Outages:
             return
         self._without_client += 1
         self._tasks.create_task(wait(), name=asking.get_name()).add_done_callback(partial(ended, asking))
-
-
-class _Recent(Generic[T]):
-    """Values that expire after `seconds`."""
-
-    def __init__(self, seconds: float, clock: Callable[[], float]) -> None:
-        self._seconds = seconds
-        self._clock = clock
-        self._values: OrderedDict[Hashable, tuple[float, T]] = OrderedDict()
-
-    def get(self, key: Hashable) -> T | None:
-        self._expire()
-        return self._values[key][1] if key in self._values else None
-
-    def put(self, key: Hashable, value: T) -> None:
-        self.discard(key)
-        self._values[key] = self._clock() + self._seconds, value
-        self._expire()
-
-    def discard(self, key: Hashable) -> None:
-        self._values.pop(key, None)
-
-    def _expire(self) -> None:
-        values, now = self._values, self._clock()
-        while values and (len(values) > REMEMBERED_MAX or next(iter(values.values()))[0] <= now):
-            values.popitem(last=False)

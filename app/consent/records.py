@@ -2,8 +2,9 @@
 
 import hashlib
 import logging
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
+
+from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.table import Table
@@ -35,17 +36,16 @@ class Records:
         self._repositories = repositories
         self._table = Table(cache.layout.consents(), cache.layout.consent)
         self._limit = self._next_trim = limit
-        self._latest: OrderedDict[str, Record] = OrderedDict()
+        self._latest: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
 
     def get(self, subject: ContentKey | Name) -> Record:
         """The record of content or of a scope; an empty one if there is none."""
         identity = _identity(subject)
         if (record := self._latest.get(identity)) is not None:
-            self._latest.move_to_end(identity)
             return record
         try:
             text = self._table.read(identity)
-            return Record() if text is None else self._hold(identity, Record.model_validate_json(text))
+            return Record() if text is None else self._latest.setdefault(identity, Record.model_validate_json(text))
         except (OSError, ValueError):
             return Record(is_private=True)
 
@@ -54,8 +54,9 @@ class Records:
         if record == self.get(subject):
             return
         identity = _identity(subject)
+        self._latest[identity] = record
         try:
-            self._table.write(identity, self._hold(identity, record).model_dump_json(exclude_defaults=True))
+            self._table.write(identity, record.model_dump_json(exclude_defaults=True))
         except OSError as error:
             log.warning("could not save upstream's consent: %s", error)
         if len(self._table) > self._next_trim:
@@ -80,13 +81,6 @@ class Records:
         # What a model hub has said is stored by its digest too, but it is nothing that the host serves.
         is_content = not (entry.meta.media_type or "").startswith(_OWN_DOCUMENTS)
         return is_content and normal_registry(entry.meta.source) == normal_registry(host)
-
-    def _hold(self, identity: str, record: Record) -> Record:
-        self._latest[identity] = record
-        self._latest.move_to_end(identity)
-        if len(self._latest) > IN_MEMORY_MAX:
-            self._latest.popitem(last=False)
-        return record
 
     def _of_held_content(self) -> set[str]:
         repositories = self._repositories()

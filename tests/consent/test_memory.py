@@ -1,6 +1,6 @@
 """How long answers of upstream are remembered, and how requests with credentials are identified."""
 
-from app.consent.memory import ConsentMemory, Granted
+from app.consent.gate import ConsentMemory, Granted
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
 from app.upstream.auth.request_hash import Seal
@@ -23,7 +23,7 @@ def test_oldest_answers_are_forgotten() -> None:
     memory = ConsentMemory(lambda: 0.0, limit=100)
     for number in range(110):
         memory.put(b"%d" % number, YES, requested_at=0.0)
-    assert (len(memory), memory.get(b"9"), memory.get(b"10")) == (100, None, YES)
+    assert [number for number in range(110) if memory.get(b"%d" % number)] == [*range(10, 110)]
 
 
 SEAL = Seal()
