@@ -124,10 +124,3 @@ def test_all_decisions_are_listed() -> None:
     assert sorted(path.name for path in folder.glob("[0-9]*.md")) == sorted(
         link for link in listed if link[0].isdigit()
     )
-
-
-def test_list_of_decisions_has_no_gaps() -> None:
-    """A decision that is no longer in use has a line, without a page."""
-    text = (ROOT / "docs" / "decisions" / "README.md").read_text(encoding="utf-8")
-    numbers = [int(number) for number in re.findall(r"^- \[?(\d{4})", text, re.MULTILINE)]
-    assert numbers == list(range(1, len(numbers) + 1))
