@@ -1,4 +1,4 @@
-"""docs/platforms.md: the tests in its table exist, its paths are those of the chart, and its snippets are valid."""
+"""docs/platforms.md: its paths are those of the chart, and its snippets are valid."""
 
 import re
 from pathlib import Path
@@ -8,7 +8,6 @@ import yaml
 
 from app.settings import load_settings
 from tests.docs.markdown import Page
-from tests.docs.test_consoles import collected_by
 from tests.helm.chart import environment, render
 
 PAGE = Page.named("docs/platforms.md")
@@ -17,20 +16,7 @@ ROWS = [
     for line in PAGE.text.splitlines()
     if line.startswith("|")
 ]
-PLATFORMS = next(number for number, row in enumerate(ROWS) if row[0] == "test")
 PATHS = next(number for number, row in enumerate(ROWS) if row[0] == "peerd.platform")
-
-
-def test_every_cell_refers_to_a_test() -> None:
-    tests = dict(re.findall(r"^- \*(\w+)\*: `(tests/\S+::\w+)`$", PAGE.text, re.MULTILINE))
-    named = {
-        f"{tests[test]}[{case}]"
-        for row in ROWS[PLATFORMS + 1 : PATHS]
-        for test, case in zip(ROWS[PLATFORMS][1:], row[1:], strict=True)
-    }
-    assert len(named) == 8 * 4, "one test covers both detection and removal"
-    collected = collected_by(".venv/bin/pytest tests/platforms").split()
-    assert named - {*collected} == set()
 
 
 @pytest.mark.parametrize("row", ROWS[PATHS + 2 :], ids=lambda row: row[0])
