@@ -71,7 +71,7 @@ def test_invalid_values(value: str, message: str) -> None:
 
 @pytest.mark.parametrize("enabled", [True, False])
 def test_chart_as_dependency(enabled: bool, tmp_path: Path) -> None:
-    dependency = {"name": "peerd", "version": "0.1.0", "condition": "peerd.enabled"}
+    dependency = {"name": "peerd", "version": "0.2.0", "condition": "peerd.enabled"}
     chart = {"apiVersion": "v2", "name": "platform", "version": "1.0.0", "dependencies": [dependency]}
     (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(chart))
     shutil.copytree(CHART, tmp_path / "charts" / "peerd")
