@@ -17,7 +17,7 @@ CONSTANTS = {
     "size of a request's head, or of its trailers": "app.server.limits:HEAD_BYTES_MAX",
     "size of a request's body": "app.routes.request_body:REQUEST_BYTES_MAX",
     "length of a URL behind `/blobs/`": "app.upstream.policy.url:URL_LENGTH_MAX",
-    "characters in a repository's name": "app.routes.reference:_NAME_LENGTH_MAX",
+    "characters in a repository's name": "app.content.reference:_REPOSITORY_LENGTH_MAX",
     "ranges in one request": "app.routes.responses.http_range:RANGES_MAX",
     "connections to each of `--http-addr`, `--hub-addr` and `--metrics-addr`": "app.server.limits:CONNECTIONS_MAX",
     "memory that each connection may use for requests": "app.server.limits:OWN_BYTES",
