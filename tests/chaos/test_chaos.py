@@ -29,8 +29,6 @@ from tests.support.made import content, write
 from tests.support.nodes import wait_until_agreed
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.xdist_group("chaos")]
-
 SEED = int(os.environ.get("PEERD_CHAOS_SEED") or random.SystemRandom().getrandbits(32))
 PULLS = int(os.environ.get("PEERD_CHAOS_PULLS") or 24)
 """100 with `make soak`."""

@@ -21,8 +21,6 @@ from tests.support.nodes import Node, running_nodes
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
-pytestmark = [pytest.mark.xdist_group("drain")]
-
 ROUNDS = int(os.environ.get("PEERD_DRAIN_ROUNDS") or 6)
 """How often the node is stopped; `make soak` uses 200. Each round takes about 5 s on two busy cores."""
 

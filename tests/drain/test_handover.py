@@ -22,8 +22,6 @@ from tests.support.program import Program
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
-pytestmark = [pytest.mark.xdist_group("drain")]
-
 SECONDS = float(os.environ.get("PEERD_HANDOVER_SECONDS") or 4)
 """How long clients read; `make soak` uses 60."""
 

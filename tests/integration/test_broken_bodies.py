@@ -11,8 +11,6 @@ from tests.support.origin import Origin, file, then_close
 from tests.support.wire import End
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 MIB = 1 << 20
 SIZE = 4 * MIB + 1234
 BREAK = 2 * MIB + 500

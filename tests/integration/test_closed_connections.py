@@ -12,8 +12,6 @@ from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 from tests.support.wire import End
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 SIZE = 24 << 20
 """More than the buffers of the sockets hold."""
 READ = 1 << 20

@@ -29,8 +29,6 @@ MANIFEST = json.dumps({"schemaVersion": 2, "mediaType": TYPE, "layers": []}).enc
 DIGEST = str(Digest.of(MANIFEST, "sha256"))
 REGISTRY, REPOSITORY = "reg.test", "team/app"
 
-pytestmark = [pytest.mark.xdist_group("tags of a crowd")]
-
 
 async def manifest(asked: Asked, wire: Wire) -> None:
     await asyncio.sleep(0.5)  # All nodes must send their request before the first response.

@@ -13,8 +13,6 @@ from tests.support.origin import Origin, always, file
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.conversation import Asked, Wire, response
 
-pytestmark = [pytest.mark.xdist_group("credentials")]
-
 NewFolder = Callable[[], Path]
 
 

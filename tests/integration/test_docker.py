@@ -18,8 +18,6 @@ from tests.containerd.oci import OciImage, build_image
 from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
 
-pytestmark = [pytest.mark.xdist_group("docker")]
-
 LAYER_BYTES = 1 << 20
 
 

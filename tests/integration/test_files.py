@@ -21,8 +21,6 @@ from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, part, response
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 MIB = 1 << 20
 
 

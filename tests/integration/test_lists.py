@@ -17,8 +17,6 @@ from tests.support.ports import free_port
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry
 from tests.upstream.conversation import Asked, Wire, response
 
-pytestmark = [pytest.mark.xdist_group("lists")]
-
 INDEX = "application/vnd.oci.image.index.v1+json"
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 SIGNATURE, SBOM = "application/vnd.test.signature+json", "application/spdx+json"

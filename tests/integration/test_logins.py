@@ -12,8 +12,6 @@ from tests.support.origin import Origin, always, file
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, response
 
-pytestmark = [pytest.mark.xdist_group("credentials")]
-
 CONTAINERD = {"User-Agent": "containerd/v2.2.7"}
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 LAYER = "application/vnd.oci.image.layer.v1.tar"

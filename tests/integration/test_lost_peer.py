@@ -13,8 +13,6 @@ from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 from tests.support.wire import End
 
-pytestmark = [pytest.mark.xdist_group("lost peer")]
-
 MIB = 1 << 20
 SIZE = 256 * MIB
 """Large enough that the transfer between the nodes is still in progress when the sender fails."""

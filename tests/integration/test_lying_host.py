@@ -13,8 +13,6 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin, file
 from tests.support.wire import End, Reply
 
-pytestmark = [pytest.mark.xdist_group("lying host")]
-
 SIZE = (7 << 19) + 123
 """Three and a half chunks, in bytes."""
 

@@ -17,8 +17,6 @@ from tests.support.ports import free_port
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 MANIFEST = b'{"schemaVersion": 2, "config": {}}'
 MANIFEST_DIGEST = made.digest_of(MANIFEST)
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"

@@ -15,8 +15,6 @@ from tests.support import made
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 
-pytestmark = [pytest.mark.xdist_group("mutual tls")]
-
 SIZE = 5_000_000
 
 

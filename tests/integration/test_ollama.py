@@ -19,8 +19,6 @@ from tests.support.ports import free_port, listens
 from tests.support.program import Program
 from tests.upstream.conversation import Asked, Wire, part, response
 
-pytestmark = [pytest.mark.xdist_group("ollama")]
-
 GGUF = "application/vnd.ollama.image.model"
 TENSOR = "application/vnd.ollama.image.tensor"
 """Ollama has a second downloader for models with such layers."""

@@ -10,8 +10,6 @@ from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 from tests.support.wire import Reply, byteranges
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 SIZE = 5_000_000
 DATA = made.content("ranges", SIZE)
 DIGEST = made.digest_of(DATA)

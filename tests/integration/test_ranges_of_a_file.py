@@ -15,8 +15,6 @@ from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node
 from tests.support.wire import Reply, Wire, byteranges
 
-pytestmark = [pytest.mark.xdist_group("ranges of a file")]
-
 SIZE = 256 << 20
 REQUESTS = 1_000
 CLIENTS = 8

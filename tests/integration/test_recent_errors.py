@@ -13,8 +13,6 @@ from tests.support.ports import free_port
 from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import response
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 ABSENT = f"sha256:{'0' * 64}"
 
 

@@ -27,7 +27,6 @@ PATIENCE_SECONDS = 60
 
 DATA = made.content("disk", SIZE)
 
-pytestmark = [pytest.mark.xdist_group("slow members")]
 
 AskForChunk = Callable[[], socket.socket]
 

@@ -14,8 +14,6 @@ from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin
 from tests.upstream.conversation import Asked, Wire, part
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 KIB = 1 << 10
 PIECE = 512 * KIB
 """How many bytes a node reads at once if the connection is fast."""

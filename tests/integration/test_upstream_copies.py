@@ -17,8 +17,6 @@ SIZE = 24 << 20
 PROBES = 0.01
 """The share of bytes in upstream's log that are not part of chunks. Nodes find the size of a file by requesting its first bytes."""
 
-pytestmark = [pytest.mark.xdist_group("upstream copies")]
-
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, registry: Registry) -> list[Node]:

@@ -21,8 +21,6 @@ AWAITED, AT_FIRST, BEHIND, AT_MOST = 1, 2, 7, 8
 """Numbers of chunks. The one that the client waits for is requested immediately, and may be one of the prefetched chunks."""
 PATIENCE_SECONDS = 30
 
-pytestmark = [pytest.mark.xdist_group("conversations")]
-
 
 @pytest.fixture
 def node(cluster: Cluster) -> Node:

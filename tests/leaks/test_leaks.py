@@ -22,8 +22,6 @@ from tests.support.origin import Origin
 from tests.support.registry import running_registry
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.xdist_group("leaks")]
-
 SECONDS = float(os.environ.get("PEERD_LEAKS_SECONDS") or 30)
 """Time after the warm-up; 300 with `make soak`."""
 

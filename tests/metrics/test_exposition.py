@@ -17,8 +17,6 @@ from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.trap import FORBIDDEN_HOST, trap
 
-pytestmark = [pytest.mark.xdist_group("exposition")]
-
 SIZE = 3_000_000
 SOURCES = {"cache", "containerd", "peer", "upstream"}
 BOTH_WAYS = {"sent", "received"}

@@ -18,8 +18,6 @@ from tests.support.machine import Machine, machine
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
 
-pytestmark = [pytest.mark.xdist_group("platforms")]
-
 MIB = 1 << 20
 START_SECONDS_MAX = 30.0
 DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "rke2", "talos"}

@@ -22,8 +22,6 @@ from tests.security.certificates import (
     running_cluster,
 )
 
-pytestmark = [pytest.mark.xdist_group("unknown-clients")]
-
 ATTEMPTS = 12
 
 
