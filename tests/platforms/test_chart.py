@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.containerd.mirrors import install as mirrors
+from app.containerd.mirrors import install
 from tests.containerd.test_hosts_dir import Tree, snapshot
 from tests.helm.chart import Document, containers, environment, only, peerd_of, render, serve_of
 from tests.platforms.test_platforms import FOLDER, PLATFORMS, Platform
@@ -49,7 +49,7 @@ def configuration_files() -> dict[str, Tree]:
 
 @pytest.mark.parametrize("platform", PLATFORMS, ids=lambda platform: platform.files)
 def test_chart_installs_and_restores_mirrors(platform: Platform, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mirrors, "release_at", lambda _: platform.containerd)
+    monkeypatch.setattr(install, "release_at", lambda _: platform.containerd)
     documents = rendered(*HELM.get(platform.files, ()))
     serve = serve_of(documents)
     restore = containers(only(documents, "DaemonSet", "peerd-restore")["spec"]["template"]["spec"])[0]
@@ -82,7 +82,7 @@ def test_chart_installs_and_restores_mirrors(platform: Platform, monkeypatch: py
 
 def test_chart_installs_mirrors_behind_symlink(monkeypatch: pytest.MonkeyPatch) -> None:
     platform = next(one for one in PLATFORMS if one.files == "aks")
-    monkeypatch.setattr(mirrors, "release_at", lambda _: platform.containerd)
+    monkeypatch.setattr(install, "release_at", lambda _: platform.containerd)
     config = (FOLDER / "aks/etc/containerd/config.toml").read_text()
     with machine({"/etc/containerd/config.toml": config, "/etc/docker/certs.d/.mounted": ""}) as node:
         node.run(partial(Path("/etc/containerd/certs.d").symlink_to, "/etc/docker/certs.d"))

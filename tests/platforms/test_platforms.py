@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from app.cli import main
 from app.containerd.config.version import Release
-from app.containerd.mirrors import install as mirrors
+from app.containerd.mirrors import install
 from app.containerd.mirrors.watcher import MirrorKeeper
 from app.doctor import Finding, Verdict, observe_mirroring
 from app.doctor.mirroring import examine_mirroring
@@ -68,7 +68,7 @@ def name_of(platform: Platform) -> str:
 def platform(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Platform:
     """Each platform, with its release of containerd."""
     platform: Platform = request.param
-    monkeypatch.setattr(mirrors, "release_at", lambda _: platform.containerd)
+    monkeypatch.setattr(install, "release_at", lambda _: platform.containerd)
     monkeypatch.setattr(observe_mirroring, "version_at", lambda _: ".".join(map(str, platform.containerd)))
     return platform
 
@@ -157,10 +157,10 @@ def test_mirrors_in_old_folder_are_removed(platform: Platform, node: Machine) ->
     old_folder = Path("/etc/containerd/certs.d")
     other_node = MirrorKeeper(load_settings({"hosts": "docker.io", "hosts_dir": str(old_folder)}, {}))
     node.run(other_node.start)
-    node.run(lambda: mirrors.keep_mirrors(load_settings({"hosts": "docker.io"}, {})))
+    node.run(lambda: install.keep_mirrors(load_settings({"hosts": "docker.io"}, {})))
     assert node.run((old_folder / "docker.io").exists), "another running node keeps them"
     node.run(other_node.close)
-    node.run(lambda: mirrors.keep_mirrors(load_settings({"hosts": "docker.io"}, {})))
+    node.run(lambda: install.keep_mirrors(load_settings({"hosts": "docker.io"}, {})))
     assert not node.run(old_folder.exists)
     assert "127.0.0.1:5000" in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
 
@@ -168,7 +168,7 @@ def test_mirrors_in_old_folder_are_removed(platform: Platform, node: Machine) ->
 @pytest.mark.parametrize("platform", [one for one in PLATFORMS if one.files == "gke"], indirect=True)
 def test_mirrors_behind_symlink_are_kept(platform: Platform, node: Machine) -> None:
     node.run(lambda: Path("/etc/containerd/certs.d").symlink_to("hosts.d"))
-    node.run(lambda: mirrors.keep_mirrors(load_settings({"hosts": "docker.io"}, {})))
+    node.run(lambda: install.keep_mirrors(load_settings({"hosts": "docker.io"}, {})))
     assert "127.0.0.1:5000" in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
 
 
@@ -177,7 +177,7 @@ def test_certificates_are_kept_with_invalid_configuration(node: Machine) -> None
     folders = [Path("/etc/containerd/certs.d"), Path("/etc/docker/certs.d")]
 
     def start() -> Tree:
-        mirrors.keep_mirrors(load_settings({"hosts": "ghcr.io"}, {}))
+        install.keep_mirrors(load_settings({"hosts": "ghcr.io"}, {}))
         return snapshot(folders[0])
 
     def add_certificate() -> None:
