@@ -40,10 +40,10 @@ demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
 	$(PYTEST) -m "not system" $(CHECK)
 
-test:  ## Run everything that CI runs: lint, the check of generated code and all tests
+test:  ## Run everything that CI runs: lint, the check of generated code and all tests that this machine can run
 	scripts/test_requirements.sh
 	scripts/go_programs.sh containerd crane oras
-	scripts/conda_programs.sh ollama llama.cpp
+	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd
 	$(MAKE) lint check-generated
 	$(PYTEST) $(TESTS)
 

@@ -1,15 +1,18 @@
 #!/bin/sh
 # conda_programs.sh ollama llama.cpp …: installs programs for the tests from conda-forge, and prints their folders. They are installed once and
-# cached. If that is impossible, the script prints the reason and no folder, and still succeeds.
+# cached. If that is impossible, the script prints no folder, ends its messages with a line that says what to do,
+# and still succeeds.
 set -eu
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/peerd-tests
 
-# NAME=VERSION=BUILD. The builds for GPUs have gigabytes.
+# NAME=VERSION[=BUILD]. The builds for GPUs have gigabytes.
 package() {
     case $1 in
         ollama) echo "ollama=0.24.0=cpu*" ;;
         llama.cpp) echo "llama.cpp=9222=cpu*" ;;
+        kubernetes-server) echo "kubernetes-server=1.34.3" ;;
+        etcd) echo "etcd=3.4.16" ;;
         *)
             echo "$0: unknown program $1" >&2
             return 1
@@ -18,10 +21,6 @@ package() {
 }
 
 install() {
-    command -v micromamba >/dev/null || {
-        echo "micromamba is not installed" >&2
-        return 1
-    }
     mkdir -p "$cache" || return 1
     # Other test processes wait here. An environment cannot be renamed, so a file marks it as complete.
     exec 9>"$1.lock"
@@ -36,9 +35,11 @@ install() {
 for name in "$@"; do
     wanted=$(package "$name")
     folder=$cache/$name-$(echo "$wanted" | cut -d = -f 2)
-    if [ -f "$folder/.complete" ] || install "$folder" "$wanted"; then
+    if [ ! -f "$folder/.complete" ] && ! command -v micromamba >/dev/null; then
+        echo "Ollama, llama.cpp, kube-apiserver and etcd come from conda-forge: install micromamba" >&2
+    elif [ -f "$folder/.complete" ] || install "$folder" "$wanted"; then
         echo "$folder/bin"
     else
-        echo "Tests that need $name are skipped" >&2
+        echo "$name cannot be installed, which needs a network: see scripts/conda_programs.sh $name" >&2
     fi
 done

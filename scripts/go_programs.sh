@@ -1,7 +1,7 @@
 #!/bin/sh
 # go_programs.sh containerd|crane|oras …: builds programs for the tests that Debian 12 does not package, or only in an old version, and
-# prints their folders. They are built once and cached. If that is impossible, the script prints the reason and no folder; with
-# PEERD_GO_PROGRAMS=required it fails.
+# prints their folders. They are built once and cached. If that is impossible, the script prints no folder, ends its
+# messages with a line that says what to do, and still succeeds.
 set -eu
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/peerd-tests
@@ -23,11 +23,7 @@ packages() {
 }
 
 install() {
-    command -v go >/dev/null || {
-        echo "Go is not installed" >&2
-        return 1
-    }
-    mkdir -p "$cache"
+    mkdir -p "$cache" || return 1
     # Other test processes wait here. The folder gets its name only after a complete build.
     exec 9>"$1.lock"
     flock 9
@@ -41,10 +37,11 @@ install() {
 for name in "$@"; do
     wanted=$(packages "$name")
     folder=$cache/$name-${wanted##*@}
-    if [ -d "$folder" ] || install "$folder" "$wanted"; then
+    if [ ! -d "$folder" ] && ! command -v go >/dev/null; then
+        echo "A current containerd, crane and oras are built with Go: install Go" >&2
+    elif [ -d "$folder" ] || install "$folder" "$wanted"; then
         echo "$folder"
     else
-        echo "Tests that need $name are skipped" >&2
-        [ "${PEERD_GO_PROGRAMS:-}" != required ]
+        echo "$name cannot be built, which needs a current Go and a network: see scripts/go_programs.sh $name" >&2
     fi
 done

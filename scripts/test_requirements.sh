@@ -1,9 +1,16 @@
 #!/bin/sh
-# Installs the Debian 12 packages that the tests need: real registries, blob stores, gossip agents and browsers. Without root, it lists
-# the missing ones and exits with 1. Arguments are more packages, for tests that `make test` skips.
+# Installs the Debian 12 packages that the tests need: real registries, blob stores, gossip agents and browsers.
+# Arguments are more packages. If it cannot install them, it says so and still succeeds: each test checks for its own
+# programs (tests/support/needs.py).
 set -eu
 
-packages="$* busybox-static chromium containerd docker-compose docker-registry docker.io iproute2 mmdebstrap nginx-light openssl podman prometheus runc serf skopeo xfsprogs"
+packages="$* busybox-static chromium containerd docker-compose docker-registry docker.io iproute2 mmdebstrap nginx-light
+    openssl podman prometheus runc serf skopeo xfsprogs"
+
+if ! command -v dpkg-query >/dev/null; then
+    echo "This system has no dpkg, so the tests use the programs that are installed." >&2
+    exit 0
+fi
 
 missing=""
 for package in $packages; do
@@ -14,13 +21,14 @@ for package in $packages; do
 done
 [ -z "$missing" ] && exit 0
 
-if [ "$(id -u)" -ne 0 ]; then
-    echo "The tests need these Debian packages:$missing" >&2
-    echo "Install them as root: apt-get install --no-install-recommends$missing" >&2
-    exit 1
+install() {
+    export DEBIAN_FRONTEND=noninteractive
+    apt-get update --quiet --quiet || return 1
+    # RUNLEVEL prevents their services from starting. The tests start them as needed.
+    # shellcheck disable=SC2086 # a list of words
+    RUNLEVEL=1 apt-get install --quiet --quiet --yes --no-install-recommends $missing
+}
+
+if [ "$(id -u)" -ne 0 ] || ! install; then
+    echo "Some tests need packages that are missing. As root: apt-get install --no-install-recommends$missing" >&2
 fi
-export DEBIAN_FRONTEND=noninteractive
-apt-get update --quiet --quiet
-# RUNLEVEL prevents their services from starting. The tests start them as needed.
-# shellcheck disable=SC2086 # a list of words
-RUNLEVEL=1 apt-get install --quiet --quiet --yes --no-install-recommends $missing

@@ -1,4 +1,4 @@
-"""Real servers for tests that go from end to end; the machinery is in tests/support."""
+"""Fixtures with real servers, and the hooks of the whole suite. The code that runs the servers is in tests/support."""
 
 import tempfile
 from collections import Counter
@@ -9,20 +9,21 @@ from pathlib import Path
 import pytest
 
 from tests.support.blob_store import BlobStore, running_blob_store
+from tests.support.needs import print_skipped
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.program import RUNNING
 from tests.support.registry import Registry, running_registry
-from tests.support.tables import figures, pytest_terminal_summary
+from tests.support.tables import figures, print_tables
 
-__all__ = ["figures", "pytest_terminal_summary"]
+__all__ = ["figures"]
 
 Cluster = Callable[..., list[Node]]
 
 
 @pytest.fixture(scope="module")
 def new_folder() -> Iterator[Callable[[], Path]]:
-    """Makes folders for what is too large to be kept after the module, as pytest's own are."""
+    """Creates folders for large files. Unlike pytest's own folders, they are removed after the module's tests."""
     with ExitStack() as stack:
         yield lambda: Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-tests-")))
 
@@ -53,32 +54,47 @@ def origin() -> Iterator[Origin]:
 
 @pytest.fixture(scope="module")
 def busy_origin() -> Iterator[Origin]:
-    """One for answers after which nodes leave their host alone."""
+    """A second origin, for responses such as 429, after which nodes pause all their requests to that host."""
     with Origin.running() as origin:
         yield origin
 
 
 @pytest.fixture(scope="module")
 def cluster(new_folder: Callable[[], Path]) -> Iterator[Cluster]:
-    """`cluster(3, "--no-prefetch")`: nodes that know each other, until the module's end."""
+    """`cluster(3, "--no-prefetch")`: starts three nodes as one cluster. They stop after the module's tests."""
     with ExitStack() as stack:
         yield lambda count, *options, **more: stack.enter_context(running_nodes(new_folder(), count, *options, **more))
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "system: needs root, a network or another program, so `make check` omits it")
+    config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Mark all tests that use the model from the Hugging Face Hub."""
+    if "real_model" in item.fixturenames:
+        item.add_marker("internet")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Files with few tests first: those are of whole clusters and take minutes, and the last one to begin is waited for by all other processes."""
+    """Run the files with few tests first.
+
+    Those test whole clusters and take minutes. If one of them started last, all other processes would wait for it.
+    """
     tests_of = Counter(item.path for item in items)
     items.sort(key=lambda item: (tests_of[item.path], item.path))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Beside what failed stand the logs of the servers that run."""
+    """Add the logs of all running servers to the report of a failed test."""
     report = yield
     if report.failed:
         report.sections += [(f"log of {program.name}", program.tail()) for program in RUNNING]
     return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    print_tables(terminalreporter)
+    print_skipped(terminalreporter)

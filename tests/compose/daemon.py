@@ -20,7 +20,8 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.network import Host, network
-from tests.support.program import Program, installed, running
+from tests.support.needs import installed, need_root
+from tests.support.program import Program, running
 
 CALL_SECONDS_MAX = 120
 UNUSED_IMAGES_KEPT = "168h"
@@ -111,8 +112,7 @@ def serving(images: Path) -> Iterator[Daemon]:
 
 @contextmanager
 def running_daemon(images: Path, host: Host | None, *options: str) -> Iterator[Daemon]:
-    if os.geteuid() != 0:
-        pytest.fail("a Docker daemon needs root")
+    need_root()
     dockerd = installed("dockerd", "docker.io")
     installed("docker", "docker.io")
     # The path must be short: a socket's path may have 107 bytes.

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.compose.daemon import Daemon
-from tests.support.program import installed
+from tests.support.needs import installed
 
 ROOT = Path(__file__).parents[2]
 REGISTRY_PUBLISHED = "127.0.0.1:5500"

@@ -12,11 +12,11 @@ from tests.compose.daemon import Daemon, building, images_folder, serving
 from tests.compose.project import PROMETHEUS_PUBLISHED, REGISTRY_PUBLISHED, ROOT, Project
 from tests.docs.consoles import lines_for
 from tests.metrics.prometheus import alerts
+from tests.support.needs import installed, need_root
 from tests.support.oci import Image, make_image
-from tests.support.program import installed
 
 # The first run on a machine builds a base image and downloads all packages.
-pytestmark = [pytest.mark.xdist_group("docker"), pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.internet, pytest.mark.timeout(1500)]
 
 MIB = 1 << 20
 NODES = ("node1", "node2", "node3")
@@ -26,6 +26,7 @@ LABELS = {"VERSION": "9.8.7", "REVISION": "0123abc", "CREATED": "2031-02-03T04:0
 @pytest.fixture(scope="module")
 def daemon() -> Iterator[Daemon]:
     """A daemon with all images: the project's are built, the others pulled or built."""
+    need_root()
     installed("mmdebstrap", "mmdebstrap")
     with images_folder() as images:
         with building(images) as builder:

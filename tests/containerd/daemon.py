@@ -13,6 +13,7 @@ import pytest
 
 from tests.containerd.network import Host
 from tests.containerd.releases import Programs, containerd_1
+from tests.support.needs import need_root
 
 START_SECONDS_MAX = 20.0
 CALL_SECONDS_MAX = 120.0
@@ -65,6 +66,7 @@ class Containerd:
         programs: Programs | None = None,
         images: str = "",
     ) -> None:
+        need_root()
         self.programs = programs or containerd_1()
         self.folder = Path(tempfile.mkdtemp(prefix="peerd-ctd-"))
         self.socket = self.folder / "sock"

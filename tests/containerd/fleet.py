@@ -19,9 +19,10 @@ from app.cli.commands.certs import command as certs
 from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
 from tests.containerd.network import Host, network
 from tests.containerd.oci import OciImage
+from tests.support.needs import installed
 from tests.support.nodes import Node, end_node, is_ready
 from tests.support.ports import listens
-from tests.support.program import Program, installed
+from tests.support.program import Program
 from tests.support.registry import HTPASSWD, PASSWORD, USER, Registry
 from tests.support.wire import Wire
 

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from tests.support.needs import installed, need_root
+
 Result = TypeVar("Result")
 
 _NAMESPACES = Path("/run/netns")
@@ -105,6 +107,8 @@ class Network:
 @contextmanager
 def network() -> Iterator[Network]:
     """A network within this block. First removes networks of tests that were killed."""
+    need_root()
+    installed("ip", "iproute2")
     for leftover in _NAMESPACES.glob(f"{_PREFIX}-*"):
         if not Path("/proc", leftover.name.removeprefix(f"{_PREFIX}-").partition("-")[0]).exists():
             _ip("netns", "delete", leftover.name)

@@ -10,6 +10,7 @@ import pytest
 
 from app.containerd.config.version import Release
 from tests.support.go_programs import folder_of
+from tests.support.needs import installed, need_root, unavailable
 
 
 @dataclass(frozen=True)
@@ -41,7 +42,8 @@ class Programs:
     def find(cls, path: str) -> "Programs":
         containerd = shutil.which("containerd", path=path)
         if containerd is None or shutil.which("ctr", path=path) is None:
-            pytest.fail("containerd is not installed: apt-get install containerd runc")
+            unavailable("containerd is not installed: install it (on Debian, the package containerd)")
+        installed("runc", "runc")
         version = subprocess.run([containerd, "--version"], capture_output=True, text=True, check=True, timeout=30)
         release = Release.parse(version.stdout.split()[2])
         assert release is not None, version.stdout
@@ -50,11 +52,13 @@ class Programs:
 
 def containerd_1() -> Programs:
     """Debian's package."""
+    need_root()
     return Programs.find(os.environ["PATH"])
 
 
 def containerd_2() -> Programs:
-    """The current release. If it cannot be built, the test is skipped, or fails if the environment requires the release."""
+    """The current release, which is built on first use."""
+    need_root()
     return Programs.find(f"{folder_of('containerd')}:{os.environ['PATH']}")
 
 

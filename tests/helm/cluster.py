@@ -20,6 +20,7 @@ from tests.containerd.network import Host, network
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import Document, helm_program
 from tests.helm.kubelet import Node
+from tests.support.needs import installed
 from tests.support.program import Program
 
 MISSING_NODE = "node-lost"
@@ -229,6 +230,7 @@ def running_cluster(folder: Path, *, missing: Sequence[str] = (MISSING_NODE,)) -
     """Run a cluster within this block."""
     with ExitStack() as stack:
         net = stack.enter_context(network())
+        installed("serf", "serf")
         api = stack.enter_context(ApiServer().running())
         cluster = Cluster(folder, api, {f"node-{number}": net.host(number) for number in (1, 2)}, missing)
         stack.callback(cluster.stop_all)

@@ -21,7 +21,7 @@ from tests.docs.consoles import lines_for
 from tests.helm.chart import ROOT, helm_program, kubectl_program
 from tests.helm.cluster import Cluster, running_cluster
 from tests.helm.values import DEFAULT_HOSTS
-from tests.support.program import installed
+from tests.support.needs import installed
 
 LINES = list(dict.fromkeys(line.text for line in lines_for("tests/helm/test_commands.py")))
 RELEASE = ("daemonsets", "peerd-ns", "peerd")

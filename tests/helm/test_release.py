@@ -14,7 +14,7 @@ from tests.helm.api_server import ADMINISTRATOR, Key
 from tests.helm.chart import CHART
 from tests.helm.cluster import MISSING_NODE, Cluster, becomes_true, running_cluster
 from tests.helm.values import DEFAULT_HOSTS
-from tests.support.program import installed
+from tests.support.needs import installed
 
 NODE_URL = "http://127.0.0.1:30000"
 CA: Key = ("secrets", "peerd-ns", "peerd-ca")

@@ -11,13 +11,11 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support.go_programs import built
+from tests.support.needs import installed
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import Image, blobs_of, make_image
 from tests.support.ports import free_port
-from tests.support.program import installed
 from tests.support.registry import Registry, running_registry
-
-pytestmark = [pytest.mark.xdist_group("images")]
 
 
 @dataclass(frozen=True)

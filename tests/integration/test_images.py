@@ -11,12 +11,10 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
+from tests.support.needs import installed
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.oci import Image, blobs_of, hash_of, make_image
-from tests.support.program import installed
 from tests.support.registry import Registry
-
-pytestmark = [pytest.mark.xdist_group("images")]
 
 LAYER_BYTES = int(os.environ.get("PEERD_LAYER_MIB") or 256) << 20
 """The size of the largest layer. `make soak` sets it to 1 GiB."""

@@ -14,11 +14,10 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
+from tests.support.needs import installed
 from tests.support.nodes import INSECURE, Node, end_node, joining, start_node, wait_until_agreed
 from tests.support.registry import Registry
 from tests.support.tables import Figures
-
-pytestmark = [pytest.mark.xdist_group("serf cluster")]
 
 SIZE = 8 << 20
 RANGE_BYTES = 64 << 10
@@ -33,7 +32,7 @@ def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
 
 def agent_of(node: Node) -> int:
     """The process ID of this node's Serf agent; 0 if it does not run."""
-    command = ["ss", "-Hltnp", f"src {node.host}:{node.serf_port}"]
+    command = [installed("ss", "iproute2"), "-Hltnp", f"src {node.host}:{node.serf_port}"]
     out = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     return int(out.partition("pid=")[2].partition(",")[0] or 0)
 

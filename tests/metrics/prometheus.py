@@ -16,9 +16,10 @@ import pytest
 import yaml
 
 from tests.containerd.network import Host
+from tests.support.needs import installed
 from tests.support.nodes import Node
 from tests.support.ports import free_port
-from tests.support.program import Program, installed
+from tests.support.program import Program
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy/prometheus/alerts.yaml"

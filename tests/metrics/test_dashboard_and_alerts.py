@@ -24,6 +24,7 @@ from tests.metrics.liar import running_liar
 from tests.metrics.prometheus import FASTER, Prometheus, alerts, running_prometheus
 from tests.support import made
 from tests.support.blob_store import BlobStore
+from tests.support.needs import need_root
 from tests.support.nodes import (
     INSECURE,
     Node,
@@ -39,8 +40,6 @@ from tests.support.ports import free_port
 from tests.support.program import Program
 from tests.support.registry import Registry
 from tests.support.trap import FORBIDDEN_HOST, trap
-
-pytestmark = [pytest.mark.xdist_group("metrics")]
 
 MIB = 1 << 20
 
@@ -254,6 +253,7 @@ def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, 
 
 
 def test_alert_for_a_full_disk(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
+    need_root()
     made.write(blob_store.files / "table", "table", 64 * MIB)
     folder = new_folder()
     (folder / "node-1").mkdir()

@@ -8,8 +8,9 @@ from urllib.parse import urlsplit
 
 from tests.containerd.network import Host
 from tests.support import made
+from tests.support.needs import installed
 from tests.support.ports import free_port, listens
-from tests.support.program import Program, installed, running
+from tests.support.program import Program, running
 from tests.support.registry import Sent
 
 _CONFIG = """\

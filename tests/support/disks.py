@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.needs import installed, need_root
+
 SIZE_BYTES = 512 << 20
 """The size of the image, which is a sparse file. XFS requires at least 300 MiB."""
 
-MAKE = {"ext4": ("mkfs.ext4", "-q"), "xfs": ("mkfs.xfs", "-q")}
+PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs"}
 
 
 @contextmanager
@@ -19,11 +21,12 @@ def disk(folder: Path, file_system: str, *, read_ahead_kib: int) -> Iterator[Pat
     Nothing remains after this process, even if it is killed: the mount is detached immediately, so it ends when its last open file is closed. The
     loop device and its image are released with it.
     """
+    need_root()
     image, mount_point = folder / "image", folder / "mount"
     mount_point.mkdir()
     with image.open("wb") as file:
         file.truncate(SIZE_BYTES)
-    subprocess.run([*MAKE[file_system], image], check=True)
+    subprocess.run([installed(f"mkfs.{file_system}", PACKAGES[file_system]), "-q", image], check=True)
     with _mounted("-o", "loop", image, mount_point) as root:
         image.unlink()
         device = root.stat().st_dev
@@ -35,6 +38,7 @@ def disk(folder: Path, file_system: str, *, read_ahead_kib: int) -> Iterator[Pat
 @contextmanager
 def memory_disk(folder: Path, size_bytes: int) -> Iterator[Path]:
     """Create a tmpfs of this size within this block. Returns its root folder. It is released like that of `disk`."""
+    need_root()
     with _mounted("-t", "tmpfs", "-o", f"size={size_bytes}", "tmpfs", folder) as root:
         yield root
 

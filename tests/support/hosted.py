@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tests.containerd.fleet import HostedNode, certificates
 from tests.containerd.network import Host
+from tests.support.needs import installed
 from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
 
@@ -32,6 +33,8 @@ def running_hosted_nodes(
     `serf`. `program` is the path of another version of peerd.
     """
     trust = certificates(folder / "certs", hosts)
+    if membership == "serf":
+        installed("serf", "serf")
     port = SERF_PORT if membership == "serf" else GOSSIP_PORT
     # Several nodes to join, so that a restarted node finds a running one.
     joins = [part for host in list(hosts.values())[:3] for part in ("--join", f"{host.address}:{port}")]

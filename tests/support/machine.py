@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from tests.support.needs import need_root
+
 Result = TypeVar("Result")
 
 _CLONE_NEWNS = 0x00020000
@@ -33,6 +35,7 @@ class Machine:
 @contextmanager
 def machine(files: Mapping[str, str]) -> Iterator[Machine]:
     """Simulate a machine with these files within this block. `files` has their texts by absolute path."""
+    need_root()
     with ThreadPoolExecutor(1, initializer=_enter) as thread:
         here = Machine(thread)
         here.run(lambda: _write(files))

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.needs import installed
 from tests.support.ports import free_port
 from tests.support.program import Program
 from tests.support.wire import Reply, Wire
@@ -134,6 +135,8 @@ def joining(seed: Node, membership: str) -> list[str]:
 
 def start_node(folder: Path, name: str, host: str, options: Sequence[str], *, around: Sequence[str] = ()) -> Node:
     """Start a node at an address, without waiting until it is ready. `around` is put before its command, e.g. `env A=b`."""
+    if "serf" in options:
+        installed("serf", "serf")
     http, peer, gossip, serf = (free_port(host) for _ in range(4))
     command = [
         *around,

@@ -1,7 +1,6 @@
 """Runs real servers as child processes of a test: starts them, waits until they are ready, and stops them by process ID."""
 
 import os
-import shutil
 import signal
 import subprocess
 import time
@@ -11,6 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
+from tests.support.needs import installed
 
 READY_WITHIN_SECONDS = 60.0
 ENDED_WITHIN_SECONDS = 20.0
@@ -22,8 +23,8 @@ _PARENT = ThreadPoolExecutor(1, thread_name_prefix="parent")
 RUNNING: list["Program"] = []
 """All running programs. Their logs are shown when a test fails."""
 
-UNPRIVILEGED = ("setpriv", "--bounding-set=-dac_override,-dac_read_search")
-"""Runs a command as root, but file permissions apply to it as to other users."""
+UNPRIVILEGED = ("setpriv", "--bounding-set=-dac_override,-dac_read_search") if os.geteuid() == 0 else ()
+"""Runs a command so that file permissions apply to it, even if the tests run as root."""
 
 
 class Program:
@@ -47,7 +48,7 @@ class Program:
             # setpriv replaces itself with the command, so the process ID is the server's. If the tests are killed, so is the server.
             started = _PARENT.submit(
                 subprocess.Popen,
-                ["setpriv", "--pdeathsig", "KILL", "--", *self._command],
+                [installed("setpriv", "util-linux"), "--pdeathsig", "KILL", "--", *self._command],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -130,11 +131,3 @@ def running(
         yield program
     finally:
         program.end()
-
-
-def installed(program: str, package: str) -> str:
-    """The path of a program. Fails with the name of the missing package."""
-    found = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
-    if found is None:
-        pytest.fail(f"{program} is not installed: apt-get install {package}")
-    return found

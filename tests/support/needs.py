@@ -1,0 +1,76 @@
+"""What tests need from the machine: root, and programs.
+
+A test that lacks something is skipped, and the end of the run lists the reasons. With `PEERD_TEST_NEEDS=required`, as in
+CI, it fails instead.
+"""
+
+import os
+import shutil
+import subprocess
+from collections import defaultdict
+from functools import cache
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+
+_SCRIPTS = Path(__file__).parents[2] / "scripts"
+
+
+def unavailable(reason: str) -> NoReturn:
+    """Skip the test, or fail it in CI. `reason` is one line that says what is missing and how to get it."""
+    if os.environ.get("PEERD_TEST_NEEDS") == "required":
+        pytest.fail(reason)
+    pytest.skip(reason)
+
+
+def need_root() -> None:
+    """Continue only if this process may create namespaces and mount file systems."""
+    if os.geteuid() != 0:
+        unavailable("Namespaces, mounts, containerd and Docker need root: run `make test` as root, in root's own clone")
+    if _run(installed("unshare", "util-linux"), "--mount", "--net", "true").returncode != 0:
+        unavailable("Root cannot create namespaces here: use a virtual machine or a privileged container")
+
+
+def need_user_namespaces() -> None:
+    """Continue only if this user can be root in namespaces of its own."""
+    if os.geteuid() == 0:
+        need_root()
+    elif _run(
+        installed("unshare", "util-linux"), "--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "true"
+    ).returncode:
+        unavailable("This user cannot create user namespaces: allow them, or run `make test` as root")
+
+
+def installed(program: str, package: str) -> str:
+    """The path of a program that comes with this Debian package."""
+    found = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
+    if found is None:
+        unavailable(f"{program} is not installed: install it (on Debian, the package {package})")
+    return found
+
+
+def installed_by(script: str, name: str) -> Path:
+    """The folder with the programs of `name`, which this script in `scripts/` installs on first use."""
+    run = _run(str(_SCRIPTS / script), name)
+    assert run.returncode == 0, run.stderr
+    if not run.stdout:
+        unavailable(run.stderr.splitlines()[-1])
+    return Path(run.stdout.strip())
+
+
+@cache
+def _run(*command: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def print_skipped(terminal: pytest.TerminalReporter) -> None:
+    """Print each reason for skipping once, with the number of tests and their folders."""
+    folders: dict[str, list[str]] = defaultdict(list)
+    for report in terminal.stats.get("skipped", []):
+        reason = report.longrepr[2].removeprefix("Skipped: ").partition("\n")[0]
+        folders[reason].append(Path(report.fspath).parent.name)
+    if folders:
+        terminal.section("skipped tests")
+    for reason, names in sorted(folders.items(), key=lambda item: -len(item[1])):
+        terminal.line(f"{len(names):4} in {', '.join(sorted(set(names)))}\n     {reason}")
