@@ -19,7 +19,7 @@ RUN python3 -m venv /opt/build \
         --requirement requirements/run.txt
 COPY scripts/slim_environment.sh scripts/
 RUN sh scripts/slim_environment.sh /opt/peerd/lib/python3.*/site-packages
-COPY pyproject.toml README.md ./
+COPY pyproject.toml README.md peerd.py ./
 COPY peerd_gossip peerd_gossip
 COPY app app
 RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist . \

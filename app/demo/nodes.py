@@ -152,9 +152,11 @@ def _start(name: str, arguments: list[str], http_address: str, gossip_address: s
         if not name.startswith("PEERD_") and not name.lower().endswith("_proxy")
     }
     command = [sys.executable, "-m", "app.demo.child", str(os.getpid()), "serve", *arguments]
+    # `-m` searches the working folder first, so the child finds this `app` even if another one is on PYTHONPATH.
+    packages = Path(__file__).parents[2]
     with log.open("wb") as output:
         process = subprocess.Popen(  # noqa: S603 - runs this program
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, env=environment
+            command, cwd=packages, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, env=environment
         )
     return RunningNode(name, process, http_address, gossip_address, log)
 

@@ -12,6 +12,7 @@ import yaml
 from tests.helm.chart import CHART, ROOT, Document, environment, helm, peerd_of
 from tests.helm.cluster import Cluster, becomes_true, running_cluster
 from tests.helm.test_release import members
+from tests.support.needs import installed
 
 RELEASED = "7d9460c"
 WITH_TAKE_OVER = "08c22b8"
@@ -22,12 +23,13 @@ IMAGE = "peerd:released"
 def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """A released source tree, from the history of this clone."""
     commit = getattr(request, "param", RELEASED)
-    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], check=False, capture_output=True)
+    archive = subprocess.run([installed("git", "git"), "-C", ROOT, "archive", commit], check=False, capture_output=True)
     if archive.returncode != 0:
-        pytest.skip(f"this clone's history does not reach back to {commit}")
+        pytest.skip(f"This clone's history does not reach back to {commit}: git fetch --unshallow")
     tree = tmp_path / "released"
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(tree, filter="data")
+    shutil.copy(ROOT / "peerd.py", tree)  # With the tree on PYTHONPATH, the `peerd` command starts there.
     return tree
 
 
