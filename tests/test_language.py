@@ -35,6 +35,19 @@ def test_plain_text_questions_and_code_are_accepted(tmp_path: Path) -> None:
     assert (result.returncode, result.stdout) == (0, "")
 
 
+def test_names_are_found_in_each_spelling_but_only_as_whole_words(tmp_path: Path) -> None:
+    file = tmp_path / "module.py"
+    file.write_text("class OldLessee: ...\nLESSEE_MAX = 1\nself._lessee = 2\nblessee = 'lessee'\n")
+    found = [line.split(": ")[1] for line in check(file).stdout.splitlines()]
+    assert found == ["'OldLessee'", "'LESSEE_MAX'", "'_lessee'"]
+
+
+def test_comments_in_toml_are_read(tmp_path: Path) -> None:
+    file = tmp_path / "pyproject.toml"
+    file.write_text("[tool.a-b]\nstrict = true  # it can not be off\n")
+    assert check(file).stdout == f"{file}:2: 'can not': cannot\n"
+
+
 def test_the_project_has_none() -> None:
     result = check()
     assert result.returncode == 0, result.stdout
