@@ -1,4 +1,4 @@
-"""House rules that no linter knows."""
+"""Rules of this project that ruff and mypy do not check."""
 
 import ast
 import re
@@ -11,71 +11,18 @@ from pathlib import Path
 import pytest
 
 from app.settings import Settings
+from tests.support.needs import installed
 
 ROOT = Path(__file__).parent.parent
 GENERATED = ("app/api/", "/_pb/")
-OPTIONS = [
-    "http-addr",
-    "metrics-addr",
-    "hub-addr",
-    "peer-addr",
-    "gossip-addr",
-    "advertise-host",
-    "node-name",
-    "zone",
-    "membership",
-    "join",
-    "serf-bind",
-    "serf-rpc-addr",
-    "serf-rpc-auth-file",
-    "serf-previous-port",
-    "serf-key-file",
-    "filter-fp-rate",
-    "tls-ca",
-    "tls-cert",
-    "tls-key",
-    "insecure-peers",
-    "cache-dir",
-    "cache-size",
-    "cache-min-free",
-    "chunk-size",
-    "registry",
-    "default-registry",
-    "hub",
-    "tag-ttl",
-    "registry-auth",
-    "pull-through",
-    "upstream-allow",
-    "upstream-deny-unlisted",
-    "upstream-ca",
-    "air-gapped",
-    "consent",
-    "consent-ttl",
-    "containerd-socket",
-    "containerd-namespace",
-    "containerd-content-dir",
-    "share-filter",
-    "mirror-timeout",
-    "hosts",
-    "hosts-dir",
-    "containerd-config",
-    "startup-taint",
-    "prefetch",
-    "download-limit",
-    "cluster-upstream-limit",
-    "upload-limit",
-    "max-uploads",
-    "drain-timeout",
-    "take-over",
-    "log-level",
-    "log-format",
-]
+OPTIONS = {name.replace("_", "-") for name in Settings.model_fields}
+RELEASED = "08c22b8"
 
 
 def sources() -> Iterator[Path]:
-    """The modules that people write."""
-    for room in ("app", "peerd_gossip", "scripts"):
-        for path in sorted((ROOT / room).rglob("*.py")):
+    """All modules that are not generated."""
+    for folder in ("app", "peerd_gossip", "scripts"):
+        for path in sorted((ROOT / folder).rglob("*.py")):
             if not any(part in f"{path.relative_to(ROOT)}" for part in GENERATED):
                 yield path
 
@@ -98,12 +45,17 @@ def users_of(*names: str) -> set[str]:
     }
 
 
+def options_in(page: str) -> set[str]:
+    """The options that have a row in this text of docs/configuration.md."""
+    return set(re.findall(r"^\| `--([a-z-]+)[ `]", page, re.MULTILINE)) - {"config"}
+
+
 def test_tasks_have_owners() -> None:
     assert users_of("ensure_future") == set()
 
 
 def test_options_come_from_settings_alone() -> None:
-    """Of the rooms nobody reads the environment; the command line and the demo hand it on, scripts are their own."""
+    """Only the command line, the demo and scripts read environment variables. All other code gets its settings."""
     readers = users_of("environ", "getenv")
     assert readers, "the search finds nothing"
     assert {one for one in readers if not one.startswith(("app/cli/", "app/demo/", "scripts/"))} == set()
@@ -114,15 +66,19 @@ def test_imports_point_one_way() -> None:
     assert result.returncode == 0, result.stdout
 
 
-def test_every_option_that_users_rely_on_is_there_and_no_other() -> None:
-    assert {name.replace("_", "-") for name in Settings.model_fields} == set(OPTIONS)
+def test_released_options_still_exist() -> None:
+    page = run(installed("git", "git"), "show", f"{RELEASED}:docs/configuration.md")
+    if page.returncode != 0:
+        pytest.skip(f"This clone's history does not reach back to {RELEASED}: git fetch --unshallow")
+    released = options_in(page.stdout)
+    assert "cache-dir" in released
+    assert released - OPTIONS == set()
 
 
-def test_every_option_has_its_row_on_the_page_of_operations() -> None:
+def test_every_option_is_documented() -> None:
     result = run(sys.executable, "scripts/write_options.py", "--check")
     assert result.returncode == 0, result.stderr
-    page = (ROOT / "docs" / "configuration.md").read_text()
-    assert [option for option in OPTIONS if not re.search(rf"^\| `--{option}[ `]", page, re.MULTILINE)] == []
+    assert options_in((ROOT / "docs" / "configuration.md").read_text()) == OPTIONS
 
 
 def test_generated_messages_are_fresh() -> None:
@@ -131,7 +87,7 @@ def test_generated_messages_are_fresh() -> None:
 
 
 def test_stale_messages_are_noticed(tmp_path: Path) -> None:
-    """The check itself is checked, on a copy."""
+    """Tests `--check` on a copy of the generated files."""
     for path in (
         "scripts/generate_grpc.py",
         *(str(p.relative_to(ROOT)) for p in ROOT.glob("*/**/_pb/*") if p.is_file()),
@@ -162,7 +118,7 @@ class TestLockFiles:
             assert re.match(r"[a-z0-9._\[\]-]+==\S+( ;.*)? \\\n", entry), entry[:80]
             assert "--hash=sha256:" in entry
 
-    def test_hold_what_the_project_says_that_it_needs(self) -> None:
+    def test_contain_all_dependencies_of_pyproject(self) -> None:
         project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
         for name, needs in (("run", project["dependencies"]), ("dev", project["optional-dependencies"]["dev"])):
             locked = set(
@@ -180,14 +136,14 @@ class TestLockFiles:
         assert {package: versions for package, versions in pins.items() if len(versions) > 1} == {}
 
 
-def test_every_make_target_that_people_call_says_what_it_does() -> None:
+def test_every_make_target_has_a_help_text() -> None:
     makefile = (ROOT / "Makefile").read_text()
     (phony,) = re.findall(r"^\.PHONY: (.*)$", makefile, re.MULTILINE)
-    told = set(re.findall(r"^([a-z-]+):.*## \S", makefile, re.MULTILINE))
-    assert told == set(phony.split())
+    described = set(re.findall(r"^([a-z-]+):.*## \S", makefile, re.MULTILINE))
+    assert described == set(phony.split())
 
 
-def test_ci_does_what_everybody_can_do() -> None:
+def test_ci_runs_make_test() -> None:
     lines = [line for line in (ROOT / ".ci" / "run").read_text().splitlines() if line and not line.startswith("#")]
     assert lines[-1] == "exec make test"
     assert (ROOT / ".ci" / "run").stat().st_mode & 0o111
