@@ -1,9 +1,7 @@
 """A rolling upgrade from the released chart and program. Meanwhile, nodes of both versions form one cluster."""
 
-import io
 import shutil
 import subprocess
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -27,8 +25,8 @@ def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     if archive.returncode != 0:
         pytest.skip(f"This clone's history does not reach back to {commit}: git fetch --unshallow")
     tree = tmp_path / "released"
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tree, filter="data")
+    tree.mkdir()
+    subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
     shutil.copy(ROOT / "peerd.py", tree)  # With the tree on PYTHONPATH, the `peerd` command starts there.
     return tree
 

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support.go_programs import built
-from tests.support.needs import installed
+from tests.support.needs import installed, need_root
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import Image, blobs_of, make_image
 from tests.support.ports import free_port
@@ -50,6 +50,7 @@ class Client:
         return self.run(installed("skopeo", "skopeo"), *files, *arguments)
 
     def podman(self, *arguments: str | Path) -> str:
+        need_root()  # Rootless Podman depends on how the machine and the user are set up.
         storage = ("--root", self.folder / "root", "--runroot", self.folder / "run", "--storage-driver", "vfs")
         return self.run(installed("podman", "podman"), *storage, *arguments)
 

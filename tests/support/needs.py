@@ -27,7 +27,9 @@ def unavailable(reason: str) -> NoReturn:
 def need_root() -> None:
     """Continue only if this process may create namespaces and mount file systems."""
     if os.geteuid() != 0:
-        unavailable("Namespaces, mounts, containerd and Docker need root: run `make test` as root, in root's own clone")
+        unavailable(
+            "Namespaces, mounts, containerd, Docker and Podman need root: run `make test` as root, in root's own clone"
+        )
     if _run(installed("unshare", "util-linux"), "--mount", "--net", "true").returncode != 0:
         unavailable("Root cannot create namespaces here: use a virtual machine or a privileged container")
 
