@@ -18,6 +18,7 @@ from app.configured import certificates_of, opened_upstream
 from app.consent import Access, Gate, Mode, Outages, Records
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs, store_for
+from app.containerd.store.inventory import Change
 from app.content.source import Asker, Catalogue, Nobody
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
@@ -32,10 +33,13 @@ from app.fetching.runs import InRuns
 from app.fetching.scattered import Scattered
 from app.hub.hub import Hub, open_hubs
 from app.observability.copies import NAMES, Copies
+from app.observability.labels import Labels
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.request import RequestLog
 from app.observability.transfers import Transfers
+from app.operations.items import ClusterItems, Items
+from app.operations.labelling import LabellingAccess
 from app.operations.loads import Loads, reported_load_of
 from app.operations.other_nodes import NoOtherNodes, OtherNode, OtherNodes
 from app.operations.preheat import Preheats
@@ -93,8 +97,7 @@ async def running(
         GossipError: the membership service cannot start.
         SettingsError: a file that an option names, or a proxy from the environment, is unusable.
     """
-    metrics, copies = Metrics(settings.node_name), Copies(NAMES[settings.consent])
-    recent_errors = RecentErrors()
+    metrics, copies, recent_errors = Metrics(settings.node_name), Copies(NAMES[settings.consent]), RecentErrors()
     async with AsyncExitStack() as stack:
         stack.enter_context(recent_errors.listening())
         listeners = stack.enter_context(listening(settings, inherited))
@@ -118,15 +121,20 @@ async def running(
         config, upstream = await stack.enter_async_context(
             opened_upstream(settings, environ, threads.upstream, on_refused=metrics.refused)
         )
-        membership = await stack.enter_async_context(AsyncExitStack())
+        until_handover = await stack.enter_async_context(AsyncExitStack())
         peer = listeners.get("peer")
-        gossip = await membership.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
+        gossip = await until_handover.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
         tasks = await stack.enter_async_context(Tasks())
-        store = store_for(settings, threads.upstream, lambda change: shared.changed(change))  # noqa: PLW0108 -- each needs the other
+
+        def store_changed(change: Change) -> None:
+            shared.changed(change)
+            core.items.changed(change)
+
+        store = store_for(settings, threads.upstream, store_changed)
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = _peer_client(stack, settings, certificates)
         registry_hosts = RegistryNames(config).origins()
-        core = _core(
+        core: _Core = _core(
             settings,
             cache,
             store,
@@ -141,6 +149,7 @@ async def running(
             copies=copies,
             registry_hosts=registry_hosts,
         )
+        await until_handover.enter_async_context(core.labels.stored(core.items.held))
         if gossip is not None:
             advertiser.connect(gossip)
         await stack.enter_async_context(store.running())
@@ -171,6 +180,8 @@ async def running(
             hubs=core.hubs,
             purges=Purges(settings.node_name, purger, others),
             preheats=preheats,
+            items=core.items,
+            cluster_items=ClusterItems(core.items, others),
             copies=copies,
             loads=Loads(others, tasks=await stack.enter_async_context(Tasks())),
             recent_errors=recent_errors,
@@ -195,7 +206,7 @@ async def running(
             core,
             threads,
             shared,
-            OrderRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies)),
+            OrderRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items),
         )
         drained = partial(serve_clients, drain_seconds=settings.drain_timeout)
         opening = {  # Metrics first, so that this listener closes last.
@@ -218,7 +229,7 @@ async def running(
         node.state = "ready"
         yield node
         if handover.is_requested:
-            await membership.aclose()  # The next process needs its ports.
+            await until_handover.aclose()  # The next process needs the ports of gossip, and the saved labels.
             cache.hand_over()
             handover.send(listeners.values())
         # Probes are served until the end, unless the next process serves them. The other listeners share one drain
@@ -248,6 +259,8 @@ class _Core:
     delegate: NameDelegate | Nobody
     leases: Leases
     schedule: Keeper
+    labels: Labels
+    items: Items
 
 
 def _core(
@@ -329,6 +342,7 @@ def _core(
     )
     manifests = Manifests(*parts, delegate=delegate, known_sizes=sizes, pull_through=through)
     records = Records(cache, store.repositories)
+    labels = Labels(cache.layout, settings.consent)
     outages = Outages(
         upstream.is_down, tasks=tasks, ttl_seconds=min(settings.tag_ttl, settings.consent_ttl), clock=time.monotonic
     )
@@ -345,13 +359,27 @@ def _core(
             ttl_seconds=settings.consent_ttl,
             clock=time.monotonic,
         )
-        return Access(gate, outages, library, manifests, upstream, registry_hosts=registry_hosts)
+        return LabellingAccess(labels, gate, outages, library, manifests, upstream, registry_hosts=registry_hosts)
 
     access = gated(mode)
     own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else access
-    hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, own_access)
+    hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, own_access, labels)
+    items = Items(cache, store, labels, records, threads=threads)
     return _Core(
-        flights, reader, resolver, library, manifests, records, access, own_access, hubs, delegate, leases, schedule
+        flights,
+        reader,
+        resolver,
+        library,
+        manifests,
+        records,
+        access,
+        own_access,
+        hubs,
+        delegate,
+        leases,
+        schedule,
+        labels,
+        items,
     )
 
 

@@ -54,7 +54,7 @@ tags:
   - name: hub
     description: Models, data sets and spaces of the Hugging Face Hub and compatible servers (`--hub`).
   - name: operations
-    description: Probes, metrics, and the API of `peerd status`, `peerd preheat` and `peerd purge`.
+    description: Probes, metrics, and the API of `peerd status`, `peerd ls`, `peerd preheat` and `peerd purge`.
   - name: page
     description: The live status page.
   - name: docs
@@ -927,6 +927,53 @@ paths:
                     load: null
         "500": { $ref: "#/components/responses/InternalError" }
 
+  /api/v1/items:
+    get:
+      operationId: list_items
+      tags: [operations]
+      summary: List images, files and models by name
+      description: |
+        What this node has in its cache and in containerd's store, as `peerd ls` shows it. An image includes its layers, and a model its files.
+
+        Names depend on `--consent`. With `cluster` all known names are shown, with `upstream` none, and with `auto` those under which a client
+        got the content without a credential or a query. Other content is listed without a name.
+      parameters:
+        - name: all_nodes
+          in: query
+          description: Ask all members, not only this node. That takes at most 20 seconds.
+          schema: { type: boolean, default: false }
+          example: true
+        - name: limit
+          in: query
+          description: Maximum number of items.
+          schema: { type: integer, minimum: 1, maximum: 10000, default: 1000 }
+          example: 100
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "200":
+          description: The items, most recently read first.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ItemList" }
+              example:
+                items:
+                  - kind: image
+                    name: docker.io/library/app:v1
+                    id: sha256:151d6fa038e2310ce61a8d19738061032ef8cb3951f05466a321c0c9fc077ceb
+                    source: docker.io
+                    size_bytes: 67108864
+                    held_bytes: 67108864
+                    nodes: 3
+                    complete_nodes: 2
+                    last_read_at: "2025-06-01T09:23:45Z"
+                total: 1
+                nodes: 3
+                missing:
+                  - { reason: no_answer, count: 1, names: [node-d] }
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "500": { $ref: "#/components/responses/InternalError" }
+
   /api/v1/contents:
     get:
       operationId: list_contents
@@ -1048,6 +1095,7 @@ paths:
                 transfers:
                   - id: 01JWN5T0W1
                     key: sha256:c3229003e05185baa8b2ef8e9cca3c84f2827acc4dd50bcf888ea48a5a67aa90
+                    name: docker.io/library/app:v1
                     kind: blob
                     door: mirror
                     state: running
@@ -2164,6 +2212,56 @@ components:
         received: { $ref: "#/components/schemas/ReceivedBytes" }
         uploaded: { type: integer, minimum: 0, description: Sent to other nodes. }
 
+    ItemList:
+      type: object
+      description: The images, files and models of a node or of the cluster.
+      required: [items, total, nodes, missing]
+      properties:
+        items:
+          type: array
+          description: Most recently read first.
+          items: { $ref: "#/components/schemas/Item" }
+        total: { type: integer, minimum: 0, description: Number of items before `limit` was applied. }
+        nodes: { type: integer, minimum: 1, description: "Number of nodes that answered, including this one." }
+        missing:
+          type: array
+          description: Members whose content is not in the list, or only in part.
+          items: { $ref: "#/components/schemas/MissingNodes" }
+    Item:
+      type: object
+      description: An image with its layers, a file, a model with its files, or a blob of no known image.
+      required: [kind, name, id, source, size_bytes, held_bytes, nodes, complete_nodes, last_read_at]
+      properties:
+        kind: { type: string, enum: [image, file, model, blob], description: What it is. }
+        name:
+          type: [string, "null"]
+          description: >-
+            `registry/repository:tag`, `registry/repository@digest`, a URL without its query, or `hub://repository@commit`; null if the name
+            is unknown or private.
+        id: { type: string, description: "The digest of an image's manifest or of a blob, a file's key, or a model's commit." }
+        source: { type: string, description: "The registry or host it comes from, or `containerd`." }
+        size_bytes:
+          type: [integer, "null"]
+          minimum: 0
+          description: >-
+            Total size. It counts those platforms of an image, and those files of a model, that clients have requested; null for an image of
+            which the node has only the index.
+        held_bytes: { type: integer, minimum: 0, description: "How much of it is there; in a cluster, on the node that has the most." }
+        nodes: { type: integer, minimum: 1, description: Number of nodes that have any of it. }
+        complete_nodes: { type: integer, minimum: 0, description: Number of nodes that have all of it. }
+        last_read_at: { type: [string, "null"], format: date-time, description: "Last read of any part, in UTC; null if there was none since the start." }
+    MissingNodes:
+      type: object
+      description: Members whose content is missing from a list for the same reason.
+      required: [reason, count, names]
+      properties:
+        reason:
+          type: string
+          enum: [no_answer, older_version, truncated]
+          description: They have failed or did not answer in time, their version cannot list items, or they sent only their most recently read ones.
+        count: { type: integer, minimum: 1, description: Number of these members. }
+        names: { type: array, items: { type: string }, description: The names of the first ten. }
+
     ContentList:
       type: object
       description: One page of a node's cached content, sorted by key.
@@ -2225,6 +2323,7 @@ components:
       properties:
         id: { type: string, description: Unique on this node. }
         key: { type: string, description: The content's key. }
+        name: { type: [string, "null"], description: "The name of its image, file or model, as in `/api/v1/items`; null if it has none." }
         kind: *content_kind
         door: { type: string, enum: [mirror, files], description: "`/v2` or `/blobs`." }
         state:

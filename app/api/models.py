@@ -131,6 +131,53 @@ class MemberLoad(BaseModel):
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
 
 
+class Item(BaseModel):
+    """An image with its layers, a file, a model with its files, or a blob of no known image."""
+
+    model_config = ConfigDict(frozen=True)
+    kind: Annotated[Literal["image", "file", "model", "blob"], Field(description="What it is.")]
+    name: Annotated[
+        str | None,
+        Field(
+            description="`registry/repository:tag`, `registry/repository@digest`, a URL without its query, or `hub://repository@commit`; null if the name is unknown or private."
+        ),
+    ]
+    id: Annotated[
+        str, Field(description="The digest of an image's manifest or of a blob, a file's key, or a model's commit.")
+    ]
+    source: Annotated[str, Field(description="The registry or host it comes from, or `containerd`.")]
+    size_bytes: Annotated[
+        int | None,
+        Field(
+            description="Total size. It counts those platforms of an image, and those files of a model, that clients have requested; null for an image of which the node has only the index.",
+            ge=0,
+        ),
+    ]
+    held_bytes: Annotated[
+        int, Field(description="How much of it is there; in a cluster, on the node that has the most.", ge=0)
+    ]
+    nodes: Annotated[int, Field(description="Number of nodes that have any of it.", ge=1)]
+    complete_nodes: Annotated[int, Field(description="Number of nodes that have all of it.", ge=0)]
+    last_read_at: Annotated[
+        AwareDatetime | None,
+        Field(description="Last read of any part, in UTC; null if there was none since the start."),
+    ]
+
+
+class MissingNodes(BaseModel):
+    """Members whose content is missing from a list for the same reason."""
+
+    model_config = ConfigDict(frozen=True)
+    reason: Annotated[
+        Literal["no_answer", "older_version", "truncated"],
+        Field(
+            description="They have failed or did not answer in time, their version cannot list items, or they sent only their most recently read ones."
+        ),
+    ]
+    count: Annotated[int, Field(description="Number of these members.", ge=1)]
+    names: Annotated[list[str], Field(description="The names of the first ten.")]
+
+
 class Content(BaseModel):
     """A blob, manifest or file that the node has cached, at least in part."""
 
@@ -162,6 +209,10 @@ class Transfer(BaseModel):
     model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="Unique on this node.")]
     key: Annotated[str, Field(description="The content's key.")]
+    name: Annotated[
+        str | None,
+        Field(description="The name of its image, file or model, as in `/api/v1/items`; null if it has none."),
+    ] = None
     kind: Annotated[
         Literal["blob", "manifest", "file"], Field(description="A blob or manifest of an image, or a file from a URL.")
     ]
@@ -323,6 +374,18 @@ class Member(BaseModel):
             description="Its latest cache size and byte counts. This node asks other members only while a client reads `/api/v1/events`; null for a member that was not asked or did not answer."
         ),
     ] = None
+
+
+class ItemList(BaseModel):
+    """The images, files and models of a node or of the cluster."""
+
+    model_config = ConfigDict(frozen=True)
+    items: Annotated[list[Item], Field(description="Most recently read first.")]
+    total: Annotated[int, Field(description="Number of items before `limit` was applied.", ge=0)]
+    nodes: Annotated[int, Field(description="Number of nodes that answered, including this one.", ge=1)]
+    missing: Annotated[
+        list[MissingNodes], Field(description="Members whose content is not in the list, or only in part.")
+    ]
 
 
 class ContentList(BaseModel):

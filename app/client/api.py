@@ -6,9 +6,9 @@ from urllib.parse import quote
 
 from pydantic import BaseModel, ValidationError
 
-from app.api.models import MemberList, Preheat, Purge, Status, TransferList
+from app.api.models import ItemList, MemberList, Preheat, Purge, Status, TransferList
 from app.client.model_reference import ALL_FILES, Selection
-from app.client.node import Node, NodeUnreachable
+from app.client.node import Node, NodeRefused, NodeUnreachable
 
 _Model = TypeVar("_Model", bound=BaseModel)
 
@@ -26,6 +26,16 @@ def members(node: Node) -> MemberList:
 def transfers(node: Node) -> TransferList:
     """Return current and recent transfers to the node's clients."""
     return _read(node, TransferList, node.get_json("/api/v1/transfers"))
+
+
+def items(node: Node, *, all_nodes: bool, limit: int) -> ItemList:
+    """Return the images, files and models of the node, or of all nodes."""
+    try:
+        return _read(node, ItemList, node.get_json(f"/api/v1/items?all_nodes={str(all_nodes).lower()}&limit={limit}"))
+    except NodeRefused as error:
+        if error.status != 404:
+            raise
+        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list its content") from error
 
 
 def start_preheat(

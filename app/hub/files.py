@@ -21,6 +21,7 @@ from app.hub.memory import FILES_REMEMBERED, Latest
 from app.hub.response import HubResponse
 from app.hub.source import HubSource
 from app.hub.target import Target
+from app.observability.labels import Label, Labels, content_id
 from app.reading.library import Found, Library
 
 T = TypeVar("T")
@@ -39,7 +40,9 @@ class HubFile:
 class HubFiles:
     """Finds files after the hub has consented. `access` finds those of unknown size, like other URLs."""
 
-    def __init__(self, source: HubSource, library: Library, access: Access) -> None:
+    def __init__(self, name: str, source: HubSource, library: Library, access: Access, labels: Labels) -> None:
+        self._name = name
+        self._labels = labels
         self._source = source
         self._library = library
         self._access = access
@@ -57,6 +60,14 @@ class HubFiles:
         )
 
     async def find(self, file: HubFile) -> Found:
+        """Find a file, and label it with its model. A private model has no name with any value of `--consent`."""
+        found = await self._find(file)
+        if found.entry is not None and not file.is_private:
+            model, meta = f"{self._name}://{file.target.repository}@{file.target.revision}", found.entry.meta
+            self._labels.add(Label("model", model, content_id(meta), meta.size), is_anonymous=True)
+        return found
+
+    async def _find(self, file: HubFile) -> Found:
         """Find a file by its digest, or else by its URL. That names a commit, so it is the same file for all tokens."""
         location = self.location(file)
         if location.digest is not None:

@@ -29,6 +29,7 @@ from app.hub.repository import Repository
 from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
 from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
+from app.observability.labels import Labels
 from app.reading.documents import Documents
 from app.reading.library import Found, Library
 from app.reading.reader import Reader
@@ -69,12 +70,19 @@ class Hub:
     """
 
     def __init__(
-        self, source: HubSource, library: Library, documents: Documents, delegate: Delegate, access: Access
+        self,
+        name: str,
+        source: HubSource,
+        library: Library,
+        documents: Documents,
+        delegate: Delegate,
+        access: Access,
+        labels: Labels,
     ) -> None:
         self.source = source
         self.library = library
         self.memory = HubMemory(source, library, documents, delegate, ttl_seconds=access.gate.ttl_seconds)
-        self.files = HubFiles(source, library, access)
+        self.files = HubFiles(name, source, library, access, labels)
         self._access = access
         self._gate = access.gate
 
@@ -335,6 +343,7 @@ def open_hubs(
     catalogues: Sequence[Catalogue],
     delegate: Delegate,
     access: Access,
+    labels: Labels,
 ) -> dict[str, Hub]:
     """The hubs of `--hub`, by name."""
     documents = Documents(
@@ -345,7 +354,10 @@ def open_hubs(
         size_max=RESPONSE_SIZE_MAX,
         is_type=lambda media_type: media_type in (MEDIA_TYPE, LISTING_TYPE),
     )
-    return {one.name: Hub(HubSource(one.url, api), library, documents, delegate, access) for one in locations}
+    return {
+        one.name: Hub(one.name, HubSource(one.url, api), library, documents, delegate, access, labels)
+        for one in locations
+    }
 
 
 async def _files_of(repository: Repository, tree: Target, is_wanted: Callable[[str], bool]) -> list[HubFile]:

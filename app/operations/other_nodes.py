@@ -4,6 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from pydantic import BaseModel, Field
+
+from app.api.models import ItemList
 from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
 
 
@@ -13,6 +16,13 @@ class OtherNode:
 
     name: str
     zone: str
+
+
+class ItemsRequest(BaseModel):
+    """Asks a node for at most `limit` items. `consent` is the asker's `--consent`, which may forbid more names."""
+
+    consent: str
+    limit: int = Field(ge=1)
 
 
 class OtherNodes(Protocol):
@@ -32,6 +42,9 @@ class OtherNodes(Protocol):
 
     async def load(self, name: str) -> Load:
         """Return a node's cache size and traffic."""
+
+    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+        """Return a node's images, files and models; None if its version cannot list them."""
 
 
 class NoOtherNodes:
@@ -54,5 +67,9 @@ class NoOtherNodes:
         raise LookupError(name)
 
     async def load(self, name: str) -> Load:
+        """There is no node to ask."""
+        raise LookupError(name)
+
+    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:  # noqa: ARG002
         """There is no node to ask."""
         raise LookupError(name)

@@ -1,4 +1,4 @@
-// Content on this node. Requested when the cache has changed, because the list is too long for an event.
+// Images, files and models on this node. Requested when the cache has changed or was read, because the list is too long for an event.
 
 import { byId, make, renew, setText } from "./dom.js";
 import { ago, bytes, plural, share, shortKey } from "./format.js";
@@ -17,13 +17,13 @@ export function contents() {
 
   function show() {
     const wanted = filter.value.trim().toLowerCase();
-    const fitting = all.filter((one) => `${one.key} ${one.source} ${one.kind} ${one.media_type ?? ""}`.toLowerCase().includes(wanted));
-    const shown = fitting.sort((one, other) => (other.last_read_at ?? "").localeCompare(one.last_read_at ?? "")).slice(0, SHOWN_MAX);
-    const more = wanted ? `${fitting.length} of ${plural(held, "content")}` : plural(held, "content");
+    const fitting = all.filter((one) => `${one.name ?? ""} ${one.id} ${one.source} ${one.kind}`.toLowerCase().includes(wanted));
+    const shown = fitting.slice(0, SHOWN_MAX);
+    const more = wanted ? `${fitting.length} of ${plural(held, "item")}` : plural(held, "item");
     setText(byId("contents-count"), shown.length < fitting.length ? `${more}, ${shown.length} shown` : more);
     byId("contents-empty").hidden = held > 0;
     document.querySelector(".contents").hidden = held === 0;
-    renew(byId("contents"), shown, (one) => one.key, create, update);
+    renew(byId("contents"), shown, (one) => `${one.name} ${one.id}`, create, update);
   }
 
   async function ask() {
@@ -33,11 +33,11 @@ export function contents() {
     }
     asking = true;
     try {
-      const answer = await fetch(`api/v1/contents?limit=${ASKED_MAX}`);
+      const answer = await fetch(`api/v1/items?limit=${ASKED_MAX}`);
       if (answer.ok) {
         const document = await answer.json();
-        all = document.contents.filter((one) => one.held_bytes > 0 || one.whole);
-        held = document.total - document.contents.length + all.length;
+        all = document.items;
+        held = document.total;
         show();
       }
     } catch {
@@ -65,8 +65,8 @@ export function contents() {
 }
 
 function create(one) {
-  const name = make("th", { scope: "row" }, make("code", { title: one.key }, shortKey(one.key)), make("span", { className: "kind" }, one.kind));
-  const cells = ["Source", "Size", "Held", "Last read"].map((label) => make("td", { dataset: { label } }));
+  const name = make("th", { scope: "row" }, make("code", { title: one.id }, shortKey(one.name ?? one.id)), make("span", { className: "kind" }, one.kind));
+  const cells = ["Source", "Size", "Complete", "Last read"].map((label) => make("td", { dataset: { label } }));
   cells[1].className = "number";
   return make("tr", {}, name, ...cells);
 }
@@ -74,7 +74,7 @@ function create(one) {
 function update(element, one) {
   const [, source, size, held, read] = element.children;
   setText(source, one.source);
-  setText(size, bytes(one.size_bytes));
-  setText(held, `${one.whole ? "whole" : share(one.held_bytes, one.size_bytes)}${one.verified ? ", verified" : ""}`);
+  setText(size, one.size_bytes === null ? "unknown" : bytes(one.size_bytes));
+  setText(held, one.complete_nodes > 0 ? "100 %" : share(one.held_bytes, one.size_bytes ?? 0));
   setText(read, one.last_read_at ? ago(one.last_read_at) : "–");
 }

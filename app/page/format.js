@@ -35,9 +35,9 @@ export function ago(instant, now = Date.now()) {
   return seconds < 2 ? "now" : `${duration(seconds)} ago`;
 }
 
-// The first digits of a digest are enough.
+// The first digits of a digest, a key or a commit are enough.
 export function shortKey(key) {
-  return key.replace(/^(sha256|sha512|url):([0-9a-f]{12})[0-9a-f]+/, (_, kind, start) => `${kind}:${start}…`);
+  return key.replace(/(sha256:|sha512:|url:|@)([0-9a-f]{12})[0-9a-f]{28,}/g, "$1$2…");
 }
 
 export const plural = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;

@@ -7,6 +7,7 @@ import { History } from "./history.js";
 import { images } from "./images.js";
 import { listen } from "./live.js";
 import { members } from "./members.js";
+import { total } from "./sources.js";
 import { summary } from "./summary.js";
 import { theme } from "./theme.js";
 import { transfers } from "./transfers.js";
@@ -30,7 +31,7 @@ listen({
     summed();
     if (received !== null) images(received); // Their age changes without an event.
     errors(document.recent_errors);
-    shelf.changed(`${document.cache.contents} ${document.cache.chunks}`);
+    shelf.changed(`${document.cache.contents} ${document.cache.chunks} ${total(document.bytes.served)}`);
     histories.node.add(Date.now() / 1000, { [document.node.name]: document.bytes.served });
     drawing.draw();
   },

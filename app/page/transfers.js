@@ -16,14 +16,16 @@ export function transfers(list) {
 }
 
 function create(one) {
-  const what = make("p", { className: "what" }, make("code", { title: one.key }, shortKey(one.key)), make("span", { className: "kind" }, `${one.kind} · ${one.door === "mirror" ? "/v2" : "/blobs"}`));
+  const what = make("p", { className: "what" }, make("code", { title: one.key }), make("span", { className: "kind" }));
   const bar = make("div", { className: "split progress", attributes: { role: "img" } });
   const facts = make("p", { className: "facts" }, make("span", { className: "state" }), make("span"), make("span"));
   return make("li", { title: `request ${one.correlation_id}` }, what, bar, facts);
 }
 
 function update(element, one) {
-  const [, bar, facts] = element.children;
+  const [what, bar, facts] = element.children;
+  setText(what.firstElementChild, shortKey(one.name ?? one.key));
+  setText(what.lastElementChild, one.name && one.kind !== "file" ? `${one.kind} ${shortKey(one.key)}` : one.kind);
   const [state, amount, speed] = facts.children;
   element.dataset.state = one.state;
   split(bar, one.source_bytes, one.total_bytes ?? one.done_bytes);

@@ -14,6 +14,7 @@ from app.observability.copies import Copies
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.transfers import Transfers
+from app.operations.items import ClusterItems, Items
 from app.operations.loads import Loads
 from app.operations.preheat import Preheats
 from app.operations.purge import Purges
@@ -40,6 +41,8 @@ class Node:
     hubs: Mapping[str, Hub]
     purges: Purges
     preheats: Preheats
+    items: Items
+    cluster_items: ClusterItems
     copies: Copies
     loads: Loads
     recent_errors: RecentErrors

@@ -11,6 +11,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response, Strea
 from app.api.models import (
     ContentList,
     ImageList,
+    ItemList,
     MemberList,
     NodeCount,
     Preheat,
@@ -26,6 +27,7 @@ from app.routes.error_responses import problem
 from app.routes.gauges import refresh
 from app.routes.node import node_of
 from app.routes.snapshots import content_of, images_of, members_of, preheat_of, purge_of, status_of, transfers_of
+from peerd_gossip import MemberState
 
 EVENT_SECONDS = 1.0
 RETRY_MILLISECONDS = 2000
@@ -66,6 +68,15 @@ async def list_members(request: Request) -> MemberList:
     return await members_of(node_of(request))
 
 
+async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemList:
+    """The images, files and models of this node, or of all nodes."""
+    node = node_of(request)
+    if not all_nodes or node.gossip is None:
+        return await node.items.for_client(limit)
+    failed = [member.name for member, state in node.gossip.members() if state is MemberState.FAILED]
+    return await node.cluster_items.for_client(limit, failed)
+
+
 async def list_contents(request: Request, *, limit: int, after: str | None) -> ContentList:
     """What the cache contains, sorted by key."""
     node = node_of(request)
@@ -81,7 +92,7 @@ async def list_contents(request: Request, *, limit: int, after: str | None) -> C
 
 async def list_transfers(request: Request) -> TransferList:
     """Current and recent transfers to clients."""
-    return transfers_of(node_of(request))
+    return await transfers_of(node_of(request))
 
 
 async def list_images(request: Request) -> ImageList:
@@ -101,7 +112,7 @@ async def stream_events(request: Request) -> Response:
                 for name, snapshot in (
                     ("status", status_of(node)),
                     ("members", await members_of(node)),
-                    ("transfers", transfers_of(node)),
+                    ("transfers", await transfers_of(node)),
                     ("images", images_of(node)),
                 ):
                     data = json.dumps(snapshot.model_dump(mode="json"), separators=(",", ":"))

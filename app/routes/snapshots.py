@@ -155,14 +155,16 @@ def content_of(entry: Entry) -> Content:
     )
 
 
-def transfers_of(node: Node) -> TransferList:
+async def transfers_of(node: Node) -> TransferList:
     """Current and recent transfers to clients of this node."""
+    name_of = await node.items.namer()
     now = node.transfers.clock()
     return TransferList(
         transfers=[
             Transfer(
                 id=one.id,
                 key=one.key,
+                name=name_of(one.key),
                 kind=one.kind,
                 door=one.door,
                 state=one.state,

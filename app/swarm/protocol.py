@@ -15,6 +15,7 @@
     POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines the documents of orders)
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
     GET  /load                   JSON: cache size and traffic, for the status page
+    POST /items                  JSON: the images, files and models of the node, for `peerd ls --cluster`
 
 The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in `X-MS-Peerd-Checksum`. If the
 request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks up to there; the header then lists the checksums of
@@ -75,6 +76,7 @@ SCHEDULE_PATH = "/schedule"
 PURGE_PATH = "/orders/purge"
 PULL_PATH = "/orders/bring"
 LOAD_PATH = "/load"
+ITEMS_PATH = "/items"
 
 
 async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_MAX) -> bytes:

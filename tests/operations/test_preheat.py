@@ -11,9 +11,9 @@ import pytest
 from app.concurrency.tasks import Tasks
 from app.errors import BadRequest, SourceUnavailable
 from app.operations import preheat as preheats
-from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.documents import PullOrder, PullProgress
 from app.operations.jobs import RUNNING_MAX, TooManyJobs
-from app.operations.other_nodes import OtherNode
+from app.operations.other_nodes import NoOtherNodes, OtherNode
 from app.operations.preheat import NodePart, Preheat, Preheats, choose
 from app.operations.pull_job import PullJob
 from app.operations.puller import Puller
@@ -25,7 +25,7 @@ def nodes_with(names: str, can: set[str]) -> dict[str, set[str]]:
     return dict.fromkeys(names, can)
 
 
-class FakeNodes:
+class FakeNodes(NoOtherNodes):
     """Nodes that can fetch certain references from upstream, and everything from other nodes."""
 
     def __init__(self, can: Mapping[str, set[str]], *, unreachable: Sequence[str] = ()) -> None:
@@ -53,12 +53,6 @@ class FakeNodes:
 
     async def progress(self, name: str, identity: str) -> PullProgress:
         return self._progress[name, identity]
-
-    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
-        raise NotImplementedError
-
-    async def load(self, name: str) -> Load:
-        raise NotImplementedError
 
     # Methods of `Puller`
 

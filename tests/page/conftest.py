@@ -1,4 +1,4 @@
-"""Fixtures: three nodes in two zones, a registry that can be paused, and a browser."""
+"""Fixtures: three nodes in two zones, a registry that can be paused, a hub, and a browser."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,6 +9,7 @@ from app.demo.registry import serving
 from tests.conftest import Cluster
 from tests.operations.images import NAME, GatedRegistry
 from tests.page.browser import WIDE, Browser, running_browser
+from tests.support.hub import Hub, running_hub
 from tests.support.nodes import INSECURE, Node
 
 
@@ -20,11 +21,17 @@ def images() -> Iterator[GatedRegistry]:
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, images: GatedRegistry) -> list[Node]:
+def hub() -> Iterator[Hub]:
+    with running_hub() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, images: GatedRegistry, hub: Hub) -> list[Node]:
     zones = [[*INSECURE, "--zone", zone] for zone in ("west-1", "west-1", "west-2")]
     registry = f"{NAME}=http://127.0.0.1:{images.port}"
     options = ("--registry", registry, "--cache-size", "256MiB", "--chunk-size", "1MiB", "--tag-ttl", "1s")
-    return cluster(3, *options, trust=zones)
+    return cluster(3, *options, "--hub", f"hf={hub.url}", "--upstream-allow", "localhost:*", trust=zones)
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,9 @@ from tests.conftest import Cluster
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
 from tests.page.browser import WIDE, Browser, Screen
 from tests.support.blob_store import BlobStore
+from tests.support.hub import Hub
 from tests.support.nodes import Node
+from tests.support.origin import Origin, file
 
 SCREENS = [
     Screen(name, width, height, dark)
@@ -150,18 +152,39 @@ def test_filter_for_cached_content(page: Browser, nodes: list[Node], images: Gat
     built = image("listed", [layer("listed")])
     images.push("listed", "1", built)
     pull(nodes[0], "listed", built)
-    digest = str(built.blobs[1].digest)
-    page.wait_until(lambda: digest[:19] in page.text("#contents"), "listing the blob")
+    page.wait_until(lambda: "3.00 MiB" in page.text(f"#contents tr[data-key^='{NAME}/listed:1 ']"), "listing the image")
     page.run(
-        f"""(() => {{
+        """(() => {
             const filter = document.getElementById('contents-filter');
-            filter.value = {digest!r};
+            filter.value = 'LISTED';
             filter.dispatchEvent(new Event('input'));
-        }})()"""
+        })()"""
     )
     assert page.run("document.querySelectorAll('#contents tr').length") == 1
-    assert "whole, verified" in page.text("#contents")
+    page.wait_until(lambda: "100 %" in page.text("#contents"), "showing that it is complete")
     assert "1 of" in page.text("#contents-count")
+
+
+def test_names_of_an_image_a_file_and_a_model(
+    page: Browser, nodes: list[Node], images: GatedRegistry, origin: Origin, hub: Hub
+) -> None:
+    built = image("named", [layer("named")])
+    images.push("team/named", "1", built)
+    pull(nodes[0], "team/named", built)
+    url = origin.at("/data/<img/src=x>.bin", file(b"x" * 2048, ETag='"1"'))
+    assert nodes[0].ask(f"/blobs/{url}").status == 200
+    commit = hub.repository("org/tiny").push({"config.json": b"{}", "model.safetensors": bytes(MIB)})
+    assert nodes[0].ask("/hf/org/tiny/resolve/main/model.safetensors").status == 200
+    rows = "[...document.querySelectorAll('#contents tr')].map(row => [...row.querySelectorAll('code, .kind, .number')].map(one => one.textContent))"
+    expected = [
+        [f"hf://org/tiny@{commit[:12]}…", "model", "1.00 MiB"],
+        [url, "file", "2.00 KiB"],
+        [f"{NAME}/team/named:1", "image", "3.00 MiB"],
+    ]
+    page.wait_until(lambda: page.run(rows)[:3] == expected, "listing them, the latest first")
+    transfers = "[...document.querySelectorAll('#transfers code')].map(one => one.textContent)"
+    page.wait_until(lambda: page.run(transfers)[:3] == [row[0] for row in expected], "naming their transfers")
+    assert page.run("document.querySelectorAll('main img').length") == 0
 
 
 def test_keyboard_control(page: Browser) -> None:

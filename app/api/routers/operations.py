@@ -7,7 +7,17 @@ from typing import Annotated
 
 from fastapi import APIRouter, Header, Path, Query, Request, Response
 
-from app.api.models import ContentList, ImageList, MemberList, Preheat, PreheatRequest, Purge, Status, TransferList
+from app.api.models import (
+    ContentList,
+    ImageList,
+    ItemList,
+    MemberList,
+    Preheat,
+    PreheatRequest,
+    Purge,
+    Status,
+    TransferList,
+)
 from app.routes import operations
 
 router = APIRouter(tags=["operations"])
@@ -41,6 +51,14 @@ async def get_status(request: Request) -> Status | Response:
 async def list_members(request: Request) -> MemberList | Response:
     """List the members of the cluster."""
     return await operations.list_members(request)
+
+
+@router.api_route("/api/v1/items", methods=["GET", "HEAD"], response_model=ItemList)
+async def list_items(
+    request: Request, all_nodes: bool = False, limit: Annotated[int, Query(ge=1, le=10000)] = 1000
+) -> ItemList | Response:
+    """List images, files and models by name."""
+    return await operations.list_items(request, all_nodes=all_nodes, limit=limit)
 
 
 @router.api_route("/api/v1/contents", methods=["GET", "HEAD"], response_model=ContentList)

@@ -4,7 +4,6 @@ import json
 from datetime import UTC, datetime
 
 import click
-import rich.box
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
@@ -12,6 +11,7 @@ from rich.table import Table
 from app.api.models import MemberList, Status, TransferList
 from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
+from app.cli.tables import name_text, new_table
 from app.cli.units import bytes_text, seconds_text, share_text
 from app.client import api
 from app.client.identity import recognise
@@ -43,18 +43,9 @@ def command(*, node: Node, as_json: bool) -> None:
         console.print(part)
 
 
-def _table(title: str, *headings: str) -> Table:
-    """Create a table. Headings that end with a space are for numbers, which are right-aligned."""
-    table = Table(title=title, title_justify="left", title_style="bold", box=rich.box.SIMPLE_HEAD, padding=(0, 1, 0, 0))
-    for heading in headings:
-        table.add_column(heading.strip(), justify="right" if heading.endswith(" ") else "left", overflow="fold")
-    table.show_header = any(headings)
-    return table
-
-
 def _node_table(status: Status) -> Table:
     node, cache = status.node, status.cache
-    table = _table(f"{node.name} (peerd {node.version})", "", "")
+    table = new_table(f"{node.name} (peerd {node.version})", "", "")
     table.add_row("state", f"{node.state}, for {seconds_text(node.uptime_seconds)}")
     table.add_row("zone", node.zone or "-")
     listeners = {name: address for name, address in node.doors.model_dump().items() if address}
@@ -90,7 +81,7 @@ def _node_table(status: Status) -> Table:
 
 
 def _bytes_table(status: Status) -> Table:
-    table = _table("Bytes since the start", "", "bytes ", "share ")
+    table = new_table("Bytes since the start", "", "bytes ", "share ")
     served = status.bytes.served.model_dump()
     for source, count in served.items():
         table.add_row(f"to clients from {source}", bytes_text(count), share_text(count, sum(served.values())))
@@ -102,7 +93,7 @@ def _bytes_table(status: Status) -> Table:
 
 
 def _members_table(members: MemberList) -> Table:
-    table = _table("Members", "name", "state", "zone", "peer address", "version", "keys ", "round trip ")
+    table = new_table("Members", "name", "state", "zone", "peer address", "version", "keys ", "round trip ")
     colours = {"alive": "green", "failed": "red", "left": "dim"}
     for member in members.members:
         trip = member.round_trip_seconds
@@ -125,14 +116,14 @@ def _transfers_table(transfers: TransferList) -> Table | str:
     ended.sort(key=lambda one: one.started_at)
     if not transfers.transfers:
         return "No transfers to clients."
-    table = _table("Transfers to clients", "content", "endpoint", "state", "bytes ", "rate ", "peers % ", "began")
+    table = new_table("Transfers to clients", "content", "endpoint", "state", "bytes ", "rate ", "peers % ", "began")
     now = datetime.now(UTC)
     for transfer in (*running, *ended[-_FINISHED_ROWS:]):
         state = "closed by client" if transfer.closed_by_client else transfer.state
         total = "?" if transfer.total_bytes is None else bytes_text(transfer.total_bytes)
         sources = transfer.source_bytes.model_dump()
         table.add_row(
-            transfer.key[:15],
+            name_text(transfer.name or transfer.key),
             transfer.door,
             state,
             bytes_text(transfer.done_bytes) + ("" if state == "finished" else f" of {total}"),

@@ -8,9 +8,10 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Self, TypeVar
 
+from app.api.models import ItemList
 from app.errors import SourceLied, SourceUnavailable
 from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
-from app.operations.other_nodes import OtherNode
+from app.operations.other_nodes import ItemsRequest, OtherNode
 from app.swarm import protocol
 from app.swarm.client.peer_client import Declined, PeerClient
 from app.swarm.client.peers import Members
@@ -45,37 +46,51 @@ class RemoteNodes:
         ]
 
     async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
-        """See `OtherNodes.purge`."""
-        return await self._ask(name, protocol.PURGE_PATH, order.to_json(), PurgeResult.from_json)
+        """Purge content on a node; returns when it is done."""
+        return await self._ask(
+            name, PurgeResult.from_json, self._client.post_order, protocol.PURGE_PATH, order.to_json()
+        )
 
     async def pull(self, name: str, order: PullOrder) -> None:
-        """See `OtherNodes.pull`."""
-        await self._ask(name, protocol.PULL_PATH, order.to_json(), PullProgress.from_json)
+        """Start downloading content to a node; returns at once."""
+        await self._ask(name, PullProgress.from_json, self._client.post_order, protocol.PULL_PATH, order.to_json())
 
     async def progress(self, name: str, identity: str) -> PullProgress:
-        """See `OtherNodes.progress`."""
+        """Return the progress of an order that was sent to a node."""
         try:
-            return await self._ask(name, protocol.progress_path(identity), None, PullProgress.from_json)
+            return await self._ask(
+                name, PullProgress.from_json, self._client.get_document, protocol.progress_path(identity)
+            )
         except Declined as error:
             if error.answer is not Answer.LACKS:
                 raise
             raise SourceUnavailable(f"{name} does not know the order; it has probably restarted") from error
 
     async def load(self, name: str) -> Load:
-        """See `OtherNodes.load`."""
-        return await self._ask(name, protocol.LOAD_PATH, None, Load.from_json)
+        """Return a node's cache size and traffic."""
+        return await self._ask(name, Load.from_json, self._client.get_document, protocol.LOAD_PATH)
 
-    async def _ask(self, name: str, path: str, order: bytes | None, read: Callable[[bytes], Document]) -> Document:
+    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+        """Return a node's images, files and models; None if its version cannot list them."""
+        body = request.model_dump_json().encode()
+        try:
+            # Not as an order, whose response may have only 64 KiB.
+            return await self._ask(
+                name, ItemList.model_validate_json, self._client.post_question, protocol.ITEMS_PATH, body
+            )
+        except Declined as error:
+            if error.answer is not Answer.LACKS:
+                raise
+            return None
+
+    async def _ask(
+        self, name: str, read: Callable[[bytes], Document], send: Callable[..., bytes], path: str, *body: bytes
+    ) -> Document:
         member = self._gossip.member(name)
         if member is None:
             raise SourceUnavailable(f"{name} is no longer a member")
-        loop = asyncio.get_running_loop()
         try:
-            if order is None:
-                text = await loop.run_in_executor(self._threads, self._client.get_document, member, path)
-            else:
-                text = await loop.run_in_executor(self._threads, self._client.post_order, member, path, order)
-            return read(text)
+            return read(await asyncio.get_running_loop().run_in_executor(self._threads, send, member, path, *body))
         except Declined as error:
             if error.answer is not Answer.BUSY:
                 raise

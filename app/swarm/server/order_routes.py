@@ -8,7 +8,9 @@ from starlette.routing import Route
 
 from app.errors import BadRequest
 from app.operations.documents import Load, PullOrder, PurgeOrder
+from app.operations.items import Items
 from app.operations.jobs import TooManyJobs
+from app.operations.other_nodes import ItemsRequest
 from app.operations.preheat import Preheats
 from app.operations.purge import Purger
 from app.swarm import protocol
@@ -19,7 +21,8 @@ Handler = Callable[[Request], Awaitable[Response]]
 class OrderRoutes:
     """Routes for orders."""
 
-    def __init__(self, purger: Purger, preheats: Preheats, load: Callable[[], Load]) -> None:
+    def __init__(self, purger: Purger, preheats: Preheats, load: Callable[[], Load], items: Items) -> None:
+        self._items = items
         self._purger = purger
         self._preheats = preheats
         self._load = load
@@ -32,6 +35,7 @@ class OrderRoutes:
             Route(protocol.PULL_PATH, _order(self._pull), methods=["POST"]),
             Route(protocol.progress_path("{id}"), self._progress),
             Route(protocol.LOAD_PATH, self._get_load),
+            Route(protocol.ITEMS_PATH, _order(self._list_items), methods=["POST"]),
         ]
 
     async def _purge(self, request: Request) -> Response:
@@ -53,6 +57,10 @@ class OrderRoutes:
 
     async def _get_load(self, _request: Request) -> Response:
         return _document(self._load().to_json())
+
+    async def _list_items(self, request: Request) -> Response:
+        asked = ItemsRequest.model_validate_json(await protocol.read_body(request.stream()))
+        return _document((await self._items.for_other_node(asked)).model_dump_json().encode())
 
     def _progress_of(self, identity: str) -> Response:
         progress = self._preheats.progress(identity)

@@ -1,0 +1,86 @@
+"""`peerd ls`: lists the images, files and models of a node or of the cluster."""
+
+from datetime import UTC, datetime
+
+import click
+from rich.console import Console
+from rich.table import Table
+
+from app.api.models import Item, ItemList
+from app.cli.help import ExampleCommand
+from app.cli.node_option import json_option, node_option
+from app.cli.tables import name_text, new_table
+from app.cli.units import bytes_text, seconds_text
+from app.client import api
+from app.client.identity import recognise
+from app.client.node import Node
+
+_MISSING = {
+    "no_answer": "Not included, because of no answer",
+    "older_version": "Not included, because of an older version of peerd",
+    "truncated": "Included only with what was read most recently",
+}
+_PIPE_WIDTH = 1000
+
+
+@click.command(
+    cls=ExampleCommand,
+    short_help="List cached images, files and models.",
+    examples={
+        "peerd ls": "list what the node on this machine has",
+        "peerd ls --cluster": "list what all nodes have, and how many have it",
+        "peerd ls --json | jq -r '.items[].name'": "get the names for a script",
+    },
+)
+@click.option("--cluster", "--all-nodes", is_flag=True, help="Ask all nodes.")
+@click.option(
+    "--limit", type=click.IntRange(1, 10_000), default=1000, show_default=True, help="Maximum number of rows."
+)
+@node_option
+@json_option
+def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
+    """List the images, files and models in a node's cache and in containerd's store, most recently read first.
+
+    Content whose name is unknown or private is listed by its digest or key.
+    """
+    recognise(node)
+    listed = api.items(node, all_nodes=cluster, limit=limit)
+    if as_json:
+        click.echo(listed.model_dump_json(indent=2))
+        return
+    console = Console()
+    if not console.is_terminal:  # One line for each row, for grep.
+        console.width = _PIPE_WIDTH
+    console.print(_table(listed, is_cluster=cluster) if listed.items else "Nothing is cached.")
+    if listed.total > len(listed.items):
+        click.echo(f"{len(listed.items)} of {listed.total} are shown (--limit).", err=True)
+    for missing in listed.missing:
+        more = f" and {missing.count - len(missing.names)} more" if missing.count > len(missing.names) else ""
+        click.echo(f"{_MISSING[missing.reason]}: {name_text(', '.join(missing.names))}{more}.", err=True)
+
+
+def _table(listed: ItemList, *, is_cluster: bool) -> Table:
+    table = new_table("", "kind", "name", "size ", "complete ", *(["nodes "] if is_cluster else []), "last read")
+    table.show_edge = False
+    for column in table.columns:
+        column.no_wrap = column.header != "name"
+    now = datetime.now(UTC)
+    for item in listed.items:
+        partial = f" ({item.nodes - item.complete_nodes} partial)" if item.complete_nodes < item.nodes else ""
+        read = item.last_read_at
+        table.add_row(
+            item.kind,
+            name_text(item.name or f"{item.id} ({item.source})"),
+            "?" if item.size_bytes is None else bytes_text(item.size_bytes),
+            _completeness(item),
+            *([f"{item.nodes} of {listed.nodes}{partial}"] if is_cluster else []),
+            f"{seconds_text(max(0.0, (now - read).total_seconds()))} ago" if read else "-",
+        )
+    return table
+
+
+def _completeness(item: Item) -> str:
+    """It is rounded down, so that only complete content has 100 %."""
+    if item.size_bytes is None:
+        return "?"
+    return f"{100 * item.held_bytes // item.size_bytes if item.size_bytes else 100} %"

@@ -1,0 +1,148 @@
+"""Labels: the names under which clients have requested cached content, for people to read.
+
+A name is recorded only if every client of this node may know it. That depends on `--consent`: with `cluster` it always
+is, with `upstream` never, and with `auto` unless the request had a credential or a query, which may be a signature.
+
+All labels are in memory, so a request never waits for the disk. They are saved to `<cache-dir>/v2/labels.json` in the
+background. Nothing depends on that file: without it, content has no name until a client requests it again.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Container, Iterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from itertools import count
+from typing import Literal
+
+from cachetools import FIFOCache
+from pydantic import BaseModel
+
+from app.cache.layout import Layout, Meta, read_whole, write_whole
+
+log = logging.getLogger(__name__)
+
+LABELS_MAX = 10_000
+"""Beyond this, the labels that were requested longest ago are dropped. A model has one for each file."""
+
+NAME_LENGTH_MAX = 512
+"""Longer names are truncated."""
+
+SAVE_SECONDS = 5.0
+SAVES_PER_SWEEP = 12
+"""Labels of deleted content are dropped once a minute, and not at the start: containerd may not have answered yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Label:
+    """A name of a manifest or a file.
+
+    Attributes:
+        name: `registry/repository:tag`, `registry/repository@digest`, a URL, or `hub://repository@commit`.
+        content: see `content_id`.
+        size: in bytes.
+        scope: of an image: the identity of its repository (`Name.of_scope`).
+    """
+
+    kind: Literal["image", "file", "model"]
+    name: str
+    content: str
+    size: int
+    scope: str | None = None
+
+    @property
+    def is_tag(self) -> bool:
+        """Whether this is an image's tag, which names only one manifest at a time."""
+        return self.kind == "image" and "@" not in self.name
+
+
+class _Saved(BaseModel):
+    """The file. Its labels count only with the same `--consent`, because another value may forbid them."""
+
+    consent: str
+    labels: list[Label]
+
+
+def content_id(meta: Meta) -> str:
+    """Identifies an entry's content on all nodes, before and after it is verified."""
+    return str(meta.digest or meta.key)
+
+
+class Labels:
+    """The labels of one node, the least recently requested first."""
+
+    def __init__(self, layout: Layout, consent: str, *, limit: int = LABELS_MAX) -> None:
+        self.consent = consent
+        self._path = layout.root / "v2" / "labels.json"
+        self._labels: FIFOCache[tuple[str, str | None], Label] = FIFOCache(limit)
+        self._is_saved = True
+
+    def __iter__(self) -> Iterator[Label]:
+        return iter(list(self._labels.values()))
+
+    def add(self, label: Label, *, is_anonymous: bool) -> None:
+        """Record the name of a successful request. `is_anonymous`: whether it had neither credential nor query."""
+        if self.consent == "cluster" or (self.consent == "auto" and is_anonymous):
+            if len(label.name) > NAME_LENGTH_MAX:
+                label = replace(label, name=f"{label.name[: NAME_LENGTH_MAX - 1]}…")
+            key = label.name, None if label.is_tag else label.content
+            if self._labels.pop(key, None) != label:
+                self._is_saved = False
+            self._labels[key] = label
+
+    def sweep(self, held: Container[str]) -> None:
+        """Drop the labels of content that is not `held`. A model keeps all while it has a file, to know its size."""
+        models = {one.name for one in self if one.kind == "model" and one.content in held}
+        for key, label in list(self._labels.items()):
+            if label.content not in held and label.name not in models:
+                del self._labels[key]
+                self._is_saved = False
+
+    @asynccontextmanager
+    async def stored(self, held: Callable[[], Container[str]]) -> AsyncIterator[None]:
+        """Load the labels, and save them during and after this block. `held` returns the IDs of this node's content."""
+        await self._load()
+        is_ending = asyncio.Event()
+
+        async def maintain() -> None:
+            for turn in count(1):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(is_ending.wait(), SAVE_SECONDS)
+                is_last = is_ending.is_set()
+                if turn % SAVES_PER_SWEEP == 0:
+                    self.sweep(held())
+                await self._save()
+                if is_last:
+                    return
+
+        # It is not cancelled, because its thread could then replace the file after another process has taken over.
+        maintaining = asyncio.create_task(maintain(), name="save labels")
+        try:
+            yield
+        finally:
+            is_ending.set()
+            await maintaining
+
+    async def _load(self) -> None:
+        try:
+            saved = await asyncio.to_thread(lambda: _Saved.model_validate_json(read_whole(self._path)))
+        except FileNotFoundError:
+            return
+        except (OSError, ValueError):
+            log.warning("%s cannot be read: content has no name until it is requested again", self._path)
+        else:
+            if saved.consent == self.consent:
+                for label in saved.labels:
+                    self.add(label, is_anonymous=True)
+                self._is_saved = True
+                return
+        self._is_saved = False
+
+    async def _save(self) -> None:
+        if self._is_saved:
+            return
+        self._is_saved, saved = True, _Saved(consent=self.consent, labels=list(self))
+        try:
+            await asyncio.to_thread(lambda: write_whole(self._path, saved.model_dump_json(exclude_none=True)))
+        except OSError as error:
+            log.warning("could not save the names of cached content: %s", error)

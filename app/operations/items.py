@@ -1,0 +1,334 @@
+"""Lists content as people think of it: images with their layers, files, and models with their files.
+
+The list is computed on request, from what the node holds, its manifests, and its labels. So a name is never shown
+without its content. Content without a label is listed too: an image by the digest of its manifest, the rest by key.
+"""
+
+import asyncio
+import logging
+import os
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from typing import Literal
+
+from app.api.models import Item, ItemList, MissingNodes
+from app.cache.chunk_cache import ChunkCache
+from app.concurrency.single_flight import SingleFlight
+from app.concurrency.threads import Threads
+from app.consent import Mode, Records
+from app.containerd.store import ContainerdStore
+from app.containerd.store.inventory import Change
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.manifest_document import DOCUMENT_SIZE_MAX, children, is_document_type
+from app.content.names import Name
+from app.errors import SourceError
+from app.hub.listing import LISTING_TYPE
+from app.hub.response import MEDIA_TYPE
+from app.observability.labels import Label, Labels, content_id
+from app.operations.other_nodes import ItemsRequest, OtherNodes
+
+log = logging.getLogger(__name__)
+
+CLUSTER_SECONDS = 20.0
+"""Nodes that have not answered by then are reported as missing."""
+
+CLUSTER_ITEMS_MAX = 100_000
+"""Limit for the items of all nodes together; each node gets an equal share."""
+
+NODE_ITEMS_MAX = 4000
+"""Limit for the items that a node sends to another, so that they fit into a response of 4 MiB."""
+
+NODES_AT_ONCE = 6
+"""Fewer than there are threads for orders, so that a purge or a preheat need not wait."""
+
+MISSING_NAMES_MAX = 10
+
+Kind = Literal["image", "file", "model", "blob"]
+Reason = Literal["no_answer", "older_version", "truncated"]
+
+
+@dataclass(frozen=True, slots=True)
+class _Held:
+    """A manifest, blob or file on this node. `count` of its `size` bytes are there."""
+
+    kind: Literal["manifest", "blob", "file"]
+    source: str
+    size: int
+    count: int
+    last_read: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Manifest:
+    """What a manifest lists: the digests of other `manifests`, and the `sizes` of itself and its blobs, by digest."""
+
+    manifests: Sequence[str]
+    sizes: Mapping[str, int]
+
+
+@dataclass(frozen=True, slots=True)
+class _Group:
+    """What becomes an item. `parts` are sizes by content ID; `has_size` is false for an index without its manifests."""
+
+    kind: Kind
+    name: str | None
+    id: str
+    parts: dict[str, int]
+    has_size: bool = True
+
+
+class Items:
+    """The items of this node. `changed` must receive the changes of `store`."""
+
+    def __init__(
+        self, cache: ChunkCache, store: ContainerdStore, labels: Labels, records: Records, *, threads: Threads
+    ) -> None:
+        self.consent = labels.consent
+        self._cache = cache
+        self._store = store
+        self._labels = labels
+        self._records = records
+        self._threads = threads
+        self._containerd_tags: dict[str, Digest] = {}
+        self._manifests: dict[str, _Manifest] = {}
+
+    def changed(self, change: Change) -> None:
+        """Apply a change of containerd's tags."""
+        self._containerd_tags.update(change.tags_added)
+        for tag in change.tags_removed:
+            self._containerd_tags.pop(tag, None)
+
+    def held(self) -> dict[str, _Held]:
+        """The content in the cache and in containerd's store, by ID, without the stored responses of model hubs."""
+        held: dict[str, _Held] = {}
+        for digest in set[Digest]().union(*self._store.repositories().values()):
+            if (blob := self._store.shared(digest)) is not None:
+                kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
+                held[str(digest)] = _Held(kind, "containerd", blob.size, blob.size)
+        for entry in self._cache:
+            meta, content = entry.meta, content_id(entry.meta)
+            is_best = content not in held or entry.held_bytes >= held[content].count
+            if is_best and meta.media_type not in (MEDIA_TYPE, LISTING_TYPE):
+                held[content] = _Held(meta.kind, meta.source, meta.size, entry.held_bytes, entry.last_read_wall)
+        self._manifests = {digest: known for digest, known in self._manifests.items() if digest in held}
+        return held
+
+    async def for_client(self, limit: int) -> ItemList:
+        """The list for a client of this node."""
+        return await self._list(self._known_labels(), limit)
+
+    async def for_other_node(self, request: ItemsRequest) -> ItemList:
+        """The list for the clients of another node, with only those names that the rules of both nodes allow."""
+        labels: list[Label] = []
+        if request.consent in (Mode.CLUSTER, self.consent):
+            # With `--registry-auth`, this node's clients get private images without a credential. Other nodes' may not.
+            labels = [one for one in self._known_labels() if self.consent == Mode.CLUSTER or not self._is_private(one)]
+        return await self._list(labels, min(request.limit, NODE_ITEMS_MAX))
+
+    async def namer(self) -> Callable[[str], str | None]:
+        """Return a function that finds the name for a content key. A shared layer gets that of its latest image."""
+        labels = self._known_labels()
+        manifests = await self._read_manifests(one.content for one in labels if one.kind == "image")
+        names: dict[str, str] = {}
+        for group in _groups(labels, manifests):
+            if group.name is not None:
+                for part in group.parts:
+                    names.setdefault(part, group.name)
+
+        def name_of(key: str) -> str | None:
+            entry = self._cache.get(ContentKey(key))
+            return names.get(key.partition("@")[0] if entry is None else content_id(entry.meta))
+
+        return name_of
+
+    def _known_labels(self) -> list[Label]:
+        """The latest first. Nothing tells whether containerd needed a credential, so its own tags count as private."""
+        labels = list(self._labels)
+        if self.consent == Mode.CLUSTER:
+            labels[:0] = [Label("image", tag, str(digest), 0) for tag, digest in self._containerd_tags.items()]
+        return labels[::-1]
+
+    def _is_private(self, label: Label) -> bool:
+        return label.scope is not None and self._records.get(Name(label.scope)).is_private
+
+    async def _list(self, labels: Sequence[Label], limit: int) -> ItemList:
+        held = {content: one for content, one in self.held().items() if one.count or not one.size}
+        manifests = await self._read_manifests(content for content, one in held.items() if one.kind == "manifest")
+        groups = list(_groups(labels, manifests))
+        grouped = {part for group in groups for part in group.parts}
+        for content, one in held.items():
+            if content not in grouped:
+                groups.append(_Group("file" if one.kind == "file" else "blob", None, content, {content: one.size}))
+        found = [(group, parts) for group in groups if (parts := [held[one] for one in group.parts if one in held])]
+        found.sort(key=lambda pair: -_last_read(pair[1]))
+        return ItemList(items=[_item(*pair) for pair in found[:limit]], total=len(found), nodes=1, missing=[])
+
+    async def _read_manifests(self, digests: Iterable[str]) -> dict[str, _Manifest]:
+        """Those of these manifests that this node has, and those that they list. Each is parsed only once."""
+        found: dict[str, _Manifest] = {}
+        pending = list(digests)
+        while pending:
+            digest = pending.pop()
+            if digest not in found and (known := self._manifests.get(digest) or await self._read(digest)) is not None:
+                found[digest] = self._manifests[digest] = known
+                pending += known.manifests
+        return found
+
+    async def _read(self, digest: str) -> _Manifest | None:
+        entry = self._cache.get(ContentKey(digest))
+        try:
+            if entry is not None and entry.whole and entry.meta.kind == "manifest":
+                file, media_type = entry.file(), entry.meta.media_type or ""
+                size = min(entry.meta.size, DOCUMENT_SIZE_MAX)
+                data = await self._threads.disk(lambda: os.pread(file.fileno(), size, 0))
+            elif (blob := self._store.shared(Digest.parse(digest))) is not None and blob.size <= DOCUMENT_SIZE_MAX:
+                data, media_type = await self._store.read(blob.digest, ByteRange(0, blob.size)), blob.media_type
+            else:
+                return None
+        except (OSError, SourceError) as error:
+            log.debug("cannot read manifest %s: %s", digest, error)
+            return None
+        listed = children(data, media_type)
+        return _Manifest(
+            [str(one.digest) for one in listed if one.is_document],
+            {digest: len(data)} | {str(one.digest): one.size for one in listed if not one.is_document},
+        )
+
+
+def _groups(labels: Sequence[Label], manifests: Mapping[str, _Manifest]) -> Iterator[_Group]:
+    """Group content by image, model and file. Each tag is an image; other manifests only if no image includes them."""
+    in_images: set[str] = set()
+    in_indexes = {digest for one in manifests.values() for digest in one.manifests}
+    named = [(one.is_tag, one.name, one.content) for one in labels if one.kind == "image" and one.content in manifests]
+    roots: list[tuple[bool, str | None, str]] = [*dict.fromkeys(named), *((False, None, one) for one in manifests)]
+    roots.sort(key=lambda root: (not root[0], root[1] is None, root[2] in in_indexes))
+    for is_tag, name, digest in roots:
+        if is_tag or digest not in in_images:
+            image = _image(name, digest, manifests)
+            in_images.update(image.parts)
+            yield image
+    models: defaultdict[str, dict[str, int]] = defaultdict(dict)
+    for label in labels:
+        if label.kind == "model":
+            models[label.name][label.content] = label.size
+        elif label.kind == "file" and label.content not in in_images:  # overlaybd reads layers by their URL.
+            yield _Group("file", label.name, label.content, {label.content: label.size})
+    for model, files in models.items():
+        yield _Group("model", model, model.rpartition("@")[2], files)
+
+
+def _image(name: str | None, root: str, manifests: Mapping[str, _Manifest]) -> _Group:
+    """An image, with those platforms whose manifests this node has."""
+    parts: dict[str, int] = {}
+    pending, has_size = [root], False
+    while pending:
+        digest = pending.pop()
+        if digest not in parts and (manifest := manifests.get(digest)) is not None:
+            parts |= manifest.sizes
+            pending += manifest.manifests
+            has_size |= not manifest.manifests
+    return _Group("image", name, root, parts, has_size)
+
+
+def _last_read(held: Iterable[_Held]) -> float:
+    return max(one.last_read or 0.0 for one in held)
+
+
+def _item(group: _Group, held: Sequence[_Held]) -> Item:
+    size = sum(group.parts.values()) if group.has_size else None
+    count, read = sum(one.count for one in held), _last_read(held)
+    return Item(
+        kind=group.kind,
+        name=group.name,
+        id=group.id,
+        source=held[0].source,
+        size_bytes=size,
+        held_bytes=count,
+        nodes=1,
+        complete_nodes=int(count == size),
+        last_read_at=datetime.fromtimestamp(read, UTC) if read else None,
+    )
+
+
+class ClusterItems:
+    """The items of all nodes. Each node is asked for each list, so nothing is exchanged while nobody looks."""
+
+    def __init__(self, own: Items, others: OtherNodes, *, seconds: float = CLUSTER_SECONDS) -> None:
+        self._own = own
+        self._others = others
+        self._seconds = seconds
+        self._asking: SingleFlight[None, ItemList] = SingleFlight()
+
+    async def for_client(self, limit: int, failed: Sequence[str]) -> ItemList:
+        """The list for a client of this node. `failed` are members that are not asked. Concurrent calls share one."""
+        listed = await self._asking.ask(None, partial(self._ask_all, failed))
+        return listed.model_copy(update={"items": listed.items[:limit]})
+
+    async def _ask_all(self, failed: Sequence[str]) -> ItemList:
+        names = [other.name for other in self._others.live()]
+        request = ItemsRequest(consent=self._own.consent, limit=max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)))
+        lists = [(await self._own.for_client(CLUSTER_ITEMS_MAX)).items]
+        missing: dict[str, Reason] = dict.fromkeys([*failed, *names], "no_answer")
+        pending = iter(names)
+
+        async def ask() -> None:
+            for name in pending:
+                try:
+                    answer = await self._others.items(name, request)
+                except SourceError as error:
+                    log.debug("could not list the items of %s: %s", name, error)
+                    continue
+                if answer is None:
+                    missing[name] = "older_version"
+                    continue
+                lists.append(answer.items[: request.limit])
+                if answer.total > len(lists[-1]):
+                    missing[name] = "truncated"
+                else:
+                    del missing[name]
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._seconds), asyncio.TaskGroup() as tasks:
+                for _ in range(NODES_AT_ONCE):
+                    tasks.create_task(ask())
+        items = await asyncio.to_thread(_merged, lists)
+        reasons = [
+            MissingNodes(
+                reason=reason,
+                count=count,
+                names=sorted(name for name in missing if missing[name] == reason)[:MISSING_NAMES_MAX],
+            )
+            for reason, count in sorted(Counter(missing.values()).items())
+        ]
+        return ItemList(items=items, total=len(items), nodes=len(lists), missing=reasons)
+
+
+def _merged(lists: Iterable[Sequence[Item]]) -> list[Item]:
+    """Combine the lists of nodes. A node counts for all names of content that it has, even if it knows none of them."""
+    copies: defaultdict[str, list[Item]] = defaultdict(list)
+    names: defaultdict[str, dict[str, Kind]] = defaultdict(dict)
+    for items in lists:
+        for item in {item.id: item for item in items}.values():
+            copies[item.id].append(item)
+        for item in items:
+            if item.name is not None:
+                names[item.id][item.name] = item.kind
+    merged: list[Item] = []
+    for identity, same in copies.items():
+        best = max(same, key=lambda item: item.held_bytes)
+        totals = {
+            "nodes": len(same),
+            "complete_nodes": sum(item.held_bytes == item.size_bytes for item in same),
+            "last_read_at": max((item.last_read_at for item in same if item.last_read_at), default=None),
+        }
+        # One node may have pulled by tag what another has pulled by digest.
+        known = {name: kind for name, kind in names[identity].items() if not name.endswith(f"@{identity}")}
+        rows = [{"name": name, "kind": kind} for name, kind in (known or names[identity]).items()]
+        merged += [best.model_copy(update=totals | row) for row in rows or [{}]]
+    return sorted(merged, key=lambda item: -item.last_read_at.timestamp() if item.last_read_at else 0.0)

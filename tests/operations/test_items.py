@@ -1,0 +1,114 @@
+"""Labels, and the list of a cluster that is too large or too broken for real nodes."""
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from app.api.models import Item, ItemList
+from app.cache.layout import Layout
+from app.cli.tables import name_text
+from app.errors import SourceUnavailable
+from app.observability import labels as labels_module
+from app.observability.labels import NAME_LENGTH_MAX, Label, Labels
+from app.operations.items import CLUSTER_ITEMS_MAX, NODES_AT_ONCE, ClusterItems, Items
+from app.operations.other_nodes import ItemsRequest, NoOtherNodes, OtherNode
+
+
+def add(labels: Labels, *many: Label) -> None:
+    for label in many:
+        labels.add(label, is_anonymous=True)
+
+
+def test_labels_are_bounded(tmp_path: Path) -> None:
+    labels = Labels(Layout(tmp_path), "auto", limit=2)
+    add(labels, *(Label("file", name, name[0], 1) for name in ("a", "b", "a", "c" * 10_000)))
+    assert [one.name for one in labels] == ["a", "c" * (NAME_LENGTH_MAX - 1) + "…"]
+
+
+async def test_labels_leave_the_disk_with_their_content(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(labels_module, "SAVE_SECONDS", 0.001)
+    labels, later, swept = Labels(Layout(tmp_path), "auto"), Labels(Layout(tmp_path), "auto"), asyncio.Event()
+    kept = [Label("file", "held", "1", 1), Label("model", "partial", "1", 1), Label("model", "partial", "2", 1)]
+
+    def held() -> set[str]:
+        swept.set()
+        return {"1"}
+
+    async with labels.stored(held):
+        add(labels, *kept, Label("file", "evicted", "2", 1), Label("model", "gone", "3", 1))
+        await asyncio.wait_for(swept.wait(), 30)
+    async with later.stored(held):
+        assert list(later) == kept
+
+
+@pytest.mark.parametrize("damage", [b"", b"\xff\xfe", b'{"consent": "auto", "labels": []}\n"00000000"\n'])
+async def test_damaged_file_is_replaced(tmp_path: Path, damage: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "v2").mkdir()
+    (tmp_path / "v2/labels.json").write_bytes(damage)
+    for _ in range(2):
+        async with Labels(Layout(tmp_path), "auto").stored(set):
+            pass
+    assert caplog.text.count("cannot be read") == 1
+
+
+def test_names_cannot_control_the_terminal() -> None:
+    assert name_text("[red]\x1b[2J\x9b\u202e\n").plain == "[red]?[2J???"
+
+
+def listed(*items: Item, total: int | None = None) -> ItemList:
+    return ItemList(items=list(items), total=total or len(items), nodes=1, missing=[])
+
+
+def item(name: str | None, held: int = 10) -> Item:
+    sizes = {"size_bytes": 10, "held_bytes": held, "nodes": 1, "complete_nodes": int(held == 10)}
+    return Item.model_validate({"kind": "image", "name": name, "id": "d", "source": "r", "last_read_at": None} | sizes)
+
+
+class Own:
+    consent = "auto"
+
+    async def for_client(self, _limit: int) -> ItemList:
+        return listed(item("r/a:1"), item("r/a:latest"))
+
+
+class Thousand(NoOtherNodes):
+    """Nodes whose names say how they answer."""
+
+    def __init__(self) -> None:
+        self.requested = self.running = self.running_max = 0
+
+    def live(self) -> Sequence[OtherNode]:
+        names = ["silent", "refusing", "full", "by-digest", *(f"old-{number}" for number in range(20))]
+        return [OtherNode(name, "") for name in (*names, *(f"partial-{number}" for number in range(975)))]
+
+    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+        self.requested += request.limit
+        self.running += 1
+        self.running_max = max(self.running_max, self.running)
+        await asyncio.sleep(3600 if name == "silent" else 0)
+        self.running -= 1
+        if name == "refusing":
+            raise SourceUnavailable("refused")
+        answers = {"full": listed(item("r/a:1"), total=5000), "by-digest": listed(item("r/a@d"))}
+        return None if name.startswith("old") else answers.get(name, listed(item(None, 5)))
+
+
+async def test_thousand_nodes() -> None:
+    others = Thousand()
+    cluster = ClusterItems(cast("Items", Own()), others, seconds=2.0)
+    found, same = await asyncio.gather(*(cluster.for_client(10, ["failed"]) for _ in range(2)))
+    assert found == same
+    assert [(one.name, one.nodes, one.complete_nodes, one.held_bytes) for one in found.items] == [
+        ("r/a:1", 978, 3, 10),
+        ("r/a:latest", 978, 3, 10),
+    ]
+    assert [(one.reason, one.count, len(one.names)) for one in found.missing] == [
+        ("no_answer", 3, 3),
+        ("older_version", 20, 10),
+        ("truncated", 1, 1),
+    ]
+    assert others.requested <= CLUSTER_ITEMS_MAX
+    assert others.running_max == NODES_AT_ONCE
