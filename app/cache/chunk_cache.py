@@ -34,7 +34,6 @@ from app.cache.eviction import (
 )
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
-from app.cache.loading import load_entries
 from app.cache.ownership import RECENT_SECONDS, Ownership, owned
 from app.cache.room import NO_RESERVE, Disk, Room, room_on, surplus_entries
 from app.concurrency.single_flight import SingleFlight
@@ -145,14 +144,46 @@ class ChunkCache:
                 entry.close()
 
     def _load(self) -> None:
+        """Load the entries that earlier runs left, and delete damaged ones. Blocks, so it runs in a thread."""
         self.layout.prepare()
         is_shared = self._ownership.is_shared
-        for entry in load_entries(self.layout, chunk_size=self.chunk_size, clock=self.clock, is_shared=is_shared):
+        for folder in list(self.layout.contents()):
+            try:
+                entry = self._recover(folder)
+                if entry.present:
+                    age = time.time() - (entry.folder or folder).joinpath("data").stat().st_mtime
+                    entry.last_read = self.clock() - max(0.0, age)  # The system clock may have been set back.
+                entry.is_shared = is_shared
+                entry.protect_sent()
+            except (ValueError, OSError) as error:
+                log.warning("dropped %s from the cache: %s", folder.name[:12], error)
+                shutil.rmtree(folder, ignore_errors=True)
+                continue
             self._entries[entry.meta.key] = entry
             self.used_bytes += entry.held_bytes
             if not entry.present:
                 self._empty[entry] = None
         self._set_limit(self.layout.disk(), self.used_bytes)
+
+    def _recover(self, folder: Path) -> Entry:
+        """Load one entry, and complete a change that the end of a process interrupted. Raises ValueError or OSError."""
+        entry = Entry.load(folder)
+        meta = entry.meta
+        if meta.chunk_size != self.chunk_size:
+            raise ValueError(f"its chunks have {meta.chunk_size} bytes, but --chunk-size is {self.chunk_size}")
+        if entry.verified and entry.proof() != meta.proof:
+            # The entry counts as unverified again. After a power loss, the disk may have returned older records,
+            # including the checksums of chunks that a peer forged. Where one is missing, a peer could send anything.
+            if meta.digest is None:
+                raise ValueError("it is marked as verified but has no digest")
+            key = ContentKey.of_unverified(meta.digest, meta.source) if meta.key.is_promoted else meta.key
+            entry.move(self.layout.content(key))
+            entry.replace_meta(replace(meta, key=key, verified=False, proof=None))
+        elif folder != self.layout.content(meta.key):
+            if not entry.verified:
+                raise ValueError("its folder belongs to other content")
+            entry.move(self.layout.content(meta.key))  # `promote` was interrupted.
+        return entry
 
     async def _watch_disk(self) -> None:
         while True:
@@ -391,13 +422,9 @@ class ChunkCache:
 
         `meta.json` changes first. The next start completes a move that a crash or the disk prevented.
         """
-        folder = self.layout.content(meta.key)
         try:
-            if entry.folder is not None:
-                entry.replace_meta(meta)
-                folder.parent.mkdir(parents=True, exist_ok=True)
-                entry.folder.rename(folder)
-                entry.folder = folder
+            entry.replace_meta(meta)
+            entry.move(self.layout.content(meta.key))
         except OSError as error:
             log.warning(
                 "%s was verified but could not be moved: %s; it is hashed again after a restart", meta.key, error

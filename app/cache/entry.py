@@ -40,7 +40,6 @@ from app.cache.layout import (
 )
 from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
 from app.cache.parts import Parts
-from app.cache.pins import Pins
 from app.cache.read_order import ReadOrder
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import SourceKind
@@ -59,7 +58,7 @@ class Begun:
     since: float
 
 
-class Entry(Pins):
+class Entry:
     """The chunks of one blob, file or manifest.
 
     `owned`: whether the cache owns the data, which then counts for its quota; if not, it is a file of another program.
@@ -78,7 +77,6 @@ class Entry(Pins):
     owned = True
 
     def __init__(self, meta: Meta, folder: Path | None, *, scratch_in: Path | None = None) -> None:
-        super().__init__()
         self.meta = meta
         self.folder = folder
         self.readers = 0
@@ -91,6 +89,7 @@ class Entry(Pins):
         self._file: weakref.ref[OpenFile] | None = None
         self._kept_open: OpenFile | None = None
         self._was_sent: set[int] = set()
+        self._pins: dict[int, int] = {}
         self.may_grow = True
         self.begun: dict[int, Begun] = {}
         if folder is not None:
@@ -122,6 +121,12 @@ class Entry(Pins):
     def load(cls, folder: Path) -> "Entry":
         """Load an entry of an earlier run. Raises ValueError or OSError if it is damaged."""
         return cls(Meta.from_json(read_whole(folder / "meta.json")), folder)
+
+    def move(self, folder: Path) -> None:
+        """Rename the entry's folder, if it has one. Raises OSError."""
+        if self.folder is not None:
+            folder.parent.mkdir(parents=True, exist_ok=True)
+            self.folder = self.folder.rename(folder)
 
     def _shortfall(self) -> int:
         """How many bytes the last chunk is shorter than a full one; 0 if it is not cached."""
@@ -400,6 +405,27 @@ class Entry(Pins):
             write_whole(self.folder / "meta.json", meta.to_json())
         self.meta = meta
 
+    def pinned(self, first: int, stop: int) -> "_Pinned":
+        """Pin the chunks from `first` up to `stop` during the `with` block. If it fails, `distrust` them."""
+        return _Pinned(self, first, stop)
+
+    def pin(self, first: int, stop: int) -> None:
+        """Protect the chunks from `first` up to `stop` from eviction, until `unpin` was called as often."""
+        for index in range(first, stop):
+            self._pins[index] = self._pins.get(index, 0) + 1
+
+    def unpin(self, first: int, stop: int) -> None:
+        """Undo one `pin` of the same chunks."""
+        for index in range(first, stop):
+            if (left := self._pins[index] - 1) > 0:
+                self._pins[index] = left
+            else:
+                del self._pins[index]
+
+    def is_pinned(self, index: int) -> bool:
+        """Whether chunk `index` is pinned."""
+        return index in self._pins
+
     def distrust(self, first: int, stop: int) -> None:
         """Hash these chunks again before their next use. The disk may be unable to read them."""
         for index in range(first, stop):
@@ -412,3 +438,22 @@ class Entry(Pins):
             if self.sources:
                 self.sources.pop(index, None)
         self.last_read, self.last_read_wall = now, time.time()
+
+
+class _Pinned:
+    """A class instead of a generator, because it is faster, and there is one for each chunk that is sent."""
+
+    __slots__ = ("_entry", "_first", "_stop")
+
+    def __init__(self, entry: Entry, first: int, stop: int) -> None:
+        self._entry = entry
+        self._first = first
+        self._stop = stop
+
+    def __enter__(self) -> None:
+        self._entry.pin(self._first, self._stop)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._entry.unpin(self._first, self._stop)
+        if kind not in (None, GeneratorExit):  # Clients often read only a part of a response, and then close it.
+            self._entry.distrust(self._first, self._stop)
