@@ -37,12 +37,13 @@ import zlib
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Literal
+
+from pydantic import ConfigDict, NonNegativeInt, PlainValidator, PositiveInt, TypeAdapter, with_config
 
 from app.cache.room import Disk
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
-from app.content.json_text import parsed
 from app.content.key import ContentKey
 from app.content.validator import Validator
 from app.errors import BadRequest
@@ -57,9 +58,10 @@ CHUNKS_MAX = 1 << 20
 """Limit for one entry. An upstream may report any length, and each chunk takes 49 bytes of memory."""
 
 
+@with_config(ConfigDict(strict=True, extra="forbid"))
 @dataclass(frozen=True, slots=True)
 class Meta:
-    """The description of an entry, stored in `meta.json`.
+    """The description of an entry, stored in `meta.json`. Only `from_json` validates the fields.
 
     Attributes:
         verified: whether the whole was hashed and matched `digest`.
@@ -67,10 +69,10 @@ class Meta:
         source: registry or host that it came from, for people to read; never a URL with its query.
     """
 
-    key: ContentKey
-    size: int
-    chunk_size: int
-    digest: Digest | None = None
+    key: Annotated[ContentKey, PlainValidator(lambda text: ContentKey(str(text)))]
+    size: NonNegativeInt
+    chunk_size: PositiveInt
+    digest: Annotated[Digest, PlainValidator(lambda text: Digest.parse(str(text)))] | None = None
     verified: bool = False
     proof: str | None = None
     media_type: str | None = None
@@ -86,30 +88,22 @@ class Meta:
 
     def to_json(self) -> str:
         """The text of `meta.json`."""
-        return json.dumps(
-            {
-                **asdict(self),
-                "key": self.key.text,
-                "digest": str(self.digest) if self.digest else None,
-            },
-            indent=1,
-        )
+        digest = str(self.digest) if self.digest else None
+        return json.dumps({**asdict(self), "key": self.key.text, "digest": digest}, indent=1)
 
-    @classmethod
-    def from_json(cls, text: str) -> "Meta":
+    @staticmethod
+    def from_json(text: str) -> "Meta":
         """Parse `meta.json`. Raises ValueError if it is incomplete or has impossible values."""
         try:
-            fields: dict[str, Any] = parsed(text)
-            fields["key"] = ContentKey(fields["key"])
-            fields["digest"] = Digest.parse(fields["digest"]) if fields["digest"] else None
-            fields["validator"] = Validator(**fields["validator"]) if fields["validator"] else None
-            meta = cls(**fields)
-            sensible = meta.size >= 0 and meta.chunk_size > 0 and meta.chunks <= CHUNKS_MAX
-        except (TypeError, KeyError, AttributeError, BadRequest) as error:
+            meta = _META.validate_json(text)
+        except BadRequest as error:
             raise ValueError(f"not a meta.json: {error}") from error
-        if not sensible:
+        if meta.chunks > CHUNKS_MAX:
             raise ValueError(f"not a meta.json: size {meta.size}, chunk size {meta.chunk_size}")
         return meta
+
+
+_META = TypeAdapter(Meta)
 
 
 class Layout:

@@ -18,8 +18,9 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
-from typing import Any
+from typing import Any, Literal
 
+from pydantic import AliasChoices, Field
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
@@ -27,7 +28,6 @@ from starlette.routing import Route
 from app.concurrency.single_flight import look_at
 from app.consent import Access
 from app.content.digest import Digest
-from app.content.json_text import parsed
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.source import Named, Nobody
@@ -77,10 +77,6 @@ class NameDelegate:
     hops: int = HOPS
     silent: dict[str, float] = field(default_factory=dict, compare=False)
     slow: dict[str, float] = field(default_factory=dict, compare=False)
-
-    def with_hops(self, hops: int) -> "NameDelegate":
-        """Return a copy for a request that was already forwarded."""
-        return replace(self, hops=hops)
 
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
         """See `Delegate.resolve`."""
@@ -164,6 +160,36 @@ def _current(names: dict[str, float]) -> Collection[str]:
     return names
 
 
+class _Question(protocol.Document):
+    """A request of another node: a location as `_write` encodes it, and how it may be answered."""
+
+    hops: int
+    waits: bool = False
+    file: str = Field(default="", validation_alias=AliasChoices("file", "url"))
+    digest: str | None = None
+    registry: str = ""
+    repository: str = ""
+    reference: str = ""
+    tag: str | None = None
+    hub: str = ""
+    target: str | None = None
+    wants: Literal["commit", "response", "listing"] | None = None
+
+    def location(self) -> Named | Requested:
+        """Raises ValueError if a field is missing, and BadRequest for an invalid digest."""
+        digest = None if self.digest is None else Digest.parse(self.digest)
+        if self.file:
+            return FileAtUrl(self.file, digest)
+        if self.hub and self.target is not None and self.wants:
+            return HubRequest(self.hub, self.target, self.wants)
+        if not (self.registry and self.repository and (digest or self.reference)):
+            raise ValueError("the location is incomplete")
+        if digest is not None:
+            return BlobInRegistry(self.registry, self.repository, digest)
+        reference = Digest.parse(self.reference) if ":" in self.reference else self.reference
+        return ManifestInRegistry(self.registry, self.repository, reference, tag=self.tag)
+
+
 class NameRoutes:
     """The answering side, on the peer listener."""
 
@@ -185,8 +211,8 @@ class NameRoutes:
             Route(protocol.PUBLIC_PATH, _answering(self._public), methods=["POST"]),
         ]
 
-    async def _resolve(self, question: dict[str, Any]) -> bytes:
-        location, delegate = _read(question), self._delegate(question)
+    async def _resolve(self, question: _Question) -> bytes:
+        location, delegate = question.location(), self._delegate(question)
         match location:
             case FileAtUrl():
                 found = await self._library.resolve(location, delegate)
@@ -200,8 +226,8 @@ class NameRoutes:
                 raise TypeError("a blob has no name to resolve")
         return found.to_json().encode()
 
-    async def _manifest(self, question: dict[str, Any]) -> bytes:
-        location = _read(question)
+    async def _manifest(self, question: _Question) -> bytes:
+        location = question.location()
         if not isinstance(location, ManifestInRegistry):
             raise TypeError("not a manifest")
         found = await self._manifests.find(location, self._delegate(question))
@@ -209,38 +235,37 @@ class NameRoutes:
         found.entry.touch(0, found.entry.meta.chunks, self._library.cache.clock())
         return found.media_type.encode("latin-1") + b"\n" + found.data
 
-    async def _public(self, question: dict[str, Any]) -> bytes:
-        location = _read(question)
+    async def _public(self, question: _Question) -> bytes:
+        location = question.location()
         if isinstance(location, HubRequest):
             raise TypeError("a request to a hub has no digest")
         size = await self._access.public_size(location, self._delegate(question))
         return b"" if size is None else b"%d" % size
 
-    def _delegate(self, question: dict[str, Any]) -> NameDelegate | Nobody:
-        hops = int(question["hops"])
-        return self._further.with_hops(min(hops, HOPS)) if hops > 0 else Nobody()
+    def _delegate(self, question: _Question) -> NameDelegate | Nobody:
+        return replace(self._further, hops=min(question.hops, HOPS)) if question.hops > 0 else Nobody()
 
 
 def _answering(
-    answer: Callable[[dict[str, Any]], Coroutine[Any, Any, bytes]],
+    answer: Callable[[_Question], Coroutine[Any, Any, bytes]],
 ) -> Callable[[Request], Awaitable[Response]]:
     under_way: dict[bytes, asyncio.Task[bytes]] = {}
 
     async def answer_in_time(text: bytes) -> bytes | None:
         """Return the answer; None if the asking node must ask again. The work for it continues meanwhile."""
-        question, work = parsed(text), under_way.get(text)
+        question, work = _Question.model_validate_json(text), under_way.get(text)
         if work is None:
             work = under_way[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
             work.add_done_callback(look_at)
             work.add_done_callback(lambda _: under_way.pop(text))
-        await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS if question.get("waits") else None)
+        await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS if question.waits else None)
         return work.result() if work.done() else None
 
     async def handler(request: Request) -> Response:
         try:
             found = await answer_in_time(await protocol.read_body(request.stream()))
             return Response(found, 202 if found is None else 200, media_type="application/octet-stream")
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
+        except (ValueError, TypeError) as error:
             return Response(f"invalid request: {error}", 400)
         except PeerdError as error:
             # The other node then asks upstream itself, and gets upstream's own error.
@@ -264,20 +289,3 @@ def _write(location: Named | Requested) -> dict[str, str]:
         "reference": str(location.reference),
         **({"tag": location.tag} if location.tag is not None else {}),
     }
-
-
-def _read(question: dict[str, Any]) -> Named | Requested:
-    digest = Digest.parse(str(question["digest"])) if "digest" in question else None
-    if url := question.get("file") or question.get("url"):
-        return FileAtUrl(str(url), digest)
-    if digest is not None:
-        return BlobInRegistry(str(question["registry"]), str(question["repository"]), digest)
-    if "hub" in question:
-        return HubRequest(str(question["hub"]), str(question["target"]), question["wants"])
-    reference = str(question["reference"])
-    return ManifestInRegistry(
-        str(question["registry"]),
-        str(question["repository"]),
-        Digest.parse(reference) if ":" in reference else reference,
-        tag=str(question["tag"]) if "tag" in question else None,
-    )

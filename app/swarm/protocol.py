@@ -42,15 +42,14 @@ Credentials of clients are never sent to other nodes. With `--consent cluster`, 
 node keeps it only in memory.
 """
 
-import json
 from collections.abc import AsyncIterator
 from urllib.parse import quote, urlencode
 
+from pydantic import BaseModel, ConfigDict, NonNegativeInt
+
 from app.cache.layout import CHECKSUM_SIZE
-from app.content.json_text import parsed
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.content.source import Stat
 
 FROM_PEER_HEADER = "X-MS-Peerd-RequestFromPeer"
 NODE_HEADER = "X-MS-Peerd-Node"
@@ -77,6 +76,26 @@ PURGE_PATH = "/orders/purge"
 PULL_PATH = "/orders/bring"
 LOAD_PATH = "/load"
 ITEMS_PATH = "/items"
+
+
+class Document(BaseModel):
+    """JSON from another node. Unknown fields are ignored, and errors quote no values, which may be signed URLs."""
+
+    model_config = ConfigDict(strict=True, hide_input_in_errors=True)
+
+
+class BlobStat(Document):
+    """The response at `stat_path`."""
+
+    size: NonNegativeInt
+    media_type: str | None = None
+
+
+class LeaseRequest(Document):
+    """The request at `lease_path`."""
+
+    without: list[str]
+    chunk: int | None = None
 
 
 async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_MAX) -> bytes:
@@ -141,19 +160,3 @@ def parse_checksums(header: str | None) -> list[bytes]:
 def parse_count(header: str | None) -> int | None:
     """Decode a header with a number; returns None if it is missing or invalid."""
     return int(header) if header is not None and header.isdecimal() and len(header) < 20 else None
-
-
-def write_stat(size: int, media_type: str | None) -> str:
-    """Encode the document at `stat_path`."""
-    return json.dumps({"size": size, "media_type": media_type})
-
-
-def read_stat(text: bytes) -> Stat:
-    """Decode the document at `stat_path`; raises ValueError if it is invalid."""
-    fields = parsed(text)
-    if not isinstance(fields, dict):
-        raise ValueError("invalid blob metadata")  # noqa: TRY004 -- one error type for all invalid documents
-    size, media_type = fields.get("size"), fields.get("media_type")
-    if not isinstance(size, int) or size < 0 or not isinstance(media_type, str | None):
-        raise ValueError("invalid blob metadata")
-    return Stat(size, None, media_type)

@@ -16,7 +16,6 @@ from starlette.routing import Route
 
 from app.cache import advertised
 from app.concurrency.tasks import Tasks
-from app.content.json_text import parsed
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import SourceError
@@ -69,16 +68,20 @@ class ReplacedNotifier:
         await asyncio.gather(*map(tell, members))
 
 
+class _Notice(protocol.Document):
+    name: str
+    key: str
+
+
 def replaced_route(learn: Callable[[Name, ContentKey], Awaitable[bool]]) -> Route:
     """The receiving side, which passes the name and the version to `learn`."""
 
     async def handler(request: Request) -> Response:
         try:
-            document = parsed(await protocol.read_body(request.stream()))
-            name, key = Name(str(document["name"])), ContentKey(str(document["key"]))
-        except (ValueError, KeyError, TypeError) as error:
+            notice = _Notice.model_validate_json(await protocol.read_body(request.stream()))
+        except ValueError as error:
             return Response(f"invalid request: {error}", 400)
-        await learn(name, key)
+        await learn(Name(notice.name), ContentKey(notice.key))
         return Response(b"{}", media_type="application/json")
 
     return Route(protocol.REPLACED_PATH, handler, methods=["POST"])

@@ -12,11 +12,11 @@ import math
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 
+from pydantic import NonNegativeFloat
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from app.content.json_text import parsed
 from app.errors import SourceError
 from app.fetching.limit import BOOKING_SECONDS_MAX, Booking, Keeper
 from app.swarm import protocol
@@ -40,6 +40,16 @@ Post = Callable[[Member, bytes], Awaitable[bytes]]
 """Sends a booking to a node, and returns the response. Raises SourceError."""
 
 
+class _Wanted(protocol.Document):
+    seconds: NonNegativeFloat
+    urgent: bool
+
+
+class _Booked(protocol.Document):
+    wait: NonNegativeFloat
+    granted: bool
+
+
 class SharedSchedule:
     """A `Keeper` for the cluster. `own` is the schedule that this node keeps, if it is its turn."""
 
@@ -57,7 +67,8 @@ class SharedSchedule:
                 break
             try:
                 answer = await self._post(keeper, json.dumps({"seconds": seconds, "urgent": is_urgent}).encode())
-                return Booking(*_read(answer, "wait", WAIT_SECONDS_MAX, "granted"))
+                booked = _Booked.model_validate_json(answer)
+                return Booking(min(booked.wait, WAIT_SECONDS_MAX), booked.granted)
             except (SourceError, ValueError) as error:
                 log.debug("%s does not keep the schedule of --cluster-upstream-limit: %s", keeper.name, error)
                 is_older = isinstance(error, Declined) and error.answer is Answer.LACKS
@@ -88,21 +99,10 @@ def schedule_route(own: Keeper) -> Route:
 
     async def book(request: Request) -> Response:
         try:
-            body = await protocol.read_body(request.stream())
-            seconds, is_urgent = _read(body, "seconds", BOOKING_SECONDS_MAX, "urgent")
+            wanted = _Wanted.model_validate_json(await protocol.read_body(request.stream()))
         except ValueError as error:
             return PlainTextResponse(str(error), 400)
-        booking = await own.book(seconds, is_urgent=is_urgent)
+        booking = await own.book(min(wanted.seconds, BOOKING_SECONDS_MAX), is_urgent=wanted.urgent)
         return JSONResponse({"wait": booking.wait_seconds, "granted": booking.is_granted})
 
     return Route(protocol.SCHEDULE_PATH, book, methods=["POST"])
-
-
-def _read(document: bytes, duration: str, seconds_max: float, flag: str) -> tuple[float, bool]:
-    """The fields with these names; the duration is cut to `seconds_max`. Raises ValueError."""
-    fields = parsed(document)
-    if isinstance(fields, dict):
-        seconds, value = fields.get(duration), fields.get(flag)
-        if isinstance(seconds, int | float) and seconds >= 0 and isinstance(value, bool):
-            return min(seconds, seconds_max), value
-    raise ValueError(f"expected `{duration}` and `{flag}`")

@@ -1,9 +1,14 @@
 """Cleaning the cache folder when a node starts."""
 
+import json
 from pathlib import Path
 
-from app.cache.layout import Layout
+import pytest
+
+from app.cache.layout import Layout, Meta
 from app.cache.ownership import owned
+from app.content.digest import Digest
+from app.content.key import ContentKey
 from tests.content.core import heart
 
 
@@ -42,3 +47,35 @@ def test_files_with_the_names_of_locks_are_not_emptied(tmp_path: Path) -> None:
     with owned(Layout(tmp_path)):
         pass
     assert [(tmp_path / name).read_text() for name in ("lock", "readers")] == ["mine", "mine"]
+
+
+META_JSON = {
+    "key": "url:a",
+    "size": 5,
+    "chunk_size": 4,
+    "digest": f"sha256:{'a' * 64}",
+    "verified": False,
+    "proof": None,
+    "media_type": None,
+    "validator": {"etag": '"é"', "last_modified": None, "size": None},
+    "last_modified": None,
+    "kind": "file",
+    "source": "files.test",
+}
+
+
+def test_meta_json_keeps_its_format() -> None:
+    text = json.dumps(META_JSON, indent=1)
+    meta = Meta.from_json(text)
+    assert (meta.key, meta.digest) == (ContentKey("url:a"), Digest("sha256", "a" * 64))
+    assert meta.to_json() == text
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"size": -1}, {"size": "5"}, {"size": 1 << 40}, {"chunk_size": 0}, {"digest": "md5:0"}, {"kind": "?"}, {"new": 1}],
+    ids=str,
+)
+def test_meta_json_with_an_impossible_value_is_refused(fields: dict[str, object]) -> None:
+    with pytest.raises(ValueError, match=r"(?i)meta"):
+        Meta.from_json(json.dumps(META_JSON | fields))

@@ -1,5 +1,6 @@
 """Tests of `delegate`: which resolution of a tag a node accepts."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +15,7 @@ from app.concurrency.threads import Threads
 from app.consent import Access
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
 from app.reading.library import Library
@@ -137,8 +138,40 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
         routes = NameRoutes(
             library, cast("RealManifests", Manifests()), (), cast("Access", None), cast("NameDelegate", None)
         )
-        question = {"registry": "reg.test", "repository": "team/app", "reference": "v1", "hops": 0}
+        question = delegate._Question(registry="reg.test", repository="team/app", reference="v1", hops=0)
         assert await routes._manifest(question) == b"type\n" + data
         cache.limit = 5000
         cache.make_room(0)
         assert [entry.present for entry in entries] == [1, 0]
+
+
+@pytest.mark.parametrize(
+    "location",
+    [
+        TAG,
+        ManifestInRegistry("reg.test", "team/app", Digest.of(b""), tag="v1"),
+        BlobInRegistry("reg.test", "team/app", Digest.of(b"")),
+        FileAtUrl("https://files.test/a?sig=1"),
+        FileAtUrl("https://files.test/a", Digest.of(b"")),
+        HubRequest("https://hub.test", "api/models/a/b", "listing"),
+    ],
+    ids=str,
+)
+def test_a_location_survives_encoding(location: Requested | HubRequest) -> None:
+    fields = delegate._write(location)
+    decoded = delegate._Question.model_validate_json(json.dumps({**fields, "hops": 1, "newer": 1})).location()
+    assert decoded == location
+    assert delegate._write(decoded) == fields
+
+
+def test_older_nodes_send_a_file_as_url() -> None:
+    question = delegate._Question.model_validate_json('{"url": "https://files.test/a", "hops": 0}')
+    assert question.location() == FileAtUrl("https://files.test/a")
+
+
+@pytest.mark.parametrize(
+    "text", ["[]", '{"file": "a"}', '{"hops": 0}', '{"hops": 0, "file": 1}', '{"hops": 0, "hub": "a", "target": "b"}']
+)
+def test_an_invalid_question_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"validation error|incomplete"):
+        delegate._Question.model_validate_json(text).location()

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
-from app.swarm import protocol
 from app.swarm.client.peers import ASKED_MAX, Peers
 from app.swarm.policy.bitfields import Knowledge
 from app.swarm.policy.hedging import ANSWER_SECONDS
@@ -51,7 +50,7 @@ class Client:
         self.asked.append(member.name)
         if len(self.asked) < ASKED_MAX:
             self.is_over.wait(20)
-        return protocol.write_stat(3, None).encode()
+        return b'{"size": 3, "media_type": null}'
 
 
 async def test_a_silent_node_does_not_delay_the_request_to_the_next() -> None:

@@ -3,7 +3,6 @@
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
 from starlette.requests import Request
@@ -49,7 +48,7 @@ class Upstream:
         self.asked = 0
         self._seconds = seconds
 
-    async def answer(self, _question: dict[str, Any]) -> bytes:
+    async def answer(self, _question: object) -> bytes:
         self.asked += 1
         await asyncio.sleep(self._seconds)
         return b"answer"
@@ -57,7 +56,7 @@ class Upstream:
 
 def question(**fields: object) -> Request:
     async def receive() -> dict[str, object]:
-        return {"type": "http.request", "body": json.dumps(fields).encode(), "more_body": False}
+        return {"type": "http.request", "body": json.dumps({"hops": 0, **fields}).encode(), "more_body": False}
 
     return Request({"type": "http", "headers": [(protocol.FROM_PEER_HEADER.lower().encode(), b"true")]}, receive)
 

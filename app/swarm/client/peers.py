@@ -180,7 +180,8 @@ class Peers:
             document = await self._ask(texts, protocol.stat_path(key))
             if document is not None:
                 try:
-                    return protocol.read_stat(document)
+                    stat = protocol.BlobStat.model_validate_json(document)
+                    return Stat(stat.size, None, stat.media_type)
                 except ValueError as error:
                     log.warning("a node sent invalid metadata of %s: %s", key, error)
         return None

@@ -6,6 +6,7 @@ of names are handled in `order_routes` and `delegate`.
 
 import asyncio
 import contextlib
+import json
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
@@ -22,7 +23,6 @@ from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
-from app.content.json_text import parsed
 from app.content.key import ContentKey, common_name
 from app.content.names import Name, Resolution
 from app.content.source import SourceKind
@@ -134,7 +134,7 @@ class PeerListener:
             size, media_type = blob
         else:
             return Response(status_code=404)
-        return Response(protocol.write_stat(size, media_type), media_type="application/json")
+        return Response(json.dumps({"size": size, "media_type": media_type}), media_type="application/json")
 
     async def _get_name(self, request: Request) -> Response:
         name = Name(request.path_params["identity"])
@@ -198,21 +198,18 @@ class PeerListener:
         """Handle a request to this node as the chunk's home: send the chunk, grant a lease, or name the lease holder."""
         span = _one_range(range_)
         try:
-            document = parsed(await protocol.read_body(body))
-            without, chunk_start = document["without"], document.get("chunk")
-        except (ValueError, KeyError, TypeError) as error:
-            return Response(f"invalid lease request: {error!r}", 400)
+            request = protocol.LeaseRequest.model_validate_json(await protocol.read_body(body))
+        except ValueError as error:
+            return Response(f"invalid lease request: {error}", 400)
         if span is None:
             return Response(status_code=416)
-        if not isinstance(without, list) or not isinstance(chunk_start, int | None):
-            return Response(status_code=400)
         try:
             entry = await self._entry_with(key, span)
         except TimeoutError:
             return self._decline(503, None, span.start, hashed=key)
-        name, failed = common_name(key), frozenset(filter(None, map(str, without)))
-        if chunk_start is not None:
-            return await self._lease_block(name, entry, span, chunk_start, asker, failed)
+        name, failed = common_name(key), frozenset(filter(None, request.without))
+        if request.chunk is not None:
+            return await self._lease_block(name, entry, span, request.chunk, asker, failed)
         if (answer := await self._if_here(asker, entry, span, until)) is not None:
             return answer
         is_near = self._zone_of(asker) == self._zone
