@@ -13,13 +13,15 @@ No node has to trust a single other node.
 import asyncio
 import json
 import logging
+import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any, Literal
 
+from cachetools import TTLCache
 from pydantic import AliasChoices, Field
 from starlette.requests import Request
 from starlette.responses import Response
@@ -61,12 +63,15 @@ UNREACHABLE_MAX = 2
 """How many homes may be unreachable, each for up to a second, before this node asks upstream itself."""
 
 
+def _recent_names() -> TTLCache[str, None]:
+    return TTLCache(math.inf, REMEMBERED_SECONDS, timer=time.monotonic)
+
+
 @dataclass(frozen=True, slots=True)
 class NameDelegate:
     """The asking side; see `Delegate`. `hops` is how many more nodes a request for a manifest may pass through.
 
-    `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for upstream for too long, with the
-    time until which they are remembered.
+    `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for upstream for too long.
 
     Instances with the same `hops` are equal, so that identical requests from a thousand nodes cause a single request to upstream.
     """
@@ -75,12 +80,12 @@ class NameDelegate:
     client: PeerClient
     executor: Executor
     hops: int = HOPS
-    silent: dict[str, float] = field(default_factory=dict, compare=False)
-    slow: dict[str, float] = field(default_factory=dict, compare=False)
+    silent: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
+    slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
 
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
         """See `Delegate.resolve`."""
-        roster, silent = self.roster(), _current(self.silent)
+        roster, silent = self.roster(), self.silent
         order = roster.members.order(chunk_hash(name.identity, 0), zone=None)
         ahead = [one for one in takewhile(lambda one: one.name != roster.me.name, order) if one.name not in silent]
         if len(ahead) < AGREEING:
@@ -121,7 +126,7 @@ class NameDelegate:
 
     async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
         for _ in range(UNREACHABLE_MAX if self.hops > 0 else 0):
-            home = next_home(self.roster(), chunk_hash(what, 0), without=_current(self.silent))
+            home = next_home(self.roster(), chunk_hash(what, 0), without=self.silent)
             if home is None:
                 break
             try:
@@ -137,7 +142,7 @@ class NameDelegate:
         """Return a node's answer, for which it may have to wait for upstream. Raises SourceError."""
         text, loop = json.dumps({**question, "waits": True}).encode(), asyncio.get_running_loop()
         what = f"{member.name}{path}"  # A tag takes more requests to upstream than a manifest.
-        until = time.monotonic() + PATIENCE_SECONDS / (3 if what in _current(self.slow) else 1)
+        until = time.monotonic() + PATIENCE_SECONDS / (3 if what in self.slow else 1)
         while True:
             try:
                 return await loop.run_in_executor(self.executor, self.client.post_question, member, path, text)
@@ -145,19 +150,11 @@ class NameDelegate:
                 if declined.answer is not Answer.COMING:
                     raise
                 if time.monotonic() >= until:
-                    self.slow.setdefault(what, time.monotonic() + REMEMBERED_SECONDS)
+                    self.slow.setdefault(what, None)
                     raise
             except SourceUnavailable:
-                self.silent[member.name] = time.monotonic() + REMEMBERED_SECONDS
+                self.silent[member.name] = None
                 raise
-
-
-def _current(names: dict[str, float]) -> Collection[str]:
-    """Remove the names whose time has passed, and return the others."""
-    now = time.monotonic()
-    for name in [name for name, until in names.items() if until <= now]:
-        del names[name]
-    return names
 
 
 class _Question(protocol.Document):

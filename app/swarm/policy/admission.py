@@ -5,8 +5,10 @@ with the names of nodes that recently received the same chunk.
 """
 
 import math
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable
+
+from cachetools import FIFOCache
 
 SENDING_AT_ONCE = 8
 """Number of concurrent uploads, or half of `--max-uploads` if that is more. With fewer, the link idles if receivers are slow; with more,
@@ -28,13 +30,7 @@ class Admission:
     other requests.
     """
 
-    def __init__(
-        self,
-        *,
-        uploads_max: int,
-        rate_max: float | None,
-        clock: Callable[[], float],
-    ) -> None:
+    def __init__(self, *, uploads_max: int, rate_max: float | None, clock: Callable[[], float]) -> None:
         self.under_way = 0
         self._uploads_max = uploads_max
         self.places = max(SENDING_AT_ONCE, uploads_max // 2)
@@ -44,7 +40,7 @@ class Admission:
         self._allowance_at = clock()
         self._declined_at = -math.inf
         self._sending: Counter[tuple[str, int]] = Counter()
-        self._receivers: OrderedDict[tuple[str, int], tuple[str, ...]] = OrderedDict()
+        self._receivers: FIFOCache[tuple[str, int], tuple[str, ...]] = FIFOCache(CHUNKS_KEPT_MAX)
 
     def admit(self, content: str, chunk: int, size: int) -> bool:
         """Return whether a chunk of `size` bytes may be uploaded now or queued; if so, it counts until `ended` is called."""
@@ -72,10 +68,8 @@ class Admission:
     def uploaded(self, content: str, chunk: int, member: str) -> None:
         """Record that the member has received the chunk."""
         key = content, chunk
-        others = [name for name in self._receivers.pop(key, ()) if name != member]
+        others = [name for name in self._receivers.get(key, ()) if name != member]
         self._receivers[key] = (member, *others[: RECEIVERS_KEPT_MAX - 1])
-        if len(self._receivers) > CHUNKS_KEPT_MAX:
-            self._receivers.popitem(last=False)
 
     def alternates(self, content: str, chunk: int, asker: str) -> list[str]:
         """Return nodes that recently received the chunk from here, the latest first."""

@@ -10,7 +10,8 @@ Bit fields are integers: bit i is chunk i.
 import base64
 import random
 import zlib
-from collections import OrderedDict
+
+from cachetools import FIFOCache
 
 from app.cache import layout
 
@@ -38,24 +39,19 @@ class Knowledge:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._contents: OrderedDict[str, OrderedDict[str, int]] = OrderedDict()
+        # The inner dictionaries are plain ones, because they are iterated for each chunk.
+        self._contents: FIFOCache[str, dict[str, int]] = FIFOCache(CONTENTS_MAX)
 
-    def _of(self, content: str) -> OrderedDict[str, int]:
-        return self._contents.get(content) or OrderedDict()
+    def _of(self, content: str) -> dict[str, int]:
+        return self._contents.get(content) or {}
 
     def learn(self, content: str, member: str, bits: int) -> None:
         """Store the bit field that a node has sent."""
-        known = self._contents.get(content)
-        if known is None:
-            known = self._contents[content] = OrderedDict()
-            if len(self._contents) > CONTENTS_MAX:
-                self._contents.popitem(last=False)
-        else:
-            self._contents.move_to_end(content)
+        known = self._contents[content] = self._of(content)
+        known.pop(member, None)
         known[member] = bits
-        known.move_to_end(member)
         if len(known) > MEMBERS_MAX:
-            known.popitem(last=False)
+            del known[next(iter(known))]
 
     def forget(self, content: str, member: str) -> None:
         """Remove a node's bit field: it failed, or sent false data."""

@@ -13,9 +13,10 @@ that start the same program need each block at the same moment, so the lease hol
 therefore arranges those who ask in a binary tree, and refers each to its parent.
 """
 
-from collections import OrderedDict
 from collections.abc import Collection
 from dataclasses import dataclass
+
+from cachetools import FIFOCache
 
 LEASES_MAX = 16_384
 BLOCKS_MAX, ASKERS_MAX = 1024, 4096
@@ -45,8 +46,8 @@ class Leases:
     """The lease holders by chunk, which is identified by the blob's common name and the position of the chunk's first byte."""
 
     def __init__(self) -> None:
-        self._leases: OrderedDict[tuple[str, int], _Lease] = OrderedDict()
-        self._trees: OrderedDict[tuple[str, int], list[str]] = OrderedDict()
+        self._leases: FIFOCache[tuple[str, int], _Lease] = FIFOCache(LEASES_MAX)
+        self._trees: FIFOCache[tuple[str, int], list[str]] = FIFOCache(BLOCKS_MAX)
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -58,13 +59,7 @@ class Leases:
 
         `same_zone` says whether the asker is in this node's zone. Nodes in `without` have failed, and lose their lease to the asker.
         """
-        key = content, start
-        lease = self._leases.get(key)
-        if lease is None:
-            lease = self._leases[key] = _Lease()
-            if len(self._leases) > LEASES_MAX:
-                self._leases.popitem(last=False)
-        self._leases.move_to_end(key)
+        lease = self._leases[content, start] = self._leases.get((content, start)) or _Lease()  # It is now the newest.
         excluded = {None, asker, *without}
         if lease.of_zone not in excluded and (same_zone or lease.of_all in excluded):
             return HeldBy(str(lease.of_zone))
@@ -83,8 +78,6 @@ class Leases:
         if lease_holder is not None and lease_holder != asker and lease_holder not in without:
             return HeldBy(lease_holder)
         tree = self._trees.setdefault((content, start), [])
-        if len(self._trees) > BLOCKS_MAX:
-            self._trees.popitem(last=False)
         if asker not in tree and len(tree) < ASKERS_MAX:
             tree.append(asker)
         place = tree.index(asker) if asker in tree else ASKERS_MAX

@@ -7,7 +7,9 @@ avoided for a while.
 
 import random
 from collections.abc import Callable, Hashable, Iterable
-from dataclasses import dataclass
+from typing import NamedTuple
+
+from cachetools import FIFOCache, TTLCache
 
 from app.swarm.policy.hedging import ANSWER_SECONDS
 from peerd_gossip import Member
@@ -52,20 +54,17 @@ FAILED_KEPT_MAX = 256
 SPEEDS_KEPT_MAX = 256
 
 
-@dataclass(frozen=True, slots=True)
-class _Failures:
+class _Failures(NamedTuple):
     in_a_row: int
     asked_again_at: float
 
 
-@dataclass(frozen=True, slots=True)
-class _Speed:
+class _Speed(NamedTuple):
     bytes_per_s: float
     believed_until: float
 
 
-@dataclass(frozen=True, slots=True)
-class _Load:
+class _Load(NamedTuple):
     uploads: int
     reported_at: float
 
@@ -77,12 +76,12 @@ class Conduct:
         self._clock = clock
         self._rng = rng
         self._under_way: dict[str, int] = {}
-        self._failures: dict[str, _Failures] = {}
-        self._denials: dict[tuple[str, Hashable], float] = {}
-        self._speeds: dict[str, _Speed] = {}
+        self._failures: FIFOCache[str, _Failures] = FIFOCache(FAILED_KEPT_MAX)
+        self._denials: TTLCache[tuple[str, Hashable], None] = TTLCache(DENIALS_MAX, DENIAL_SECONDS, timer=clock)
+        self._speeds: FIFOCache[str, _Speed] = FIFOCache(SPEEDS_KEPT_MAX)
         self._usual_speed = 0.0
         self._samples = 0
-        self._loads: dict[str, _Load] = {}
+        self._loads: FIFOCache[str, _Load] = FIFOCache(LOADS_KEPT_MAX)
         self._usual_load = 0.0
         self._silent_in_a_row = 0
 
@@ -120,10 +119,7 @@ class Conduct:
     def reported_load(self, member: Member, uploads: int) -> None:
         """The node reported how many chunks it is sending or about to send."""
         self._usual_load += (uploads - self._usual_load) / 32
-        self._loads.pop(member.name, None)
         self._loads[member.name] = _Load(uploads, self._clock())
-        if len(self._loads) > LOADS_KEPT_MAX:
-            del self._loads[next(iter(self._loads))]
 
     def sent(self, member: Member, size: int, seconds: float) -> None:
         """The node sent `size` bytes in `seconds`."""
@@ -137,7 +133,7 @@ class Conduct:
         known = self._speeds.get(member.name)
         if known is not None and known.believed_until > now:
             speed = (speed + known.bytes_per_s) / 2
-        self._remember_speed(member, speed)
+        self._speeds[member.name] = _Speed(speed, now + SPEED_SECONDS)
 
     def usual_seconds(self, size: int) -> float | None:
         """Return how long nodes usually take to send `size` bytes, or None if it is unknown."""
@@ -145,7 +141,7 @@ class Conduct:
 
     def lags(self, member: Member, size: int, seconds: float) -> None:
         """The node has sent at most `size` bytes in `seconds` and is not done; others are preferred from now on."""
-        self._remember_speed(member, size / max(seconds, 1e-6))
+        self._speeds[member.name] = _Speed(size / max(seconds, 1e-6), self._clock() + SPEED_SECONDS)
 
     def failed(self, member: Member) -> None:
         """The node was unreachable, aborted its response, or stalled. Concurrent requests fail together and count only once."""
@@ -153,7 +149,8 @@ class Conduct:
         if known is not None and known.asked_again_at > self._clock():
             return
         times = known.in_a_row if known is not None else 0
-        self._shun(member, times + 1, min(FAILURE_SECONDS * 2 ** min(times, 10), FAILURE_SECONDS_MAX))
+        seconds = min(FAILURE_SECONDS * 2 ** min(times, 10), FAILURE_SECONDS_MAX)
+        self._failures[member.name] = _Failures(times + 1, self._clock() + seconds)
 
     def silent(self, member: Member) -> None:
         """The node did not respond in time. Requests that were in flight together count once."""
@@ -167,7 +164,7 @@ class Conduct:
     def sent_false_data(self, member: Member) -> None:
         """The node sent false data."""
         known = self._failures.get(member.name)
-        self._shun(member, known.in_a_row if known is not None else 0, LIE_SECONDS)
+        self._failures[member.name] = _Failures(known.in_a_row if known else 0, self._clock() + LIE_SECONDS)
 
     def rejoined(self, member: Member) -> None:
         """The node is back, possibly as a new incarnation; its earlier failures no longer count."""
@@ -175,35 +172,14 @@ class Conduct:
 
     def denied(self, member: Member, what: Hashable) -> None:
         """The node does not have `what`, although its filter matched."""
-        if len(self._denials) >= DENIALS_MAX:
-            now = self._clock()
-            self._denials = {key: until for key, until in self._denials.items() if until > now}
-            if len(self._denials) >= DENIALS_MAX:
-                self._denials.clear()
-        self._denials[member.name, what] = self._clock() + DENIAL_SECONDS
-
-    def _shun(self, member: Member, in_a_row: int, seconds: float) -> None:
-        self._failures.pop(member.name, None)
-        self._failures[member.name] = _Failures(in_a_row, self._clock() + seconds)
-        if len(self._failures) > FAILED_KEPT_MAX:
-            del self._failures[next(iter(self._failures))]
-
-    def _remember_speed(self, member: Member, bytes_per_s: float) -> None:
-        self._speeds.pop(member.name, None)
-        self._speeds[member.name] = _Speed(bytes_per_s, self._clock() + SPEED_SECONDS)
-        if len(self._speeds) > SPEEDS_KEPT_MAX:
-            del self._speeds[next(iter(self._speeds))]
+        self._denials[member.name, what] = None
 
     def _best(self, members: list[Member], what: Hashable) -> list[Member]:
         if len(members) > CONSIDERED_MAX:
             members = self._rng.sample(members, CONSIDERED_MAX)
-        if self._failures or self._denials:
-            now, failing = self._clock(), self.failing()
-            members = [
-                member
-                for member in members
-                if member.name not in failing and self._denials.get((member.name, what), 0.0) <= now
-            ]
+        if members and (self._failures or self._denials):
+            failing = self.failing()
+            members = [one for one in members if one.name not in failing and (one.name, what) not in self._denials]
         if len(members) < 2:
             return members
         now = self._clock()
