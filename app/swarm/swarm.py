@@ -211,10 +211,11 @@ class Swarm:
             before = self._roster
             self._roster = roster_of(me, alive, before)
             if before is not None and self._roster is not before:
+                # A node that is back may be a new incarnation, which has lost its cache and has not failed yet.
                 for member in set(alive).difference(before.members.members):
-                    self._peers.rejoined(member)
-                for member in set(before.members.members).difference(alive, {me}):
-                    self._peers.left(member)
+                    self._peers.conduct.rejoined(member)
+                for member in set(alive).symmetric_difference(before.members.members) - {me}:
+                    self._peers.knowledge.forget_all(member.name)
             # Just after its start a node knows no others, and would ask upstream for everything, so do not keep that state.
             self._roster_until = now + ROSTER_SECONDS if alive else now
         return self._roster

@@ -19,10 +19,9 @@ from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.client import peer_client
-from app.swarm.client.connections import CONNECT_SECONDS, HANDSHAKE_SECONDS, NotThere
-from app.swarm.client.peer_client import PeerClient
-from app.swarm.client.peers import PeerOffer, Peers
-from app.swarm.client.race import BufferSink, ChunkRequest, Lane
+from app.swarm.client.peer_client import CONNECT_SECONDS, HANDSHAKE_SECONDS, Lane, NotThere, PeerClient
+from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
+from app.swarm.client.race import PeerOffer
 from app.swarm.policy.bitfields import Knowledge
 from app.swarm.policy.ranking import Conduct
 from peerd_gossip import Member

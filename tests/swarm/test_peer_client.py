@@ -21,8 +21,8 @@ from app.errors import SourceUnavailable
 from app.http1 import pool
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.client.peer_client import PeerClient
-from app.swarm.client.race import BufferSink, Lane
+from app.swarm.client.peer_client import Lane, PeerClient
+from app.swarm.client.peers import BufferSink
 from peerd_gossip import Member
 from tests.support.certificates import written
 

@@ -6,6 +6,7 @@ import gc
 import weakref
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from typing import Self, cast
 
 import pytest
 
@@ -14,7 +15,10 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.source import Abandoned
 from app.errors import SourceLied, SourceUnavailable
-from app.swarm.client.race import ChunkRequest, Lane, Race
+from app.swarm.client.peer_client import Lane
+from app.swarm.client.peers import ChunkRequest, Peers
+from app.swarm.client.race import Race
+from peerd_gossip import Member
 from tests.swarm.members import member
 
 DATA = bytes(range(256)) * 4
@@ -59,11 +63,15 @@ class Cluster:
         lane.begin()
         await self.scripts[asked.member.name](lane)
 
+    @property
+    def conduct(self) -> Self:
+        return self
+
     def usual_seconds(self, _size: int) -> float | None:
         return self.usual
 
-    def lags(self, asked: ChunkRequest, _size: int, _seconds: float) -> None:
-        self.lagging.add(asked.member.name)
+    def lags(self, slow: Member, _size: int, _seconds: float) -> None:
+        self.lagging.add(slow.name)
 
     def stalled(self, asked: ChunkRequest) -> None:
         self.left.append(asked.member.name)
@@ -85,7 +93,7 @@ class Cluster:
         return sink
 
     async def run(self, span: ByteRange, sink: Sink) -> None:
-        await Race(self, request(next(iter(self.scripts))), self.another, span, sink).run()
+        await Race(cast("Peers", self), request(next(iter(self.scripts))), self.another, span, sink).run()
 
 
 def sends(*pieces: bytes, of: bytes = DATA, then: Script | None = None) -> Script:

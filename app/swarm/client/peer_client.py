@@ -5,23 +5,31 @@ This module checks responses. `peers` and `ranking` decide which nodes to ask.
 
 import json
 import math
+import socket
+import ssl
+import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Protocol
 
 from app.content import manifest_document
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
 from app.content.key import ContentKey
-from app.content.source import Sink
+from app.content.source import Abandoned, Sink
 from app.errors import SourceLied, SourceUnavailable
-from app.http1 import Response
+from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.client.connections import Connections
 from app.swarm.policy import Answer, read_bits
 from peerd_gossip import Member
+
+CONNECT_SECONDS = 1.0
+"""For TCP only, which the kernel of the other machine accepts even if its processors are busy."""
+
+HANDSHAKE_SECONDS = 10.0
+"""Maximum for TLS; the other node's listener uses the same limit."""
 
 DOCUMENT_SECONDS = 1.0
 """Time-out for a node's metadata about a blob or name."""
@@ -44,6 +52,7 @@ MANIFEST_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
 PROGRESS_SECONDS = 1.0
 """On a slow link, received bytes are written after this time, because `--mirror-timeout` requires progress."""
 
+_IDLE_MAX = 512
 _JSON = {"Content-Type": "application/json"}
 _ANSWERS = {202: Answer.COMING, 404: Answer.LACKS, 409: Answer.LEASE, 423: Answer.TAKEN, 503: Answer.BUSY}
 
@@ -63,6 +72,10 @@ class NodeStatus:
     received: int
 
 
+class NotThere(SourceUnavailable):
+    """No connection to the node could be established, so no request was sent."""
+
+
 class Declined(SourceUnavailable):
     """The node responded, but not with the chunk.
 
@@ -79,25 +92,64 @@ class Declined(SourceUnavailable):
         self.status = status
 
 
-class ChunkSink(Sink, Protocol):
-    """A sink that is informed of received bytes before they are written.
+class Lane:
+    """Passes the bytes of a request to a sink. After the request is aborted, the lane is closed and passes nothing more.
 
     Attributes:
-        pending: set to a function that returns how many more bytes have arrived. Any thread may call it.
+        received: number of bytes that the thread has read.
+        checksum: of the first chunk.
+        pending: returns the number of bytes that have arrived since. The thread is only woken for many bytes at a time.
     """
 
-    pending: Callable[[], int]
+    def __init__(self, sink: Sink) -> None:
+        self.began = 0.0
+        self.received = 0
+        self.written = 0
+        self.checksum: bytes | None = None
+        self.pending: Callable[[], int] = int
+        self._sink = sink
+        self._closed = False
+        self._lock = threading.Lock()
+
+    def begin(self) -> None:
+        """A thread has started the request."""
+        self.began = time.perf_counter()
+
+    def expect_checksum(self, checksum: bytes) -> None:
+        """See `Sink`."""
+        with self._lock:
+            if self._closed:
+                raise Abandoned
+            self.checksum = self.checksum or checksum
+            self._sink.expect_checksum(checksum)
 
     def count_received(self, count: int) -> None:
-        """`count` more bytes have arrived. Raises Abandoned."""
+        """`count` more bytes have arrived and will be written. Raises Abandoned."""
+        if self._closed:
+            raise Abandoned
+        self.received += count
+
+    def write(self, data: bytes | memoryview) -> None:
+        """See `Sink`."""
+        with self._lock:
+            if self._closed:
+                raise Abandoned
+            self._sink.write(data)
+            self.written += len(data)
+
+    def close(self) -> None:
+        """Ignore all further bytes."""
+        with self._lock:
+            self._closed = True
 
 
 class PeerClient:
-    """Sends requests to other nodes."""
+    """Sends requests to other nodes. A certificate must belong to the expected node, whatever its address."""
 
     def __init__(self, me: str, certificates: Certificates | None) -> None:
         self._headers = {protocol.FROM_PEER_HEADER: "true", protocol.NODE_HEADER: me}
-        self._connections = Connections(certificates)
+        self._certificates = certificates
+        self._connections = Pool(idle_max=_IDLE_MAX)
 
     def close(self) -> None:
         """Close all connections and wake their threads, so that none keeps running after the node has stopped."""
@@ -128,7 +180,7 @@ class PeerClient:
         key: ContentKey,
         chunk: ByteRange,
         span: ByteRange,
-        sink: ChunkSink,
+        sink: Lane,
         lease: Mapping[str, object] | None = None,
     ) -> NodeStatus:
         """Write `span` to `sink`. With a `lease` document, ask the node as the chunk's home.
@@ -173,36 +225,51 @@ class PeerClient:
     ) -> Iterator[Response]:
         """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
 
-        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, and SourceUnavailable.
+        The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one.
+        `asker` identifies a request for a chunk in `abort`; other responses must be complete within WHOLE_SECONDS.
+
+        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, NotThere if the node cannot
+        be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
         """
-        declined: Declined | None = None
-        with self._connections.answer(
-            member,
+        pool, certificates = self._connections, self._certificates
+        tls = certificates.client() if certificates is not None else None
+        key = member.name, member.peer_addr, certificates and certificates.generation
+        method, headers = (
             "GET" if body is None else "POST",
-            path,
-            body=body,
-            headers={**self._headers, **(headers or {})},
-            silence_seconds=silence_seconds,
-            whole_seconds=silence_seconds + WHOLE_SECONDS if asker is None else math.inf,
-            asker=asker,
-        ) as response:
-            if response.status in _ANSWERS:
+            {"Host": member.peer_addr, **self._headers, **(headers or {})},
+        )
+        failure: type[SourceUnavailable] = NotThere
+        try:
+            with pool.using(key, lambda: pool.take(key) or _connect(member, tls), asker) as connection:
+                if not connection.is_reusable:  # It is new.
+                    connection.in_thread(connection.shake_hands, min(silence_seconds, HANDSHAKE_SECONDS))
+                failure = SourceUnavailable
+                until = time.monotonic() + silence_seconds + WHOLE_SECONDS if asker is None else math.inf
+                response = ask(connection, method, path, headers, body, silence_seconds=silence_seconds, until=until)
+                if response.status in (200, 206):
+                    yield response
+                    if response.read(1):
+                        raise SourceLied("sent more data than requested")
+                    return
+                if response.status not in _ANSWERS:
+                    raise SourceLied(f"sent status {response.status}")
                 response.read(protocol.DOCUMENT_SIZE_MAX)
-                alternates = response.headers.get(protocol.ALTERNATES_HEADER, "")
-                declined = Declined(
-                    _ANSWERS[response.status], alternates.split(",") if alternates else (), _status_in(response)
-                )
-            elif response.status not in (200, 206):
-                raise SourceLied(f"sent status {response.status}")
-            else:
-                yield response
-                if response.read(1):
-                    raise SourceLied("sent more data than requested")
-        if declined is not None:
-            raise declined
+        except (OSError, UnicodeError) as error:  # The address that a node announces may not be a valid host name.
+            raise failure(str(error) or type(error).__name__) from error
+        alternates = response.headers.get(protocol.ALTERNATES_HEADER, "")
+        raise Declined(_ANSWERS[response.status], alternates.split(",") if alternates else (), _status_in(response))
 
 
-def _receive(response: Response, size: int, skip: int, sink: ChunkSink) -> None:
+def _connect(member: Member, tls: ssl.SSLContext | None) -> Connection:
+    """Connect without the TLS handshake, which takes place later, where `abort` can interrupt it."""
+    host, _, port = member.peer_addr.rpartition(":")
+    connection = Connection(socket.create_connection((host.strip("[]"), int(port)), CONNECT_SECONDS))
+    if tls is not None:
+        connection.start_tls(tls, f"{member.name}.peerd")
+    return connection
+
+
+def _receive(response: Response, size: int, skip: int, sink: Lane) -> None:
     """Write the next `size` bytes of a body to the sink, without the first `skip` bytes. Raises SourceUnavailable if it ends early."""
     position = 0
 

@@ -9,20 +9,20 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from app.cache import advertised
+from app.cache.hashing import checksum_of
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
-from app.content.source import RunSink, Sink, SourceKind, Stat
+from app.content.source import Stat
 from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
-from app.swarm.client.peer_client import Declined, NodeStatus, PeerClient
-from app.swarm.client.race import BufferSink, ChunkRequest, Lane, Race
-from app.swarm.policy import Answer, Conduct, Knowledge
+from app.swarm.client.peer_client import Declined, Lane, NodeStatus, PeerClient
+from app.swarm.policy import ANSWER_SECONDS, Answer, Conduct, Knowledge
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -37,6 +37,42 @@ NEXT_SECONDS = 0.25
 
 SILENT_SECONDS = 0.9
 """If a request fails after this time, the node did not respond at all: the time-outs for connections and documents are a second."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChunkRequest:
+    """A request for a chunk to a node that may have it, or to the chunk's home; then `lease_without` has the failed nodes.
+
+    `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where its chunk begins.
+    """
+
+    member: Member
+    key: ContentKey
+    content: str
+    chunk: ByteRange
+    lease_without: frozenset[str] | None = None
+    answer_seconds: float = ANSWER_SECONDS
+    block_of: int | None = None
+
+
+class BufferSink:
+    """A sink in memory."""
+
+    def __init__(self) -> None:
+        self.data = bytearray()
+        self.checksum: bytes | None = None
+
+    def expect_checksum(self, checksum: bytes) -> None:
+        """See `Sink`."""
+        self.checksum = checksum
+
+    def is_right(self) -> bool:
+        """Whether the whole chunk has arrived with the right checksum."""
+        return checksum_of(self.data) == self.checksum
+
+    def write(self, data: bytes | memoryview) -> None:
+        """See `Sink`."""
+        self.data += data
 
 
 class Members(Protocol):
@@ -141,14 +177,6 @@ class Peers:
         lease = None if without is None else {"without": sorted(without), "chunk": request.block_of}
         return self._client.get_chunk(request.member, request.key, request.chunk, span, lane, lease)
 
-    def usual_seconds(self, size: int) -> float | None:
-        """Return how long nodes usually take to send `size` bytes, or None."""
-        return self.conduct.usual_seconds(size)
-
-    def lags(self, request: ChunkRequest, size: int, seconds: float) -> None:
-        """The node has sent at most `size` bytes in `seconds`."""
-        self.conduct.lags(request.member, size, seconds)
-
     def sent_false_data(self, request: ChunkRequest) -> None:
         """The node sent false or wrong data."""
         self.conduct.sent_false_data(request.member)
@@ -158,15 +186,6 @@ class Peers:
         """The node sends nothing, and is avoided for a while."""
         self.conduct.silent(request.member)
         self.knowledge.forget(request.content, request.member.name)
-
-    def rejoined(self, member: Member) -> None:
-        """The node is back, possibly as a new incarnation: forget its earlier behaviour."""
-        self.conduct.rejoined(member)
-        self.knowledge.forget_all(member.name)
-
-    def left(self, member: Member) -> None:
-        """The node has left or failed: forget which chunks it has, so that it is not asked for them."""
-        self.knowledge.forget_all(member.name)
 
     def hedged(self) -> None:
         """Count a hedged request."""
@@ -258,49 +277,3 @@ class Peers:
             raise
         finally:
             self.conduct.end(member)
-
-
-@dataclass(slots=True)
-class PeerOffer:
-    """A node that may have the chunk, or the chunk's home, which may grant a lease.
-
-    `another` returns a node that can be asked in addition. `allows_run`: whether the following chunks may be requested too. After a
-    failed `fetch`, `answer`, `alternates` and `received` contain the node's answer.
-    """
-
-    peers: Peers
-    request: ChunkRequest
-    another: Callable[[], ChunkRequest | None]
-    delay: float = 0.0
-    allows_run: bool = False
-    answer: Answer = Answer.FAILED
-    alternates: Sequence[str] = field(default=())
-    received: int = 0
-
-    @property
-    def kind(self) -> SourceKind:
-        """The kind of this source."""
-        return SourceKind.PEER
-
-    @property
-    def name(self) -> str:
-        """The node's name."""
-        return self.request.member.name
-
-    @property
-    def trusted(self) -> bool:
-        """False, because the chunk must have the right checksum first."""
-        return False
-
-    async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        """See `Offer.fetch`."""
-        if self.delay:
-            await asyncio.sleep(self.delay)
-        if self.allows_run and isinstance(sink, RunSink):
-            sink.extend()
-            span = sink.span
-        try:
-            await Race(self.peers, self.request, self.another, span, sink).run()
-        except Declined as declined:
-            self.answer, self.alternates, self.received = declined.answer, declined.alternates, declined.status.received
-            raise

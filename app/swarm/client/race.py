@@ -8,128 +8,16 @@ Only the first request may be for a run. If the second one wins, the run ends, a
 """
 
 import asyncio
-import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
 
-from app.cache.hashing import checksum_of
 from app.content.byte_range import ByteRange
-from app.content.key import ContentKey
-from app.content.source import Abandoned, Sink
+from app.content.source import RunSink, Sink, SourceKind
 from app.errors import SourceError, SourceLied, SourceUnavailable, anew, without_frames
-from app.swarm.policy import ANSWER_SECONDS, HEDGES_MAX, LOOK_SECONDS, Verdict, Watch, first_look_seconds
-from peerd_gossip import Member
-
-
-@dataclass(frozen=True, slots=True)
-class ChunkRequest:
-    """A request for a chunk to a node that may have it, or to the chunk's home; then `lease_without` has the failed nodes.
-
-    `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where its chunk begins.
-    """
-
-    member: Member
-    key: ContentKey
-    content: str
-    chunk: ByteRange
-    lease_without: frozenset[str] | None = None
-    answer_seconds: float = ANSWER_SECONDS
-    block_of: int | None = None
-
-
-class Lane:
-    """Passes the bytes of a request to a sink. After the request is aborted, the lane is closed and passes nothing more.
-
-    Attributes:
-        received: number of bytes that the thread has read.
-        checksum: of the first chunk.
-        pending: returns the number of bytes that have arrived since. The thread is only woken for many bytes at a time.
-    """
-
-    def __init__(self, sink: Sink) -> None:
-        self.began = 0.0
-        self.received = 0
-        self.written = 0
-        self.checksum: bytes | None = None
-        self.pending: Callable[[], int] = int
-        self._sink = sink
-        self._closed = False
-        self._lock = threading.Lock()
-
-    def begin(self) -> None:
-        """A thread has started the request."""
-        self.began = time.perf_counter()
-
-    def expect_checksum(self, checksum: bytes) -> None:
-        """See `Sink`."""
-        with self._lock:
-            if self._closed:
-                raise Abandoned
-            self.checksum = self.checksum or checksum
-            self._sink.expect_checksum(checksum)
-
-    def count_received(self, count: int) -> None:
-        """`count` more bytes have arrived and will be written. Raises Abandoned."""
-        if self._closed:
-            raise Abandoned
-        self.received += count
-
-    def write(self, data: bytes | memoryview) -> None:
-        """See `Sink`."""
-        with self._lock:
-            if self._closed:
-                raise Abandoned
-            self._sink.write(data)
-            self.written += len(data)
-
-    def close(self) -> None:
-        """Ignore all further bytes."""
-        with self._lock:
-            self._closed = True
-
-
-class BufferSink:
-    """A sink in memory."""
-
-    def __init__(self) -> None:
-        self.data = bytearray()
-        self.checksum: bytes | None = None
-
-    def expect_checksum(self, checksum: bytes) -> None:
-        """See `Sink`."""
-        self.checksum = checksum
-
-    def is_right(self) -> bool:
-        """Whether the whole chunk has arrived with the right checksum."""
-        return checksum_of(self.data) == self.checksum
-
-    def write(self, data: bytes | memoryview) -> None:
-        """See `Sink`."""
-        self.data += data
-
-
-class Asking(Protocol):
-    """The methods of `Peers` that are needed here."""
-
-    async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> None:
-        """Let a node send a chunk. Raises SourceError."""
-
-    def usual_seconds(self, size: int) -> float | None:
-        """Return how long nodes usually take to send `size` bytes, or None."""
-
-    def lags(self, request: ChunkRequest, size: int, seconds: float) -> None:
-        """The node is slow."""
-
-    def stalled(self, request: ChunkRequest) -> None:
-        """The node sends nothing."""
-
-    def sent_false_data(self, request: ChunkRequest) -> None:
-        """The node sent wrong data."""
-
-    def hedged(self) -> None:
-        """Another node is asked in addition."""
+from app.swarm.client.peer_client import Declined, Lane
+from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
+from app.swarm.policy import HEDGES_MAX, LOOK_SECONDS, Answer, Verdict, Watch, first_look_seconds
 
 
 @dataclass(slots=True, eq=False)
@@ -161,7 +49,7 @@ class Race:
     `another` returns the same request to another node that has the chunk, or None.
     """
 
-    peers: Asking
+    peers: Peers
     request: ChunkRequest
     another: Callable[[], ChunkRequest | None]
     span: ByteRange
@@ -180,7 +68,7 @@ class Race:
                 first = self._start(
                     tasks, _Runner(self.request, Lane(self.sink), self.span.stop - self.request.chunk.start)
                 )
-                usual = self.peers.usual_seconds(first.size)
+                usual = self.peers.conduct.usual_seconds(first.size)
                 self._schedule_check(tasks, first, first_look_seconds(usual))
                 while self._runners and winner is None:
                     await self._one_ended.wait()
@@ -259,7 +147,7 @@ class Race:
             if runner.task is None or runner.task.done():
                 continue
             request = runner.request
-            match runner.look(self.peers.usual_seconds(runner.size)):
+            match runner.look(self.peers.conduct.usual_seconds(runner.size)):
                 case Verdict.STALLED:
                     self.peers.stalled(request)
                     self._abort(runner)
@@ -269,7 +157,9 @@ class Race:
                         self._problem = SourceUnavailable("sent no data")
                 case Verdict.SLOW:
                     if runner.watch is not None:
-                        self.peers.lags(request, runner.lane.received + runner.lane.pending(), runner.watch.waited)
+                        self.peers.conduct.lags(
+                            request.member, runner.lane.received + runner.lane.pending(), runner.watch.waited
+                        )
                     is_slow |= runner is first
                 case Verdict.GOING:
                     pass
@@ -299,3 +189,49 @@ class Race:
             )
         skip = self.span.start - second.request.chunk.start + first.lane.written
         self.sink.write(memoryview(second.buffer.data)[skip:])
+
+
+@dataclass(slots=True)
+class PeerOffer:
+    """A node that may have the chunk, or the chunk's home, which may grant a lease.
+
+    `another` returns a node that can be asked in addition. `allows_run`: whether the following chunks may be requested too. After a
+    failed `fetch`, `answer`, `alternates` and `received` contain the node's answer.
+    """
+
+    peers: Peers
+    request: ChunkRequest
+    another: Callable[[], ChunkRequest | None]
+    delay: float = 0.0
+    allows_run: bool = False
+    answer: Answer = Answer.FAILED
+    alternates: Sequence[str] = ()
+    received: int = 0
+
+    @property
+    def kind(self) -> SourceKind:
+        """The kind of this source."""
+        return SourceKind.PEER
+
+    @property
+    def name(self) -> str:
+        """The node's name."""
+        return self.request.member.name
+
+    @property
+    def trusted(self) -> bool:
+        """False, because the chunk must have the right checksum first."""
+        return False
+
+    async def fetch(self, span: ByteRange, sink: Sink) -> None:
+        """See `Offer.fetch`."""
+        if self.delay:
+            await asyncio.sleep(self.delay)
+        if self.allows_run and isinstance(sink, RunSink):
+            sink.extend()
+            span = sink.span
+        try:
+            await Race(self.peers, self.request, self.another, span, sink).run()
+        except Declined as declined:
+            self.answer, self.alternates, self.received = declined.answer, declined.alternates, declined.status.received
+            raise

@@ -10,7 +10,7 @@ import json
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -21,10 +21,11 @@ from app.cache.entry import Entry
 from app.cache.hashing import checksum_of, hash_of
 from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
+from app.containerd.store import SharedBlobs
 from app.content.byte_range import ByteRange
 from app.content.content_range import ContentRange
 from app.content.key import ContentKey, common_name
-from app.content.names import Name, Resolution
+from app.content.names import Name
 from app.content.source import SourceKind
 from app.fetching import runs
 from app.fetching.flights import Flights
@@ -45,27 +46,11 @@ RUN_CHECK_SECONDS = 0.05
 """A run ends before the chunk that was not hashed within this time, so that the response does not begin late."""
 
 
-class Store(Protocol):
-    """containerd's blobs whose files cannot be read directly. Readable ones are in the cache's table."""
-
-    def find(self, key: str) -> tuple[int, str] | None:
-        """Return the size and media type of a blob that containerd shares, or None."""
-
-    def hashed_bytes(self, key: str) -> int:
-        """Return how many bytes of a blob have been hashed so far, to verify it."""
-
-    async def vouched(self, key: str) -> None:
-        """Wait until a blob is verified, so that its chunks can be read."""
-
-    async def lend(self, key: str, span: ByteRange) -> Entry | None:
-        """Return the chunks that cover `span` of a blob, in memory; None if containerd does not share it."""
-
-    def remembered(self, name: Name) -> Resolution | None:
-        """Return how containerd resolves a tag, or None."""
-
-
 class PeerListener:
-    """The ASGI application for `--peer-addr`."""
+    """The ASGI application for `--peer-addr`.
+
+    `store` has the blobs of containerd whose files cannot be read directly. Readable ones are in the cache.
+    """
 
     def __init__(
         self,
@@ -80,7 +65,7 @@ class PeerListener:
         zone_of: Callable[[str], str | None],
         me: str,
         zone: str,
-        store: Store | None = None,
+        store: SharedBlobs | None = None,
         more: Sequence[Route] = (),
     ) -> None:
         self._store = store
