@@ -39,7 +39,7 @@ from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.swarm import protocol
 from app.swarm.client import Declined, NotThere, PeerClient
-from app.swarm.policy import Answer, Roster, chunk_hash, next_home
+from app.swarm.policy import Answer, Roster, chunk_hash
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -126,7 +126,7 @@ class NameDelegate:
 
     async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
         for _ in range(UNREACHABLE_MAX if self.hops > 0 else 0):
-            home = next_home(self.roster(), chunk_hash(what, 0), without=self.silent)
+            home = self.roster().next_home(chunk_hash(what, 0), without=self.silent)
             if home is None:
                 break
             try:

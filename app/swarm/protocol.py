@@ -30,7 +30,7 @@ all, separated by commas. Older nodes ignore `X-MS-Peerd-Run`. Other responses:
           a lease in another zone and must be asked before upstream
     423   from a home: another node has the lease; it is the alternate
 
-All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`knowledge.write_bits`), if any, and
+All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`write_bits`), if any, and
 `X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send.
 
 If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as upstream has not answered: ask
@@ -42,12 +42,14 @@ Credentials of clients are never sent to other nodes. With `--consent cluster`, 
 node keeps it only in memory.
 """
 
+import base64
+import zlib
 from collections.abc import AsyncIterator
 from urllib.parse import quote, urlencode
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
 
-from app.cache.layout import CHECKSUM_SIZE
+from app.cache.layout import CHECKSUM_SIZE, CHUNKS_MAX
 from app.content.key import ContentKey
 from app.content.names import Name
 
@@ -65,6 +67,14 @@ CHUNK_SIZE_MAX = 64 << 20
 
 DOCUMENT_SIZE_MAX = 64 << 10
 ORDER_SIZE_MAX = 1 << 20
+
+FIELD_CHUNKS_MAX = 32_768
+"""Maximum number of chunks in a bit field on the wire; for larger blobs, it is a window around the requested chunk."""
+
+PLAIN_BYTES_MAX = 256
+"""Bit fields up to this size are not compressed: the setup of zlib takes a hundred times as long as their base64 encoding."""
+
+_DEFLATED = "zlib:"
 
 RESOLVE_PATH = "/resolve"
 MANIFEST_PATH = "/manifest"
@@ -160,3 +170,43 @@ def parse_checksums(header: str | None) -> list[bytes]:
 def parse_count(header: str | None) -> int | None:
     """Decode a header with a number; returns None if it is missing or invalid."""
     return int(header) if header is not None and header.isdecimal() and len(header) < 20 else None
+
+
+def write_bits(bits: int, count: int, position: int) -> str:
+    """Encode a bit field of `count` chunks for a header.
+
+    The format is `<first chunk>:<base64 of little-endian bytes>`, or `<first chunk>:zlib:<base64>` if it is long.
+    """
+    first = 0 if count <= FIELD_CHUNKS_MAX else max(0, min(position - FIELD_CHUNKS_MAX // 2, count - FIELD_CHUNKS_MAX))
+    window = min(count - first, FIELD_CHUNKS_MAX)
+    raw = (bits >> first & ((1 << window) - 1)).to_bytes(-(-window // 8), "little")
+    if len(raw) <= PLAIN_BYTES_MAX:
+        return f"{first}:{base64.b64encode(raw).decode()}"
+    return f"{first}:{_DEFLATED}{base64.b64encode(zlib.compress(raw, 1)).decode()}"
+
+
+def read_bits(text: str) -> int:
+    """Decode a bit field; raises ValueError if it is invalid or has too many chunks."""
+    first_text, colon, encoded = text.partition(":")
+    if not colon or not first_text.isdecimal() or len(first_text) > 9 or int(first_text) >= CHUNKS_MAX:
+        raise ValueError("invalid bit field")
+    try:
+        raw = base64.b64decode(encoded.removeprefix(_DEFLATED), validate=True)
+        if encoded.startswith(_DEFLATED):
+            raw = _inflated(raw)
+    except (zlib.error, ValueError) as error:
+        raise ValueError("invalid bit field") from error
+    if not raw:
+        raise ValueError("a bit field without chunks")
+    if len(raw) > FIELD_CHUNKS_MAX // 8:
+        raise ValueError("a bit field with too many chunks")
+    return int.from_bytes(raw, "little") << int(first_text)
+
+
+def _inflated(packed: bytes) -> bytes:
+    """Decompress at most one byte more than allowed. Raises ValueError if the data is truncated, and zlib.error."""
+    unpacker = zlib.decompressobj()
+    raw = unpacker.decompress(packed, FIELD_CHUNKS_MAX // 8 + 1)
+    if len(raw) <= FIELD_CHUNKS_MAX // 8 and not unpacker.eof:
+        raise ValueError("a truncated bit field")
+    return raw

@@ -21,7 +21,7 @@ from app.content.names import Name
 from app.errors import SourceError
 from app.swarm import protocol
 from app.swarm.client import Members, PeerClient
-from app.swarm.policy import Roster, chunk_hash, homes
+from app.swarm.policy import Roster, chunk_hash
 from peerd_gossip import Member, key_hash
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ class ReplacedNotifier:
     async def tell(self, name: Name, key: ContentKey) -> None:
         """Inform the nodes that remember `name`, and those that others ask for it, that upstream has replaced version `key`."""
         members = set(self.gossip.holders(key_hash(advertised.name(name.identity))))
-        members |= set(homes(self.roster(), chunk_hash(name.identity, 0)))
+        members |= set(self.roster().homes(chunk_hash(name.identity, 0)))
         members.discard(self.gossip.me)
         if members:
             work = self._notify_all(members, name, key)

@@ -17,7 +17,7 @@ from app.content.source import Content, Offer, RunSink, Sink, Source, Want, Wrap
 from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
-from app.swarm.policy import Ask, HeldBy, Leases, Postpone, Question, Role, Roster, chunk_hash, homes, roster_of
+from app.swarm.policy import Ask, HeldBy, Leases, Postpone, Question, Role, Roster, chunk_hash
 from app.swarm.upstream_queue import Turns
 from peerd_gossip import MemberState, key_hash
 
@@ -125,7 +125,7 @@ class Swarm:
     async def _has_lease(self, content: Content, chunk: int, view: "_ClusterView") -> bool:
         name, start = common_name(content.key.text), chunk * self._chunk_size
         roster, failing = self.roster(), view.failing()
-        for home in homes(roster, chunk_hash(name, chunk), without=failing):
+        for home in roster.homes(chunk_hash(name, chunk), without=failing):
             if home.name == roster.me.name:
                 is_granted = view.lease_holder(chunk) is None
             else:  # For one byte, because a home that has the chunk sends it instead of a lease.
@@ -209,7 +209,7 @@ class Swarm:
             (me, _), *others = self._peers.gossip.members()
             alive = [member for member, state in others if state is MemberState.ALIVE and member.peer_addr]
             before = self._roster
-            self._roster = roster_of(me, alive, before)
+            self._roster = Roster.of(me, alive, before)
             if before is not None and self._roster is not before:
                 # A node that is back may be a new incarnation, which has lost its cache and has not failed yet.
                 for member in set(alive).difference(before.members.members):

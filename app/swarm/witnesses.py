@@ -22,7 +22,7 @@ from app.content.names import Name
 from app.errors import BadRequest, SourceError
 from app.swarm import protocol
 from app.swarm.client import ASKED_MAX, Declined, PeerClient, Peers
-from app.swarm.policy import Answer, Roster, chunk_hash, homes
+from app.swarm.policy import Answer, Roster, chunk_hash
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class NodeWitnesses:
             reports = [await self.peers.first(holders, lambda member: self._report(member, path, is_holder=False))]
         else:
             roster = self.roster()
-            members = {*holders, *homes(roster, chunk_hash(key.text, 0))} - {roster.me}
+            members = {*holders, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}
             reports = await asyncio.gather(*(self._report(one, path, is_holder=one in holders) for one in members))
         return [report for report in reports if report is not None]
 

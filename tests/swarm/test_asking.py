@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from app.swarm.policy.home import Roster, chunk_hash, homes, roster_of
+from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.source_selection import PATIENCE_SECONDS, Answer, Ask, AskUpstream, Postpone, Question, Role
 from peerd_gossip import Member
 from tests.swarm.members import members
@@ -51,11 +51,11 @@ class FakeView:
 
 
 def seen_from(me: Member, nodes: list[Member]) -> Roster:
-    return roster_of(me, [one for one in nodes if one != me])
+    return Roster.of(me, [one for one in nodes if one != me])
 
 
 def home_of(nodes: list[Member]) -> Member:
-    return homes(seen_from(nodes[0], nodes), HASH)[-1]
+    return seen_from(nodes[0], nodes).homes(HASH)[-1]
 
 
 def any_node(nodes: list[Member], *, home: bool = False) -> Member:
@@ -186,9 +186,9 @@ def test_the_lease_of_a_zone_leads_to_the_home_over_all_zones() -> None:
     nodes = members(12, zones=3)
     all_home = home_of(nodes)
     me = next(
-        one for one in nodes if one.zone != all_home.zone and homes(seen_from(one, nodes), HASH)[0].name != one.name
+        one for one in nodes if one.zone != all_home.zone and seen_from(one, nodes).homes(HASH)[0].name != one.name
     )
-    zone_home = homes(seen_from(me, nodes), HASH)[0]
+    zone_home = seen_from(me, nodes).homes(HASH)[0]
     asking = question(FakeView(seen_from(me, nodes)))
     assert asking.next() == Ask(zone_home.name, Role.HOME)
     asking.answered(zone_home.name, Answer.LEASE)
@@ -307,7 +307,7 @@ def test_a_hedge_may_ask_a_holder_that_was_busy() -> None:
 
 def test_a_hedge_stays_in_the_zone_without_a_lease() -> None:
     nodes = members(12, zones=3)
-    zone_home = next(one for one in nodes if homes(seen_from(one, nodes), HASH)[0] == one)
+    zone_home = next(one for one in nodes if seen_from(one, nodes).homes(HASH)[0] == one)
     me = next(one for one in nodes if one.zone == zone_home.zone and one != zone_home)
     far = [one.name for one in nodes if one.zone != me.zone]
     assert question(FakeView(seen_from(me, nodes), known=far)).hedge() is None

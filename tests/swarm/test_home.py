@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.swarm.policy.home import Rendezvous, chunk_hash, homes, next_home, roster_of
+from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from tests.swarm.members import members
 
 CHUNKS = [chunk_hash("sha256:x", chunk) for chunk in range(500)]
@@ -18,7 +18,7 @@ def test_all_nodes_compute_the_same_home() -> None:
         named = set()
         for me in nodes:
             others = [one for one in reversed(nodes) if one != me]
-            named.add(homes(roster_of(me, others), chunk)[0].name)
+            named.add(Roster.of(me, others).homes(chunk)[0].name)
         assert len(named) == 1
 
 
@@ -52,9 +52,9 @@ def test_an_excluded_home_is_replaced_by_the_next_in_order() -> None:
 def test_with_zones_the_home_of_the_own_zone_comes_first() -> None:
     nodes = members(12, zones=3)
     for me in nodes:
-        roster = roster_of(me, [one for one in nodes if one != me])
+        roster = Roster.of(me, [one for one in nodes if one != me])
         for chunk in CHUNKS[:50]:
-            steps = homes(roster, chunk)
+            steps = roster.homes(chunk)
             assert steps[0].zone == me.zone
             assert steps[-1] == Rendezvous(nodes).order(chunk, zone=None)[0]
 
@@ -62,13 +62,13 @@ def test_with_zones_the_home_of_the_own_zone_comes_first() -> None:
 def test_the_home_over_all_zones_has_no_next_home() -> None:
     nodes = members(5)
     for chunk in CHUNKS[:50]:
-        asked = [next_home(roster_of(me, [one for one in nodes if one != me]), chunk) for me in nodes]
+        asked = [Roster.of(me, [one for one in nodes if one != me]).next_home(chunk) for me in nodes]
         assert asked.count(None) == 1
 
 
 @pytest.mark.parametrize("others", [[], members(3)])
 def test_the_roster_is_reused_while_the_members_are_the_same(others: list) -> None:
     me = members(9)[8]
-    before = roster_of(me, others)
-    assert roster_of(me, list(reversed(others)), before) is before
-    assert roster_of(me, members(4), before) is not before
+    before = Roster.of(me, others)
+    assert Roster.of(me, list(reversed(others)), before) is before
+    assert Roster.of(me, members(4), before) is not before

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from app.cache import layout
-from app.swarm.policy.bitfields import FIELD_CHUNKS_MAX, MEMBERS_MAX, Knowledge, random_bit, read_bits, write_bits
+from app.swarm.policy.bitfields import MEMBERS_MAX, Knowledge, random_bit
+from app.swarm.protocol import FIELD_CHUNKS_MAX, read_bits, write_bits
 
 
 @given(bits=st.integers(0, (1 << 300) - 1) | st.integers(0, (1 << 5000) - 1), extra=st.integers(0, 100))

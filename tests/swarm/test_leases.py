@@ -40,9 +40,8 @@ def test_the_oldest_leases_are_evicted() -> None:
     leases = Leases()
     for start in range(LEASES_MAX + 10):
         leases.ask("c", start, "a", same_zone=True)
-    assert len(leases) == LEASES_MAX
-    assert leases.lease_holder("c", 0) is None
-    assert leases.lease_holder("c", LEASES_MAX) == "a"
+    assert leases.lease_holder("c", 9) is None
+    assert leases.lease_holder("c", 10) == "a"
 
 
 def test_nodes_that_need_the_same_block_form_a_tree() -> None:

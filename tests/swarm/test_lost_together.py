@@ -12,7 +12,7 @@ from app.swarm.client.peers import ASKED_MAX, Peers
 from app.swarm.policy.bitfields import Knowledge
 from app.swarm.policy.hedging import ANSWER_SECONDS
 from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Conduct
-from app.swarm.policy.source_selection import COMING_SECONDS
+from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.swarm.members import Clock, Gossip, members
 

@@ -9,7 +9,7 @@ from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.swarm.client.peer_client import PeerClient
-from app.swarm.policy.home import roster_of
+from app.swarm.policy.home import Roster
 from app.swarm.replaced import ReplacedNotifier
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import Gossip, members
@@ -20,7 +20,7 @@ async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.L
     nodes, client, threads = members(3), PeerClient("node-0", None), ThreadPoolExecutor(1)
     threads.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
-        notifier = ReplacedNotifier(Gossip(nodes), lambda: roster_of(nodes[0], nodes[1:]), client, threads, tasks)
+        notifier = ReplacedNotifier(Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), client, threads, tasks)
         await notifier.tell(Name("a" * 64), ContentKey("url:test"))
         assert asyncio.get_running_loop().time() == 0
     assert "announce that url:test was replaced failed" in caplog.text

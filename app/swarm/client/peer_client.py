@@ -22,7 +22,7 @@ from app.errors import SourceLied, SourceUnavailable
 from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.policy import Answer, read_bits
+from app.swarm.policy import Answer
 from peerd_gossip import Member
 
 CONNECT_SECONDS = 1.0
@@ -288,7 +288,7 @@ def _receive(response: Response, size: int, skip: int, sink: Lane) -> None:
 def _status_in(response: Response) -> NodeStatus:
     """Read what the node reports about itself; invalid headers are ignored."""
     try:
-        chunks = read_bits(response.headers.get(protocol.CHUNKS_HEADER, ""))
+        chunks = protocol.read_bits(response.headers.get(protocol.CHUNKS_HEADER, ""))
     except ValueError:
         chunks = None
     uploads, received = (

@@ -22,7 +22,7 @@ from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client.peer_client import Declined, Lane, NodeStatus, PeerClient
-from app.swarm.policy import ANSWER_SECONDS, Answer, Conduct, Knowledge
+from app.swarm.policy import Answer, Conduct, Knowledge, hedging
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ class ChunkRequest:
     content: str
     chunk: ByteRange
     lease_without: frozenset[str] | None = None
-    answer_seconds: float = ANSWER_SECONDS
+    answer_seconds: float = hedging.ANSWER_SECONDS
     block_of: int | None = None
 
 

@@ -17,7 +17,7 @@ from app.content.source import RunSink, Sink, SourceKind
 from app.errors import SourceError, SourceLied, SourceUnavailable, anew, without_frames
 from app.swarm.client.peer_client import Declined, Lane
 from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
-from app.swarm.policy import HEDGES_MAX, LOOK_SECONDS, Answer, Verdict, Watch, first_look_seconds
+from app.swarm.policy import Answer, hedging
 
 
 @dataclass(slots=True, eq=False)
@@ -28,16 +28,16 @@ class _Runner:
     lane: Lane
     size: int
     buffer: BufferSink | None = None
-    watch: Watch | None = None
+    watch: hedging.Watch | None = None
     task: "asyncio.Task[SourceError | None] | None" = None
 
-    def look(self, usual: float | None) -> Verdict:
+    def look(self, usual: float | None) -> hedging.Verdict:
         """Check the request. Time before a thread started it does not count."""
         now = time.perf_counter()
         if not self.lane.began:
-            return Verdict.GOING
+            return hedging.Verdict.GOING
         if self.watch is None:
-            self.watch = Watch(self.size, usual, self.lane.began, self.request.answer_seconds)
+            self.watch = hedging.Watch(self.size, usual, self.lane.began, self.request.answer_seconds)
         received = None if self.lane.checksum is None else self.lane.received + self.lane.pending()
         return self.watch.look(received, now)
 
@@ -69,7 +69,7 @@ class Race:
                     tasks, _Runner(self.request, Lane(self.sink), self.span.stop - self.request.chunk.start)
                 )
                 usual = self.peers.conduct.usual_seconds(first.size)
-                self._schedule_check(tasks, first, first_look_seconds(usual))
+                self._schedule_check(tasks, first, hedging.first_look_seconds(usual))
                 while self._runners and winner is None:
                     await self._one_ended.wait()
                     self._one_ended.clear()
@@ -102,11 +102,11 @@ class Race:
         try:
             self._hedge_if_slow(tasks, first)
         finally:
-            intervals = (LOOK_SECONDS if one.watch is None else one.watch.interval for one in self._runners)
-            self._schedule_check(tasks, first, min(intervals, default=LOOK_SECONDS))
+            intervals = (hedging.LOOK_SECONDS if one.watch is None else one.watch.interval for one in self._runners)
+            self._schedule_check(tasks, first, min(intervals, default=hedging.LOOK_SECONDS))
 
     def _hedge_if_slow(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
-        if self._judge(first) and len(self._runners) == 1 and self._hedges < HEDGES_MAX:
+        if self._judge(first) and len(self._runners) == 1 and self._hedges < hedging.HEDGES_MAX:
             request = self.another()
             if request is not None:
                 self._hedges += 1
@@ -148,20 +148,20 @@ class Race:
                 continue
             request = runner.request
             match runner.look(self.peers.conduct.usual_seconds(runner.size)):
-                case Verdict.STALLED:
+                case hedging.Verdict.STALLED:
                     self.peers.stalled(request)
                     self._abort(runner)
                     self._runners.remove(runner)
                     self._one_ended.set()
                     if runner is first:
                         self._problem = SourceUnavailable("sent no data")
-                case Verdict.SLOW:
+                case hedging.Verdict.SLOW:
                     if runner.watch is not None:
                         self.peers.conduct.lags(
                             request.member, runner.lane.received + runner.lane.pending(), runner.watch.waited
                         )
                     is_slow |= runner is first
-                case Verdict.GOING:
+                case hedging.Verdict.GOING:
                     pass
         return is_slow
 

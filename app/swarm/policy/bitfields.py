@@ -7,13 +7,9 @@ random (docs/swarm.md has the simulation).
 Bit fields are integers: bit i is chunk i.
 """
 
-import base64
 import random
-import zlib
 
 from cachetools import FIFOCache
-
-from app.cache import layout
 
 MEMBERS_MAX = 16
 """How many bit fields are kept for each blob; more made no difference in the simulation."""
@@ -24,14 +20,6 @@ PICKS = 6
 
 ANY_SHARE = 0.4
 """Share of chunks that are chosen regardless of which nodes have them."""
-
-FIELD_CHUNKS_MAX = 32_768
-"""Maximum number of chunks in a bit field on the wire; for larger blobs, it is a window around the requested chunk."""
-
-PLAIN_BYTES_MAX = 256
-"""Bit fields up to this size are not compressed: the setup of zlib takes a hundred times as long as their base64 encoding."""
-
-_DEFLATED = "zlib:"
 
 
 class Knowledge:
@@ -95,43 +83,3 @@ def random_bit(bits: int, rng: random.Random) -> int:
     if rest := bits >> place:
         return place + (rest & -rest).bit_length() - 1
     return (bits & -bits).bit_length() - 1
-
-
-def write_bits(bits: int, count: int, position: int) -> str:
-    """Encode a bit field of `count` chunks for a header.
-
-    The format is `<first chunk>:<base64 of little-endian bytes>`, or `<first chunk>:zlib:<base64>` if it is long.
-    """
-    first = 0 if count <= FIELD_CHUNKS_MAX else max(0, min(position - FIELD_CHUNKS_MAX // 2, count - FIELD_CHUNKS_MAX))
-    window = min(count - first, FIELD_CHUNKS_MAX)
-    raw = (bits >> first & ((1 << window) - 1)).to_bytes(-(-window // 8), "little")
-    if len(raw) <= PLAIN_BYTES_MAX:
-        return f"{first}:{base64.b64encode(raw).decode()}"
-    return f"{first}:{_DEFLATED}{base64.b64encode(zlib.compress(raw, 1)).decode()}"
-
-
-def read_bits(text: str) -> int:
-    """Decode a bit field; raises ValueError if it is invalid or has too many chunks."""
-    first_text, colon, encoded = text.partition(":")
-    if not colon or not first_text.isdecimal() or len(first_text) > 9 or int(first_text) >= layout.CHUNKS_MAX:
-        raise ValueError("invalid bit field")
-    try:
-        raw = base64.b64decode(encoded.removeprefix(_DEFLATED), validate=True)
-        if encoded.startswith(_DEFLATED):
-            raw = _inflated(raw)
-    except (zlib.error, ValueError) as error:
-        raise ValueError("invalid bit field") from error
-    if not raw:
-        raise ValueError("a bit field without chunks")
-    if len(raw) > FIELD_CHUNKS_MAX // 8:
-        raise ValueError("a bit field with too many chunks")
-    return int.from_bytes(raw, "little") << int(first_text)
-
-
-def _inflated(packed: bytes) -> bytes:
-    """Decompress at most one byte more than allowed. Raises ValueError if the data is truncated, and zlib.error."""
-    unpacker = zlib.decompressobj()
-    raw = unpacker.decompress(packed, FIELD_CHUNKS_MAX // 8 + 1)
-    if len(raw) <= FIELD_CHUNKS_MAX // 8 and not unpacker.eof:
-        raise ValueError("a truncated bit field")
-    return raw

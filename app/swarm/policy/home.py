@@ -86,28 +86,26 @@ class Roster:
     me: Member
     members: Rendezvous
 
+    @classmethod
+    def of(cls, me: Member, others: Iterable[Member], before: "Roster | None" = None) -> "Roster":
+        """Create a roster; returns `before` if no node has joined or left."""
+        members = Rendezvous((me, *others))
+        return before if before is not None and before.members.members == members.members else cls(me, members)
 
-def roster_of(me: Member, others: Iterable[Member], before: Roster | None = None) -> Roster:
-    """Create a roster; returns `before` if no node has joined or left."""
-    members = Rendezvous((me, *others))
-    return before if before is not None and before.members.members == members.members else Roster(me, members)
+    def homes(self, chunk: int, *, without: Collection[str] = ()) -> list[Member]:
+        """Return the homes to ask before upstream, in order: of this zone, then over all zones, if that is another."""
+        found: list[Member] = []
+        for zone in (self.me.zone, None) if self.me.zone else (None,):
+            home = self.members.home(chunk, zone=zone, without=without)
+            if home is not None and home not in found:
+                found.append(home)
+        return found
+
+    def next_home(self, chunk: int, *, without: Collection[str] = ()) -> Member | None:
+        """Return the node to ask instead of upstream; None if this node is the home over all zones."""
+        return next((home for home in self.homes(chunk, without=without) if home.name != self.me.name), None)
 
 
 def chunk_hash(key: str, chunk: int) -> int:
     """Hash a chunk for the scores; `key` is the text of a content key."""
     return _hash(f"{key}#{chunk}")
-
-
-def homes(roster: Roster, chunk: int, *, without: Collection[str] = ()) -> list[Member]:
-    """Return the homes to ask before upstream, in order: of this zone, then over all zones. They may be the same node."""
-    found: list[Member] = []
-    for zone in (roster.me.zone, None) if roster.me.zone else (None,):
-        home = roster.members.home(chunk, zone=zone, without=without)
-        if home is not None and home not in found:
-            found.append(home)
-    return found
-
-
-def next_home(roster: Roster, chunk: int, *, without: Collection[str] = ()) -> Member | None:
-    """Return the node to ask instead of upstream; None if this node is the home over all zones."""
-    return next((home for home in homes(roster, chunk, without=without) if home.name != roster.me.name), None)

@@ -49,9 +49,6 @@ class Leases:
         self._leases: FIFOCache[tuple[str, int], _Lease] = FIFOCache(LEASES_MAX)
         self._trees: FIFOCache[tuple[str, int], list[str]] = FIFOCache(BLOCKS_MAX)
 
-    def __len__(self) -> int:
-        return len(self._leases)
-
     def ask(
         self, content: str, start: int, asker: str, *, same_zone: bool, without: Collection[str] = ()
     ) -> Granted | HeldBy:

@@ -24,19 +24,10 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
-from app.swarm.policy.home import Roster, homes
+from app.swarm.policy.home import Roster
 
 ALTERNATES_DEPTH_MAX = 3
 """How many alternates are asked in each round of the steps. Each may be busy too, and name others."""
-
-HOLDERS_NEAR_MAX = 3
-"""How many nodes of this zone with the chunk are asked before its home."""
-
-HOLDERS_FAR_MAX = 2
-"""How many nodes of other zones are asked by a node that may use other zones."""
-
-HOLDERS_LAST_MAX = 4
-"""How many nodes that may still have the chunk are asked before upstream."""
 
 HOMES_MAX = 3
 """How many homes may fail before this node asks upstream without a lease."""
@@ -59,12 +50,6 @@ COMING_PATIENCE_SECONDS = 3.0
 HOME_PATIENCE_SECONDS = 2 * COMING_PATIENCE_SECONDS
 """The same for a home that is fetching the chunk itself: it may first have to wait for a failed lease holder in the same way. If this were
 shorter, all nodes that wait for the home would ask upstream at the same time."""
-
-COMING_SECONDS = 0.15
-"""How long a node keeps a peer waiting for a blob that it is still hashing, before it answers that it is busy.
-
-Less than the shortest time that any peer waits for the first byte of a response (`ranking.ANSWER_SECONDS_MIN`).
-"""
 
 
 class Role(Enum):
@@ -141,23 +126,22 @@ class ClusterView(Protocol):
         """
 
 
-class _Stage(Enum):
-    """The part of a round in which a holder is asked; each has its own limit."""
+@dataclass(frozen=True, slots=True, eq=False)
+class _Stage:
+    """A part of a round in which up to `asked_max` holders are asked, those of other zones only if `across`."""
 
-    NEAR = "near"
-    FAR = "far"
-    LAST = "last"
+    asked_max: int
+    across: bool
 
-    @property
-    def asked_max(self) -> int:
-        """How many nodes are asked in this part."""
-        match self:
-            case _Stage.NEAR:
-                return HOLDERS_NEAR_MAX
-            case _Stage.FAR:
-                return HOLDERS_FAR_MAX
-            case _Stage.LAST:
-                return HOLDERS_LAST_MAX
+
+_NEAR = _Stage(3, across=False)
+"""Nodes of this zone with the chunk, before its home."""
+
+_FAR = _Stage(2, across=True)
+"""Nodes with the chunk, if this node may use other zones."""
+
+_LAST = _Stage(4, across=True)
+"""Nodes that may still have the chunk, before upstream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,7 +294,7 @@ class Question:
         across = turn is None or turn.across
         if (step := self._next_alternate(home, across=across)) is not None:
             return step
-        for stage in (_Stage.NEAR, _Stage.FAR) if across else (_Stage.NEAR,):
+        for stage in (_NEAR, _FAR) if across else (_NEAR,):
             for find in (view.known_holders, view.whole_holders):
                 if (step := self._next_holder(find, stage, home)) is not None:
                     return step
@@ -318,7 +302,7 @@ class Question:
             return None if turn.member in self._asked else self._ask(turn.member, turn.role)
         if not self.is_thorough:
             return None
-        return self._next_holder(self._former_homes, _Stage.LAST) or self._next_holder(view.near_holders, _Stage.LAST)
+        return self._next_holder(self._former_homes, _LAST) or self._next_holder(view.near_holders, _LAST)
 
     def _turn(self) -> "_Turn | None":
         """Return the node that must be asked before upstream, or None if it is this node's turn.
@@ -329,8 +313,9 @@ class Question:
         if not self.upstream_allowed or self._homes_failed >= HOMES_MAX:
             return None
         view = self.view
-        me, gone = view.roster().me, self._failed | view.failing()
-        for home in homes(view.roster(), self.chunk_hash, without=gone):
+        roster, gone = view.roster(), self._failed | view.failing()
+        me = roster.me
+        for home in roster.homes(self.chunk_hash, without=gone):
             across = home.zone != me.zone
             if home.name == me.name:
                 lease_holder = view.lease_holder(self.chunk)
@@ -367,7 +352,7 @@ class Question:
         if self._stages.count(stage) >= stage.asked_max:
             return None
         members = filter(self._may_ask, find(self.chunk))
-        for member in self.view.in_order(members, across=stage is not _Stage.NEAR):
+        for member in self.view.in_order(members, across=stage.across):
             self._stages.append(stage)
             return self._ask_holder(member, home)
         return None

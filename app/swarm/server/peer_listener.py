@@ -35,12 +35,18 @@ from app.reading.resolver import Resolver
 from app.server.messages import send_slice
 from app.swarm import protocol
 from app.swarm.guides import GuideRoutes
-from app.swarm.policy import COMING_SECONDS, Admission, Granted, HeldBy, Leases, write_bits
+from app.swarm.policy import Admission, Granted, HeldBy, Leases
 
 log = logging.getLogger(__name__)
 
 _CONTENTS = "/contents/"
 _HEADERS = (b"range", protocol.NODE_HEADER.lower().encode(), protocol.RUN_HEADER.lower().encode())
+
+COMING_SECONDS = 0.15
+"""How long a node keeps a peer waiting for a blob that it is still hashing, before it answers that it is busy.
+
+Less than the shortest time that any peer waits for the first byte of a response (`ranking.ANSWER_SECONDS_MIN`).
+"""
 
 RUN_CHECK_SECONDS = 0.05
 """A run ends before the chunk that was not hashed within this time, so that the response does not begin late."""
@@ -272,7 +278,9 @@ class PeerListener:
             "Content-Length": str(len(span)),
             "Content-Range": str(ContentRange(span, entry.meta.size)),
             protocol.CHECKSUM_HEADER: ",".join(checksum.hex() for checksum in checksums),
-            protocol.CHUNKS_HEADER: write_bits(entry.bits, entry.meta.chunks, span.start // entry.meta.chunk_size),
+            protocol.CHUNKS_HEADER: protocol.write_bits(
+                entry.bits, entry.meta.chunks, span.start // entry.meta.chunk_size
+            ),
             protocol.UPLOADS_HEADER: str(self._admission.under_way),
         }
         return [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
@@ -300,7 +308,7 @@ class PeerListener:
             headers[protocol.RECEIVED_HEADER] = str(self._store.hashed_bytes(hashed))
         if entry is not None:
             chunk = start // entry.meta.chunk_size
-            headers[protocol.CHUNKS_HEADER] = write_bits(entry.bits, entry.meta.chunks, chunk)
+            headers[protocol.CHUNKS_HEADER] = protocol.write_bits(entry.bits, entry.meta.chunks, chunk)
         if alternates:
             headers[protocol.ALTERNATES_HEADER] = ",".join(alternates)
         return Response(status_code=status, headers=headers)
