@@ -188,9 +188,9 @@ class ChunkCache:
     async def _watch_disk(self) -> None:
         while True:
             await asyncio.sleep(WATCH_SECONDS)
-            await self.give_way()
+            await self.restore_reserve()
 
-    async def give_way(self) -> None:
+    async def restore_reserve(self) -> None:
         """Measure the disk, and free the bytes and inodes that other programs have taken from its reserve."""
         used, was_deleting = self.used_bytes, self._deleting
         disk = await asyncio.to_thread(self.layout.disk)
@@ -213,7 +213,7 @@ class ChunkCache:
             await asyncio.sleep(0)
 
     def _limit_now(self) -> int:
-        """`limit`, but without what was borrowed if nobody uses the cache."""
+        """Return `limit`, without the loan from the reserve if the cache has been idle for LOAN_SECONDS."""
         if self.room.spare == self.room.in_use:
             return self.limit
         if any(entry.is_in_use for entry in self._entries.values() if entry.owned):
@@ -221,7 +221,7 @@ class ChunkCache:
         return self.limit if self.clock() - self._needed_at < LOAN_SECONDS else min(self.limit, max(0, self.room.spare))
 
     async def _wait_for_former_owner(self) -> None:
-        await self._ownership.is_sole()
+        await self._ownership.wait_until_sole()
         for entry in self._entries.values():
             entry.is_shared = False
         self.make_room(0)
@@ -324,7 +324,7 @@ class ChunkCache:
     def make_room(self, count: int) -> None:
         """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
 
-        If the limit has fallen far, `give_way` does most of that.
+        If the limit has fallen far, `restore_reserve` does most of that.
         """
         # Reads of cached chunks pass 0, and must not wait for the disk.
         if count:
@@ -479,7 +479,7 @@ class ChunkCache:
         if self.is_fresh(entry, index):
             return True
         # One check for all callers: a second, slower one could drop the chunk that has replaced a corrupt one.
-        is_right = await self._checking.ask((entry, index), lambda: self._look_at(entry, index))
+        is_right = await self._checking.ask((entry, index), lambda: self._verify_chunk(entry, index))
         return is_right and self._has(entry, index)  # It may have been evicted or deleted meanwhile.
 
     def _has(self, entry: Entry, index: int) -> bool:
@@ -487,7 +487,7 @@ class ChunkCache:
             self.forget(entry)
         return entry.has(index)
 
-    async def _look_at(self, entry: Entry, index: int) -> bool:
+    async def _verify_chunk(self, entry: Entry, index: int) -> bool:
         try:
             await entry.prepare()
         except SourceError as error:

@@ -306,19 +306,19 @@ class Entry:
             elif self.begun.pop(index, None) is not None:
                 self._was_sent.add(index)
         if not any(map(self.is_pinned, chunks)):
-            self._give_back(chunks)
+            self._free_space(chunks)
 
-    def _give_back(self, chunks: range) -> None:
+    def _free_space(self, chunks: range) -> None:
         size = self.meta.chunk_size
         start, stop = hole(chunks, size, self._is_needed)
         if start == stop or self.is_shared:
             return
         try:
-            was_given_back = self.file().punch(start, stop - start)
+            was_freed = self.file().punch(start, stop - start)
         except OSError as error:
             log.warning("the disk space of %s was not freed: %s", self.meta.key, error)
             return
-        if was_given_back:
+        if was_freed:
             self._was_sent.difference_update(range(-(-start // size), stop // size))
         else:
             self.may_grow = False  # The space of dropped chunks is freed with the whole file.

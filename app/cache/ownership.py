@@ -41,7 +41,7 @@ class Ownership:
         fcntl.flock(self._readers, fcntl.LOCK_UN)
         return False
 
-    async def is_sole(self) -> None:
+    async def wait_until_sole(self) -> None:
         """Wait until no former owner reads from the folder."""
         while self.is_shared:  # noqa: ASYNC110 -- another process sets no event
             await asyncio.sleep(POLL_SECONDS)

@@ -12,7 +12,7 @@ Key = TypeVar("Key", bound=Hashable)
 Answer = TypeVar("Answer")
 
 
-class _AskerLeft(Exception):
+class _CallerCancelled(Exception):
     """The caller that sent the request was cancelled."""
 
 
@@ -20,21 +20,21 @@ class SingleFlight(Generic[Key, Answer]):
     """Requests in progress, by key."""
 
     def __init__(self) -> None:
-        self._under_way: dict[Key, asyncio.Future[Answer]] = {}
+        self._in_flight: dict[Key, asyncio.Future[Answer]] = {}
 
     async def ask(self, key: Key, question: Callable[[], Awaitable[Answer]]) -> Answer:
         """Call `question` once for all concurrent callers with this key, and return its result."""
-        while (asked := self._under_way.get(key)) is not None:
+        while (asked := self._in_flight.get(key)) is not None:
             try:
                 return await asyncio.shield(asked)
-            except _AskerLeft:
+            except _CallerCancelled:
                 continue
-        answer = self._under_way[key] = asyncio.get_running_loop().create_future()
+        answer = self._in_flight[key] = asyncio.get_running_loop().create_future()
         answer.add_done_callback(look_at)
         try:
             found = await question()
         except asyncio.CancelledError:
-            answer.set_exception(_AskerLeft())
+            answer.set_exception(_CallerCancelled())
             raise
         except BaseException as error:
             answer.set_exception(error)
@@ -43,7 +43,7 @@ class SingleFlight(Generic[Key, Answer]):
             answer.set_result(found)
             return found
         finally:
-            del self._under_way[key]
+            del self._in_flight[key]
 
 
 def look_at(answer: "asyncio.Future[Answer]") -> None:

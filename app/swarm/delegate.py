@@ -38,7 +38,7 @@ from app.hub.hub import Hub
 from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.swarm import protocol
-from app.swarm.client import Declined, NotThere, PeerClient
+from app.swarm.client import Declined, PeerClient, Unreachable
 from app.swarm.policy import Answer, Roster, chunk_hash
 from peerd_gossip import Member
 
@@ -53,11 +53,12 @@ AGREEING = 2
 ASK_AGAIN_SECONDS = 1.0
 """After this time, a node that still waits for upstream answers 202, so that the asking node knows that it is not hanging."""
 
-PATIENCE_SECONDS = 4.0
+POLL_SECONDS_MAX = 4.0
 """How long a node is asked again after a 202, before this node asks upstream itself. Less than `--mirror-timeout`."""
 
 REMEMBERED_SECONDS = 30.0
-"""How long a node is not asked again after it did not respond, and has only a third of the patience after it waited for upstream for too long."""
+"""How long a node is skipped after it did not respond. A node that waited too long for upstream is still asked during
+this time, but only for a third of POLL_SECONDS_MAX."""
 
 UNREACHABLE_MAX = 2
 """How many homes may be unreachable, each for up to a second, before this node asks upstream itself."""
@@ -69,7 +70,7 @@ def _recent_names() -> TTLCache[str, None]:
 
 @dataclass(frozen=True, slots=True)
 class NameDelegate:
-    """The asking side; see `Delegate`. `hops` is how many more nodes a request for a manifest may pass through.
+    """The asking side. `hops` is how many more nodes a request for a manifest may pass through.
 
     `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for upstream for too long.
 
@@ -84,7 +85,7 @@ class NameDelegate:
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
 
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
-        """See `Delegate.resolve`."""
+        """Return a resolution on which two nodes agree, or None if this node must ask upstream itself."""
         roster, silent = self.roster(), self.silent
         order = roster.members.order(chunk_hash(name.identity, 0), zone=None)
         ahead = [one for one in takewhile(lambda one: one.name != roster.me.name, order) if one.name not in silent]
@@ -113,13 +114,13 @@ class NameDelegate:
         return None
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
-        """See `Delegate.manifest`."""
+        """Return a manifest and its media type from its home, or None. The caller must verify it."""
         document = await self._ask(str(location.reference), protocol.MANIFEST_PATH, _write(location))
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
     async def public_size(self, location: Requested) -> int | None:
-        """See `Delegate.public_size`."""
+        """Return the size of content if its home finds it public at upstream; otherwise None."""
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
         document = await self._ask(str(digest), protocol.PUBLIC_PATH, _write(location))
         return int(document) if document and document.isdigit() and len(document) < 20 else None
@@ -131,7 +132,7 @@ class NameDelegate:
                 break
             try:
                 return await self._post(home, path, {**question, "hops": self.hops - 1})
-            except NotThere as error:
+            except Unreachable as error:
                 log.debug("%s is the home of %s, but unreachable: %s", home.name, what, error)
             except SourceError as error:
                 log.debug("%s did not answer %s for %s: %s", home.name, path, what, error)
@@ -142,7 +143,7 @@ class NameDelegate:
         """Return a node's answer, for which it may have to wait for upstream. Raises SourceError."""
         text, loop = json.dumps({**question, "waits": True}).encode(), asyncio.get_running_loop()
         what = f"{member.name}{path}"  # A tag takes more requests to upstream than a manifest.
-        until = time.monotonic() + PATIENCE_SECONDS / (3 if what in self.slow else 1)
+        until = time.monotonic() + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
         while True:
             try:
                 return await loop.run_in_executor(self.executor, self.client.post_question, member, path, text)
@@ -246,15 +247,15 @@ class NameRoutes:
 def _answering(
     answer: Callable[[_Question], Coroutine[Any, Any, bytes]],
 ) -> Callable[[Request], Awaitable[Response]]:
-    under_way: dict[bytes, asyncio.Task[bytes]] = {}
+    in_flight: dict[bytes, asyncio.Task[bytes]] = {}
 
     async def answer_in_time(text: bytes) -> bytes | None:
         """Return the answer; None if the asking node must ask again. The work for it continues meanwhile."""
-        question, work = _Question.model_validate_json(text), under_way.get(text)
+        question, work = _Question.model_validate_json(text), in_flight.get(text)
         if work is None:
-            work = under_way[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
+            work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
             work.add_done_callback(look_at)
-            work.add_done_callback(lambda _: under_way.pop(text))
+            work.add_done_callback(lambda _: in_flight.pop(text))
         await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS if question.waits else None)
         return work.result() if work.done() else None
 

@@ -27,7 +27,7 @@ async def joined(settings: Settings, peer_port: int) -> AsyncIterator[Gossip]:
     """Run gossip during this block, for a node whose peer listener uses `peer_port`. Raises GossipError on entry."""
     me = Member(
         settings.node_name,
-        new_life(settings.cache_dir / "life"),
+        next_incarnation(settings.cache_dir / "life"),
         str(Address(settings.advertise_host, peer_port)),
         str(Address(settings.advertise_host, settings.gossip_addr.port)),
         settings.zone or "",
@@ -48,15 +48,15 @@ async def joined(settings: Settings, peer_port: int) -> AsyncIterator[Gossip]:
         yield gossip
 
 
-def new_life(file: Path) -> int:
+def next_incarnation(file: Path) -> int:
     """Return an incarnation number that grows with each start, even if the clock was set back, so that it replaces earlier ones."""
     last = 0
     with suppress(OSError, ValueError):
         last = int(file.read_text())
-    life = max(int(time.time() * 1000), last + 1)
+    incarnation = max(int(time.time() * 1000), last + 1)
     with suppress(OSError):  # if the disk is full, the clock must suffice
-        file.write_text(str(life))
-    return life
+        file.write_text(str(incarnation))
+    return incarnation
 
 
 def membership_of(settings: Settings) -> Membership:

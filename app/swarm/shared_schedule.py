@@ -60,7 +60,7 @@ class SharedSchedule:
         self._skipped_until: dict[Member, float] = {}
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
-        """See `Keeper`."""
+        """Book time with the first keeper that answers, or in this node's own schedule."""
         loop = asyncio.get_running_loop()
         for _ in range(ASKED_MAX):
             if (keeper := self._keeper(loop.time())) is None:

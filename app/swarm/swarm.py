@@ -1,6 +1,6 @@
 """Provides the sources for a chunk outside the cache: containerd's store, other nodes, and upstream when it is this node's turn.
 
-This module passes gossip's data to the decision code (`asking`, `home`, `knowledge`, `ranking`) and converts its decisions to offers.
+This module passes gossip's data to the decision code (`source_selection`, `home`, `bitfields`, `ranking`) and converts its decisions to offers.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from app.content.source import Content, Offer, RunSink, Sink, Source, Want, Wrap
 from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
-from app.swarm.policy import Ask, HeldBy, Leases, Postpone, Question, Role, Roster, chunk_hash
-from app.swarm.upstream_queue import Turns
+from app.swarm.policy import Ask, HeldBy, Leases, Postpone, Role, Roster, SourceSelector, chunk_hash
+from app.swarm.upstream_queue import UpstreamQueue
 from peerd_gossip import MemberState, key_hash
 
 ROSTER_SECONDS = 0.5
@@ -35,7 +35,7 @@ RETRY_NODES = 4
 
 
 class Swarm:
-    """Selects the sources for chunks in a cluster. See `Asker`."""
+    """Selects the sources for chunks in a cluster."""
 
     def __init__(
         self,
@@ -57,14 +57,14 @@ class Swarm:
         self._discovery_duration = metrics.discovery_duration.labels(peers.gossip.me.name)
         self._roster: Roster | None = None
         self._roster_until = 0.0
-        self._turns: dict[str, Turns] = {}
+        self._queues: dict[str, UpstreamQueue] = {}
 
     def offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:
-        """See `Asker.offers`."""
+        """Yield the sources for a chunk. Each is chosen when the one before has failed. Raises NotNow."""
         for source in self._local:
             yield from source.offers(content, chunk)
         view = _ClusterView(self, self._peers, content, self._chunk_size, want.block)
-        question = Question(
+        selector = SourceSelector(
             view,
             chunk,
             chunk_hash(common_name(content.key.text), chunk),
@@ -75,19 +75,19 @@ class Swarm:
         )
         while True:
             began = time.perf_counter()
-            step = question.next()
+            step = selector.next()
             self._discovery_duration.observe(time.perf_counter() - began)
             if isinstance(step, Postpone):
                 raise NotNow(f"chunk {chunk} of {content.key}: the nodes that have it are busy")
             if not isinstance(step, Ask):
                 break
-            offer = self._offer(content, step, view, question)
+            offer = self._offer(content, step, view, selector)
             if offer is None:
-                question.failed(step.member)
+                selector.failed(step.member)
                 continue
             yield offer
             want.elsewhere = max(want.elsewhere, offer.received)
-            question.answered(step.member, offer.answer, offer.alternates, offer.received)
+            selector.answered(step.member, offer.answer, offer.alternates, offer.received)
         yield from self._upstream_offers(content, chunk, want, view)
         yield from self._ask_again(content, chunk, view)
 
@@ -96,13 +96,13 @@ class Swarm:
         if content.location is None:
             return
         host = content.location.host
-        self._turns = {name: turns for name, turns in self._turns.items() if name == host or not turns.is_idle}
-        turns = self._turns.setdefault(host, Turns())
+        self._queues = {name: queue for name, queue in self._queues.items() if name == host or not queue.is_idle}
+        queue = self._queues.setdefault(host, UpstreamQueue())
         roster = self.roster()
         for offer in self._upstream.offers(content, chunk):
             yield _InTurn(
                 offer,
-                turns,
+                queue,
                 want,
                 view.others_fetching,
                 lambda: self._nodes_joined_since(roster),
@@ -150,19 +150,19 @@ class Swarm:
                     continue
                 yield PeerOffer(self._peers, request, lambda: None, delay)
 
-    def _offer(self, content: Content, step: Ask, view: "_ClusterView", question: Question) -> PeerOffer | None:
-        without = question.without() if step.role is Role.HOME else None
-        request = self._request(content, question.chunk, step.member, view, without)
+    def _offer(self, content: Content, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
+        without = selector.without() if step.role is Role.HOME else None
+        request = self._request(content, selector.chunk, step.member, view, without)
 
         def another() -> ChunkRequest | None:
-            member = question.hedge()
-            return None if member is None else self._request(content, question.chunk, member, view)
+            member = selector.hedge()
+            return None if member is None else self._request(content, selector.chunk, member, view)
 
         if request is None:
             return None
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
         is_near = request.member.zone == self._peers.gossip.me.zone
-        has_chunk = self._peers.knowledge.has(request.content, step.member, question.chunk) is True
+        has_chunk = self._peers.bitfields.has(request.content, step.member, selector.chunk) is True
         allows_run = is_near and has_chunk and not view.others_fetching()
         return PeerOffer(self._peers, request, another, step.delay, allows_run)
 
@@ -179,13 +179,13 @@ class Swarm:
             common_name(content.key.text),
             view.block or span,
             without,
-            answer_seconds=self._peers.conduct.answer_seconds(),
+            answer_seconds=self._peers.ranking.answer_seconds(),
             block_of=None if view.block is None else span.start,
         )
 
     def choose(self, content: Content, wanted: int, first: int) -> int:  # noqa: ARG002 -- random, as nodes must differ
-        """See `Asker.choose`."""
-        return self._peers.knowledge.choose(common_name(content.key.text), wanted)
+        """Choose which of the `wanted` chunks to prefetch next."""
+        return self._peers.bitfields.choose(common_name(content.key.text), wanted)
 
     def lease_holder(self, content: str, start: int) -> str | None:
         """Return the live node to which this node granted the lease for a chunk, or None."""
@@ -198,7 +198,7 @@ class Swarm:
 
     def parent_for_block(self, content: str, chunk_start: int, start: int) -> str | None:
         """Take a place among the nodes that ask this one, their home, for a block. None: this node has the lease."""
-        me, failing = self._peers.gossip.me.name, self._peers.conduct.failing()
+        me, failing = self._peers.gossip.me.name, self._peers.ranking.failing()
         answer = self._leases.ask_for_block(content, chunk_start, start, me, without=failing)
         return answer.lease_holder if isinstance(answer, HeldBy) else None
 
@@ -213,9 +213,9 @@ class Swarm:
             if before is not None and self._roster is not before:
                 # A node that is back may be a new incarnation, which has lost its cache and has not failed yet.
                 for member in set(alive).difference(before.members.members):
-                    self._peers.conduct.rejoined(member)
+                    self._peers.ranking.rejoined(member)
                 for member in set(alive).symmetric_difference(before.members.members) - {me}:
-                    self._peers.knowledge.forget_all(member.name)
+                    self._peers.bitfields.forget_all(member.name)
             # Just after its start a node knows no others, and would ask upstream for everything, so do not keep that state.
             self._roster_until = now + ROSTER_SECONDS if alive else now
         return self._roster
@@ -223,13 +223,14 @@ class Swarm:
 
 @dataclass(frozen=True, slots=True)
 class _InTurn(WrappedOffer):
-    """An offer of upstream that waits for its turn. See `Offer`, and `Turns.turn` for `others`.
+    """An offer of upstream that waits for its turn.
 
-    `nodes_joined` returns whether nodes have joined since the decision to ask upstream; they may have the chunk. `lease` returns
-    how many of some chunks this node may fetch too.
+    `others` returns how many other nodes are known to fetch the same blob.
+    `nodes_joined` returns whether nodes have joined since the decision to ask upstream; they may have the chunk.
+    `lease` returns how many of some chunks this node may fetch too.
     """
 
-    turns: Turns
+    queue: UpstreamQueue
     want: Want
     others: Callable[[], int]
     nodes_joined: Callable[[], bool]
@@ -241,7 +242,7 @@ class _InTurn(WrappedOffer):
         if len(span) > self.chunk_size:
             await self.offer.fetch(span, sink)
             return
-        async with self.turns.turn(self.want, self.others):
+        async with self.queue.turn(self.want, self.others):
             if not self.want.awaited and self.nodes_joined():
                 raise NotNow("nodes joined while this request waited for upstream; asking them first")
             if isinstance(sink, RunSink) and not self.others():
@@ -251,7 +252,7 @@ class _InTurn(WrappedOffer):
 
 
 class _ClusterView:
-    """The cluster from the perspective of one `Question`. See `ClusterView`."""
+    """The `ClusterView` for one chunk, from gossip and from what peers have reported."""
 
     def __init__(
         self, swarm: Swarm, peers: Peers, content: Content, chunk_size: int, block: ByteRange | None = None
@@ -268,10 +269,10 @@ class _ClusterView:
         return self._swarm.roster()
 
     def failing(self) -> frozenset[str]:
-        return self._peers.conduct.failing()
+        return self._peers.ranking.failing()
 
     def known_holders(self, chunk: int) -> list[str]:
-        return self._peers.knowledge.holders(self._name, chunk)
+        return self._peers.bitfields.holders(self._name, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
         return self._holders(chunk, [(key, advertised.whole(key)) for key in keys_of(self._content)])
@@ -288,24 +289,24 @@ class _ClusterView:
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
         gossip = self._peers.gossip
         found = [member for name in members if (member := gossip.member(name)) is not None]
-        order = self._peers.conduct.order(found, self._name, zone=gossip.me.zone, across=across)
+        order = self._peers.ranking.order(found, self._name, zone=gossip.me.zone, across=across)
         return [member.name for member in order]
 
     def others_fetching(self) -> int:
         """Return how many other nodes are known to be fetching the blob."""
         every = (1 << chunk_count(self._content.size, self._chunk_size)) - 1
-        return self._peers.knowledge.fetching(self._name, every)
+        return self._peers.bitfields.fetching(self._name, every)
 
     def key_of(self, member: str) -> ContentKey:
         """Return the key under which a node has the blob."""
         return self._keys.get(member, self._content.key)
 
     def _holders(self, chunk: int, texts: Sequence[tuple[ContentKey, str]]) -> Iterator[str]:
-        knowledge = self._peers.knowledge
+        bitfields = self._peers.bitfields
         for key, text in texts:
             for member in self._peers.gossip.holders(key_hash(text)):
                 # A recent bit field of the node is more reliable than its filter.
-                if knowledge.has(self._name, member.name, chunk) is not False:
+                if bitfields.has(self._name, member.name, chunk) is not False:
                     self._keys.setdefault(member.name, key)
                     yield member.name
 

@@ -17,7 +17,7 @@ class _Waiting:
     called: "asyncio.Future[None]"
 
 
-class Turns:
+class UpstreamQueue:
     """The queue for one upstream."""
 
     def __init__(self) -> None:

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class NodeWitnesses:
-    """The asking side; see `app.consent.gate.Witnesses`."""
+    """The asking side."""
 
     peers: Peers
     roster: Callable[[], Roster]
@@ -38,7 +38,7 @@ class NodeWitnesses:
     executor: Executor
 
     async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
-        """See `Witnesses.reports`."""
+        """Return the report of one node that has the content, or if `thorough`, those of several and of its homes."""
         path, keys = protocol.consent_path(key, scope, host), [key]
         if key.names_digest:
             digest = Digest.parse(key.text)

@@ -48,7 +48,7 @@ class Pull:
 
 
 class Cluster:
-    """See `ClusterInterface`. `seed` determines everything random."""
+    """Simulated nodes and their upstream. `seed` determines everything random."""
 
     def __init__(
         self,
@@ -98,49 +98,49 @@ class Cluster:
     # The interface for nodes
 
     def node(self, name: str) -> Node:
-        """See `ClusterInterface`."""
+        """Return the current incarnation of a node."""
         return self._nodes[name]
 
     def member(self, name: str) -> Member:
-        """See `ClusterInterface`."""
+        """Return the member entry of a node."""
         return self._nodes[name].member
 
     def hash_of(self, content: str, chunk: int) -> int:
-        """See `ClusterInterface`."""
+        """Return the `chunk_hash` of a chunk."""
         known = self._hashes.get((content, chunk))
         if known is None:
             known = self._hashes[content, chunk] = chunk_hash(content, chunk)
         return known
 
     def holders(self, key: str) -> Iterable[str]:
-        """See `ClusterInterface`."""
+        """Return the nodes that advertise a key, as far as gossip has announced them."""
         return self._holders[key]
 
     def advertise(self, node: Node, key: str) -> None:
-        """See `ClusterInterface`."""
+        """Announce a key to the other nodes, which takes a while."""
         self.events.after(self.rng.uniform(*GOSSIP_SECONDS), self._announced, node, key)
 
     def asked(self) -> None:
-        """See `ClusterInterface`."""
+        """Count a request."""
         self.requests += 1
 
     def hedged(self) -> None:
-        """See `ClusterInterface`."""
+        """Count a hedged request."""
         self.hedges += 1
 
     def carried(self, server: Member | None, asker: Member) -> None:
-        """See `ClusterInterface`."""
+        """Count a chunk sent by a node, or by upstream if `server` is None."""
         self.chunks_in_vain += asker.name not in self._readers
         into = self._zone(_index(asker))
         if server is None or self._zone(_index(server)) != into:
             self.copies_into[into] += 1
 
     def landed(self, content: str, chunk: int) -> None:
-        """See `ClusterInterface`."""
+        """Record that a node has a complete chunk."""
         self.landings[content, chunk].append(self.events.now)
 
     def pulled(self, node: Node, content: SimulatedContent) -> None:
-        """See `ClusterInterface`."""
+        """Record that a client has finished a download."""
         begun = self._begun.pop((node.member.name, content.name), None)
         if begun is not None:
             line_seconds = content.chunks * CHUNK_SIZE_BYTES / node.down.bytes_per_s

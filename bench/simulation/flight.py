@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from app.swarm.policy.hedging import Watch
-from app.swarm.policy.source_selection import Answer, Question, Role
+from app.swarm.policy.source_selection import Answer, Role, SourceSelector
 from bench.simulation.network import SimulatedContent, Transfer
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class Flight:
     holding: Holding
     chunk: int
     awaited: bool
-    question: Question | None = None
+    selector: SourceSelector | None = None
     waiters: list[Callable[[bool], None]] = field(default_factory=list)
     main: "Request | None" = None
     requests: "list[Request]" = field(default_factory=list)

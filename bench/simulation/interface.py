@@ -24,7 +24,7 @@ class ClusterInterface(Protocol):
         """Return the member entry of a node."""
 
     def hash_of(self, content: str, chunk: int) -> int:
-        """See `home.chunk_hash`."""
+        """Return the `chunk_hash` of a chunk."""
 
     def holders(self, key: str) -> Iterable[str]:
         """Return the nodes that advertise a key, as far as gossip has announced them."""

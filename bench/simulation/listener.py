@@ -40,7 +40,7 @@ class Listener:
             clock=events.clock,
         )
         at_once = self._admission.places if choices.busy else SENDING_AT_ONCE
-        self._up = Uplink(events, bytes_per_s, at_once=at_once, patience_seconds=TAKE_SECONDS)
+        self._up = Uplink(events, bytes_per_s, at_once=at_once, timeout_seconds=TAKE_SECONDS)
         self._leases = Leases()
         self._requests: dict[Request, None] = {}
 
@@ -106,7 +106,7 @@ class Listener:
         self._events.after(LATENCY_SECONDS, request.asker.hear, request, answer, alternates, status, received)
 
     def _status(self, bits: int | None) -> NodeStatus:
-        uploads = self._admission.under_way if self._choices.loads else 0
+        uploads = self._admission.in_flight if self._choices.loads else 0
         return (bits if self._choices.bit_fields else None), uploads
 
     def _send(self, request: Request, holding: Holding) -> None:

@@ -72,23 +72,32 @@ class Transfer:
 class Uplink:
     """The sending direction of the link of a node or upstream. `at_once` transfers share it and others wait; with None, all share it."""
 
-    __slots__ = ("_at_once", "_busy", "_events", "_patience", "_piece_seconds", "_turns", "_under_way", "_waiting")
+    __slots__ = (
+        "_at_once",
+        "_busy",
+        "_events",
+        "_in_flight",
+        "_piece_seconds",
+        "_timeout_seconds",
+        "_turns",
+        "_waiting",
+    )
 
     def __init__(
-        self, events: Events, bytes_per_s: float, *, at_once: int | None = None, patience_seconds: float = 0.0
+        self, events: Events, bytes_per_s: float, *, at_once: int | None = None, timeout_seconds: float = 0.0
     ) -> None:
         self._events = events
         self._piece_seconds = CHUNK_SIZE_BYTES / PIECES / bytes_per_s
         self._at_once = at_once
-        self._patience = patience_seconds
+        self._timeout_seconds = timeout_seconds
         self._turns: deque[Transfer] = deque()
         self._waiting: deque[Transfer] = deque()
-        self._under_way = 0
+        self._in_flight = 0
         self._busy = False
 
     def send(self, transfer: Transfer) -> None:
         """Start a transfer, or queue it."""
-        if self._at_once is not None and self._under_way >= self._at_once:
+        if self._at_once is not None and self._in_flight >= self._at_once:
             self._waiting.append(transfer)
         else:
             self._begin(transfer)
@@ -102,7 +111,7 @@ class Uplink:
 
     def _begin(self, transfer: Transfer) -> None:
         transfer.begun = True
-        self._under_way += 1
+        self._in_flight += 1
         self._turns.append(transfer)
         if not self._busy:
             self._next()
@@ -121,7 +130,7 @@ class Uplink:
         if not transfer.aborted:
             if transfer.into.dead:
                 # The network buffers what fits; then nothing is sent until the sender gives up.
-                self._events.after(self._patience, transfer.lost)
+                self._events.after(self._timeout_seconds, transfer.lost)
             else:
                 through = transfer.into.carry(self._events.now + LATENCY_SECONDS)
                 transfer.through.append(through)
@@ -146,8 +155,8 @@ class Uplink:
             transfer.arrived()
 
     def _end(self) -> None:
-        self._under_way -= 1
-        while self._waiting and (self._at_once is None or self._under_way < self._at_once):
+        self._in_flight -= 1
+        while self._waiting and (self._at_once is None or self._in_flight < self._at_once):
             waiting = self._waiting.popleft()
             if not waiting.aborted:
                 self._begin(waiting)

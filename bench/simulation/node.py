@@ -1,6 +1,6 @@
 """A simulated node: the decision code of a real node, with events and simulated links instead of threads and sockets.
 
-`Question`, `Knowledge`, `Conduct`, `Watch` and `home` are the real code. This module replaces the parts of `fetching/flights.py`,
+`SourceSelector`, `Bitfields`, `Ranking`, `Watch` and `home` are the real code. This module replaces the parts of `fetching/flights.py`,
 `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions. `listener` is the answering side.
 """
 
@@ -12,11 +12,11 @@ from functools import partial
 from app.cache.advertised import STRETCH_SIZE_BYTES
 from app.fetching.prefetch import CHUNKS_AT_ONCE, busy_seconds
 from app.fetching.slots import SlotQueue
-from app.swarm.policy.bitfields import Knowledge
-from app.swarm.policy.hedging import HEDGES_MAX, LOOK_SECONDS, Verdict, Watch
+from app.swarm.policy.bitfields import Bitfields
+from app.swarm.policy.hedging import CHECK_SECONDS, HEDGES_MAX, Verdict, Watch
 from app.swarm.policy.home import Rendezvous, Roster
-from app.swarm.policy.ranking import Conduct
-from app.swarm.policy.source_selection import Answer, Ask, Postpone, Question, Role
+from app.swarm.policy.ranking import Ranking
+from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
 from app.swarm.policy.window import Window
 from bench.simulation.choices import Choices
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
@@ -47,8 +47,8 @@ class Node:
         self.without_power = False
         self.down = Downlink(bytes_per_s)
         self.holdings = {} if holdings is None else holdings
-        self.knowledge = Knowledge(rng)
-        self.conduct = Conduct(cluster.events.clock, rng)
+        self.bitfields = Bitfields(rng)
+        self.ranking = Ranking(cluster.events.clock, rng)
         self.roster = Roster(member, members)
         self.knows_change = 0
         self.listener = Listener(
@@ -59,7 +59,7 @@ class Node:
         self._events = cluster.events
         self._rng = rng
         self._flights: dict[tuple[str, int], Flight] = {}
-        self._is_looking = False
+        self._is_checking = False
         self._slots = CHUNKS_AT_ONCE
         self._queue: SlotQueue[tuple[Holding, int]] = SlotQueue()
         self._pulls = 0
@@ -109,7 +109,7 @@ class Node:
             self._release()
             return
         first = (wanted & -wanted).bit_length() - 1
-        chunk = self.knowledge.choose(holding.content.name, wanted) if self._choices.by_chance else first
+        chunk = self.bitfields.choose(holding.content.name, wanted) if self._choices.by_chance else first
         flight = self._join(holding, chunk, awaited=False)
         flight.waiters.append(partial(self._worked, holding, put_back))
 
@@ -138,7 +138,7 @@ class Node:
             flight.awaited |= awaited
             return flight
         flight = Flight(holding, chunk, awaited)
-        flight.question = Question(
+        flight.selector = SourceSelector(
             _ClusterView(self, self._cluster, name),
             chunk,
             self._cluster.hash_of(name, chunk),
@@ -148,13 +148,13 @@ class Node:
         self._flights[name, chunk] = flight
         holding.pending |= 1 << chunk
         # Start it later, so that the caller can add its waiter first.
-        self._events.after(0.0, self._go_on, flight)
+        self._events.after(0.0, self._take_step, flight)
         return flight
 
-    def _go_on(self, flight: Flight) -> None:
-        if not self.alive or flight.question is None:
+    def _take_step(self, flight: Flight) -> None:
+        if not self.alive or flight.selector is None:
             return
-        step = flight.question.next()
+        step = flight.selector.next()
         if isinstance(step, Postpone):
             self._end(flight, False)
         elif isinstance(step, Ask):
@@ -166,7 +166,7 @@ class Node:
 
     def _upstream_has_room(self, flight: Flight) -> bool:
         content = flight.holding.content
-        others = self.knowledge.fetching(content.name, content.every)
+        others = self.bitfields.fetching(content.name, content.every)
         return not self._choices.window or (not self._for_upstream and self._window.has_room(others))
 
     def _ask_upstream(self, flight: Flight) -> None:
@@ -205,64 +205,64 @@ class Node:
             return
         del self._flights[flight.holding.content.name, flight.chunk]
         flight.holding.pending &= ~(1 << flight.chunk)
-        flight.question = None
+        flight.selector = None
         for waiter in flight.waiters:
             waiter(landed)
 
     def _progress(self, holding: Holding) -> int:
         """Return a number of bytes that grows while any chunk of the blob is arriving."""
-        under_way = sum(
+        in_flight = sum(
             flight.received(self._events.now) for flight in self._flights.values() if flight.holding is holding
         )
-        return holding.bits.bit_count() * CHUNK_SIZE_BYTES + under_way
+        return holding.bits.bit_count() * CHUNK_SIZE_BYTES + in_flight
 
     # Requests to other nodes
 
     def _ask(self, flight: Flight, step: Ask) -> None:
-        if self.alive and flight.question is not None:
-            without = flight.question.without() if step.role is Role.HOME else frozenset()
+        if self.alive and flight.selector is not None:
+            without = flight.selector.without() if step.role is Role.HOME else frozenset()
             flight.main = self._request(flight, step.member, step.role, without)
 
     def _request(self, flight: Flight, member: str, role: Role, without: frozenset[str] = frozenset()) -> Request:
         self._cluster.asked()
         server = self._cluster.node(member)
-        watch = Watch(CHUNK_SIZE_BYTES, self.conduct.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
+        watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
         request = Request(self, server, flight, role, self._events.now, without, watch)
         flight.requests.append(request)
-        self.conduct.begin(server.member)
+        self.ranking.begin(server.member)
         self._events.after(LATENCY_SECONDS, server.reached, request)
-        if not self._is_looking:
-            self._is_looking = True
-            self._events.after(LOOK_SECONDS, self._look)
+        if not self._is_checking:
+            self._is_checking = True
+            self._events.after(CHECK_SECONDS, self._check_requests)
         return request
 
-    def _look(self) -> None:
+    def _check_requests(self) -> None:
         """Check all running requests in one event; see `race.Race`, which checks each request separately."""
-        self._is_looking = self.alive and bool(self._flights)
-        if self._is_looking:
+        self._is_checking = self.alive and bool(self._flights)
+        if self._is_checking:
             for flight in tuple(self._flights.values()):
                 for request in tuple(flight.requests):
                     if not request.done:
                         self._judge(request)
-            self._events.after(LOOK_SECONDS, self._look)
+            self._events.after(CHECK_SECONDS, self._check_requests)
 
     def _judge(self, request: Request) -> None:
         flight = request.flight
         received = request.received(self._events.now) or None  # The headers of a response arrive with its first piece.
-        match request.watch.look(received, self._events.now):
+        match request.watch.check(received, self._events.now):
             case Verdict.STALLED:
                 self.hear(request, Answer.FAILED)
             case Verdict.SLOW:
-                self.conduct.lags(request.server.member, request.received(self._events.now), request.watch.waited)
+                self.ranking.lags(request.server.member, request.received(self._events.now), request.watch.waited)
                 if request is flight.main and len(flight.requests) == 1:
                     self._hedge(flight)
-            case Verdict.GOING:
+            case Verdict.ON_TIME:
                 pass
 
     def _hedge(self, flight: Flight) -> None:
-        if flight.question is None or flight.hedges >= HEDGES_MAX or not self._choices.hedging:
+        if flight.selector is None or flight.hedges >= HEDGES_MAX or not self._choices.hedging:
             return
-        other = flight.question.hedge()
+        other = flight.selector.hedge()
         if other is not None:
             flight.hedges += 1
             self._cluster.hedged()
@@ -283,31 +283,31 @@ class Node:
         member, flight = request.server.member, request.flight
         name = flight.holding.content.name
         if status is None:
-            self.conduct.failed(member)
-            self.knowledge.forget(name, member.name)
+            self.ranking.failed(member)
+            self.bitfields.forget(name, member.name)
         else:
             bits, uploads = status
-            self.conduct.served(member)
-            self.conduct.reported_load(member, uploads)
+            self.ranking.served(member)
+            self.ranking.reported_load(member, uploads)
             if bits is not None:
-                self.knowledge.learn(name, member.name, bits)
+                self.bitfields.learn(name, member.name, bits)
             elif answer is Answer.LACKS:
-                self.conduct.denied(member, name)
+                self.ranking.denied(member, name)
         if request is flight.main:
             flight.outcome = member.name, answer, alternates, received
         elif flight.main is not None and not flight.main.done:
             self._judge(flight.main)
-        if not flight.requests and flight.outcome is not None and flight.question is not None:
+        if not flight.requests and flight.outcome is not None and flight.selector is not None:
             outcome, flight.outcome = flight.outcome, None
-            flight.question.answered(*outcome)
+            flight.selector.answered(*outcome)
             flight.hedges = 0
-            self._go_on(flight)
+            self._take_step(flight)
 
     def _is_over(self, request: Request) -> None:
         request.done = True
         request.flight.requests.remove(request)
         request.server.listener.forget(request)
-        self.conduct.end(request.server.member)
+        self.ranking.end(request.server.member)
 
     def arrive(self, request: Request, status: NodeStatus) -> None:
         """Process a received chunk."""
@@ -315,12 +315,12 @@ class Node:
             return
         self._is_over(request)
         server, flight = request.server, request.flight
-        self.conduct.served(server.member)
+        self.ranking.served(server.member)
         if request.role is Role.HOLDER:
-            self.conduct.sent(server.member, CHUNK_SIZE_BYTES, self._events.now - request.sent_at)
+            self.ranking.sent(server.member, CHUNK_SIZE_BYTES, self._events.now - request.sent_at)
         bits, uploads = status
-        self.conduct.reported_load(server.member, uploads)
-        self.knowledge.learn(flight.holding.content.name, server.member.name, bits or 0)
+        self.ranking.reported_load(server.member, uploads)
+        self.bitfields.learn(flight.holding.content.name, server.member.name, bits or 0)
         self._cluster.carried(server.member, self.member)
         for slower in tuple(flight.requests):
             self._is_over(slower)
@@ -349,7 +349,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class _ClusterView:
-    """See `ClusterView`; corresponds to `swarm.py` on a real node."""
+    """The `ClusterView` of a simulated node; corresponds to `swarm.py` on a real node."""
 
     node: Node
     cluster: ClusterInterface
@@ -359,10 +359,10 @@ class _ClusterView:
         return self.node.roster
 
     def failing(self) -> frozenset[str]:
-        return self.node.conduct.failing()
+        return self.node.ranking.failing()
 
     def known_holders(self, chunk: int) -> Iterable[str]:
-        return self.node.knowledge.holders(self.content, chunk)
+        return self.node.bitfields.holders(self.content, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
         return self._holders(chunk, self.content)
@@ -375,11 +375,11 @@ class _ClusterView:
 
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
         found = map(self.cluster.member, members)
-        order = self.node.conduct.order(found, self.content, zone=self.node.member.zone, across=across)
+        order = self.node.ranking.order(found, self.content, zone=self.node.member.zone, across=across)
         return [member.name for member in order]
 
     def _holders(self, chunk: int, key: str) -> Iterator[str]:
-        me, knowledge = self.node.member.name, self.node.knowledge
+        me, bitfields = self.node.member.name, self.node.bitfields
         for name in self.cluster.holders(key):
-            if name != me and knowledge.has(self.content, name, chunk) is not False:
+            if name != me and bitfields.has(self.content, name, chunk) is not False:
                 yield name

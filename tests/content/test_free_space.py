@@ -106,10 +106,10 @@ async def test_loan_is_returned_after_use(tmp_path: Path, disk: SharedDisk, capl
         cache = disk.core.cache
         await read_all(disk.core, data)
         assert len(upstream.fetched) == 200
-        await cache.give_way()
+        await cache.restore_reserve()
         assert 30 * CHUNK < cache.used_bytes <= 45 * CHUNK
         disk.core.clock.now += LOAN_SECONDS
-        await cache.give_way()
+        await cache.restore_reserve()
         assert cache.used_bytes == 0
     assert len([record for record in caplog.records if record.levelno >= logging.WARNING]) == 1
 
@@ -120,7 +120,7 @@ async def test_space_that_is_freed_late_causes_no_more_evictions(tmp_path: Path,
         await read_all(disk.core, data)
         disk.others, disk.reports_freed_space = 505 * CHUNK, False
         for _ in range(20):
-            await disk.core.cache.give_way()
+            await disk.core.cache.restore_reserve()
         assert 280 * CHUNK <= disk.core.cache.used_bytes <= 295 * CHUNK
 
 
@@ -131,7 +131,7 @@ async def test_oldest_entries_give_their_inodes_back(tmp_path: Path, disk: Share
         for key in keys:
             disk.core.clock.now += 1
             store(cache, Meta(key, 1, CHUNK), b"x")
-        await cache.give_way()
+        await cache.restore_reserve()
         assert [entry.meta.key for entry in cache] == keys[10:]
 
 
@@ -142,7 +142,7 @@ async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: Sha
         content, entry = disk.core.content(data)
         await disk.core.read(content, entry, ByteRange(0, 1))
         disk.others = 750 * CHUNK
-        await disk.core.cache.give_way()
+        await disk.core.cache.restore_reserve()
         await disk.core.settled()
         assert len(upstream.fetched) < 300
 

@@ -19,11 +19,11 @@ from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.client import peer_client
-from app.swarm.client.peer_client import CONNECT_SECONDS, HANDSHAKE_SECONDS, Lane, NotThere, PeerClient
+from app.swarm.client.peer_client import CONNECT_SECONDS, HANDSHAKE_SECONDS, Lane, PeerClient, Unreachable
 from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
 from app.swarm.client.race import PeerOffer
-from app.swarm.policy.bitfields import Knowledge
-from app.swarm.policy.ranking import Conduct
+from app.swarm.policy.bitfields import Bitfields
+from app.swarm.policy.ranking import Ranking
 from peerd_gossip import Member
 from peerd_gossip.member import join_address, split_address
 from tests.support.certificates import written
@@ -56,8 +56,8 @@ async def test_an_aborted_request_frees_its_thread() -> None:
         peers = Peers(
             Gossip(members(3)),
             client,
-            Conduct(time.monotonic, rng),
-            Knowledge(rng),
+            Ranking(time.monotonic, rng),
+            Bitfields(rng),
             executor=executor,
             metrics=Metrics("node-0"),
         )
@@ -134,6 +134,6 @@ def test_abort_ends_a_tls_handshake_at_once(tmp_path: Path) -> None:
             accepted.recv(1)  # The handshake has begun.
             began = time.monotonic()
             client.abort(sink)
-            with pytest.raises(NotThere, match=r"EOF|closed|abort"):
+            with pytest.raises(Unreachable, match=r"EOF|closed|abort"):
                 connecting.result()
             assert time.monotonic() - began < HANDSHAKE_SECONDS / 2

@@ -50,7 +50,7 @@ class Members:
 
 
 @pytest.mark.parametrize(
-    ("place", "letters", "believed", "asked"),
+    ("place", "letters", "accepted", "asked"),
     [
         pytest.param(7, "aaaa", "a", 2, id="the first two agree"),
         pytest.param(7, "xaaa", "a", 3, id="one has a wrong upstream"),
@@ -63,12 +63,12 @@ class Members:
         pytest.param(0, "", None, 0, id="so does the first"),
     ],
 )
-async def test_two_nodes_must_agree_on_a_resolution(place: int, letters: str, believed: str | None, asked: int) -> None:
+async def test_two_nodes_must_agree_on_a_resolution(place: int, letters: str, accepted: str | None, asked: int) -> None:
     members = Members(letters)
     with ThreadPoolExecutor(2) as threads:
         names = NameDelegate(lambda: Roster(ORDER[place], MEMBERS), cast("PeerClient", members), threads)
         resolution = await names.resolve(NAME, TAG)
-    assert (resolution.digest if resolution else None) == (Digest.of(believed.encode()) if believed else None)
+    assert (resolution.digest if resolution else None) == (Digest.of(accepted.encode()) if accepted else None)
     assert members.asked == asked
 
 
@@ -92,7 +92,7 @@ async def test_the_next_home_is_asked_for_manifests_while_the_first_is_silent() 
             assert members.asked == len(names.silent) == failed, "another node each time"
 
 
-async def test_a_home_that_waited_too_long_for_upstream_has_less_patience_for_a_while(
+async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its connection to upstream may be broken. It is still asked, because upstream may be slow for all nodes, or have been slow only once."""

@@ -6,8 +6,8 @@ import pytest
 
 from app.swarm.policy.hedging import (
     ANSWER_SECONDS,
-    LOOK_SECONDS,
-    LOOK_SECONDS_MAX,
+    CHECK_SECONDS,
+    CHECK_SECONDS_MAX,
     SLOW_SECONDS_MIN,
     SLOW_TIMES,
     STALL_SECONDS,
@@ -23,34 +23,34 @@ TRICKLE_BYTES = 7_000
 """Bytes between two checks, slightly more than the limit for stalled requests."""
 
 
-def looked_at(watch: Watch, received: Sequence[int | None], *, every: float = LOOK_SECONDS) -> list[Verdict]:
+def looked_at(watch: Watch, received: Sequence[int | None], *, every: float = CHECK_SECONDS) -> list[Verdict]:
     """Return the verdict of each check; `received` has the number of bytes at each."""
-    return [watch.look(count, (number + 1) * every) for number, count in enumerate(received)]
+    return [watch.check(count, (number + 1) * every) for number, count in enumerate(received)]
 
 
 def test_a_node_that_stalls_within_a_chunk_is_dropped_within_1_5_seconds() -> None:
     verdicts = looked_at(Watch(SIZE, None, 0.0), [*range(1, 21), *[20] * 15])
-    silent = (verdicts.index(Verdict.STALLED) + 1 - 20) * LOOK_SECONDS
+    silent = (verdicts.index(Verdict.STALLED) + 1 - 20) * CHECK_SECONDS
     assert STALL_SECONDS * 0.9 <= silent <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_node_that_stalls_after_the_header_is_dropped_within_1_5_seconds() -> None:
     verdicts = looked_at(Watch(SIZE, None, 0.0), [*[None] * 15, *[0] * 15])
-    silent = (verdicts.index(Verdict.STALLED) + 1 - 15) * LOOK_SECONDS
+    silent = (verdicts.index(Verdict.STALLED) + 1 - 15) * CHECK_SECONDS
     assert STALL_SECONDS * 0.9 <= silent <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_node_may_take_twice_as_long_to_respond() -> None:
     verdicts = looked_at(Watch(SIZE, None, 0.0), [None] * 30)
-    assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=LOOK_SECONDS)
+    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
 
 
 @pytest.mark.parametrize(("usual", "after"), [(0.1, STALL_SECONDS), (1.0, SLOW_TIMES), (60.0, STALL_SECONDS_MAX)])
 def test_on_slow_links_a_node_may_be_silent_for_longer_within_a_chunk(usual: float, after: float) -> None:
     verdicts = looked_at(Watch(SIZE, usual, 0.0), [10**6] * 100)
-    assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(after, abs=2 * LOOK_SECONDS)
+    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(after, abs=2 * CHECK_SECONDS)
     verdicts = looked_at(Watch(SIZE, usual, 0.0), [None] * 100)
-    assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=LOOK_SECONDS)
+    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
 
 
 def test_a_node_that_sends_little_but_often_is_slow_and_not_stalled() -> None:
@@ -61,7 +61,7 @@ def test_a_node_that_sends_little_but_often_is_slow_and_not_stalled() -> None:
 
 def test_a_node_that_sends_almost_nothing_counts_as_stalled() -> None:
     verdicts = looked_at(Watch(SIZE, 0.1, 0.0), range(0, 300 * TRICKLE_BYTES // 2, TRICKLE_BYTES // 2))
-    assert (verdicts.index(Verdict.STALLED) + 1) * LOOK_SECONDS == pytest.approx(TRICKLE_SECONDS, abs=LOOK_SECONDS)
+    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(TRICKLE_SECONDS, abs=CHECK_SECONDS)
 
 
 @pytest.mark.parametrize(
@@ -69,13 +69,13 @@ def test_a_node_that_sends_almost_nothing_counts_as_stalled() -> None:
 )
 def test_a_request_is_slow_after_several_times_the_usual_duration(usual: float | None, after: float) -> None:
     verdicts = looked_at(Watch(SIZE, usual, 0.0), list(range(1, 30)))
-    assert (verdicts.index(Verdict.SLOW) + 1) * LOOK_SECONDS == pytest.approx(after, abs=LOOK_SECONDS)
+    assert (verdicts.index(Verdict.SLOW) + 1) * CHECK_SECONDS == pytest.approx(after, abs=CHECK_SECONDS)
 
 
 def test_a_delay_of_the_own_event_loop_does_not_count_against_the_node() -> None:
     watch = Watch(SIZE, 0.05, 0.0)
-    assert watch.look(0, 30.0) is not Verdict.STALLED, "there was no check for half a minute"
-    assert watch.waited <= LOOK_SECONDS_MAX + LOOK_SECONDS
+    assert watch.check(0, 30.0) is not Verdict.STALLED, "there was no check for half a minute"
+    assert watch.waited <= CHECK_SECONDS_MAX + CHECK_SECONDS
 
 
 def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float, Verdict]]:
@@ -83,7 +83,7 @@ def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float
     watch, now = Watch(SIZE, usual, 0.0), 0.0
     results = []
     while share_at(now := now + watch.interval) < 1 and now < 60:
-        results.append((now, watch.look(int(SIZE * share_at(now)), now)))
+        results.append((now, watch.check(int(SIZE * share_at(now)), now)))
         if results[-1][1] is Verdict.STALLED:
             break
     return results

@@ -17,9 +17,9 @@ from app.observability.metrics import Metrics
 from app.swarm import swarm as swarm_module
 from app.swarm.client.peer_client import PeerClient
 from app.swarm.client.peers import Peers
-from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.leases import Leases
-from app.swarm.policy.ranking import Conduct
+from app.swarm.policy.ranking import Ranking
 from app.swarm.policy.window import AT_ONCE_FIRST
 from app.swarm.swarm import Swarm, _ClusterView
 from peerd_gossip import Member, MemberState
@@ -72,13 +72,13 @@ class SwarmSetup:
     def __init__(self, executor: ThreadPoolExecutor) -> None:
         self.nodes = members(4)
         self.gossip, self.upstream = Gossip(self.nodes[0]), Upstream()
-        self.conduct, self.knowledge = Conduct(Clock(), random.Random(1)), Knowledge(random.Random(1))
+        self.ranking, self.bitfields = Ranking(Clock(), random.Random(1)), Bitfields(random.Random(1))
         metrics = Metrics("node-0")
         self.peers = Peers(
             self.gossip,
             PeerClient("node-0", None),
-            self.conduct,
-            self.knowledge,
+            self.ranking,
+            self.bitfields,
             executor=executor,
             metrics=metrics,
         )
@@ -104,12 +104,12 @@ async def fetch(offer: Offer) -> None:
 
 async def test_nodes_that_join_while_a_chunk_waits_for_upstream_are_asked_first(setup: SwarmSetup) -> None:
     """A node that has just started knows no others, and would ask upstream for chunks that they have."""
-    under_way = [asyncio.create_task(fetch(setup.offer(chunk))) for chunk in range(AT_ONCE_FIRST)]
+    in_flight = [asyncio.create_task(fetch(setup.offer(chunk))) for chunk in range(AT_ONCE_FIRST)]
     waits = asyncio.create_task(fetch(setup.offer(AT_ONCE_FIRST)))
     await asyncio.sleep(0)
     setup.gossip.others = setup.nodes[1:]
     setup.upstream.sends.set()
-    await asyncio.gather(*under_way)
+    await asyncio.gather(*in_flight)
     with pytest.raises(NotNow):
         await waits
     assert setup.upstream.asked == AT_ONCE_FIRST
@@ -139,14 +139,14 @@ def test_a_new_incarnation_has_no_failures_and_no_known_chunks(setup: SwarmSetup
     setup.gossip.others = setup.nodes[1:]
     setup.swarm.roster()
     gone = setup.nodes[1]
-    setup.knowledge.learn(CONTENT.key.text, gone.name, 0xFF)
-    setup.conduct.failed(gone)
+    setup.bitfields.learn(CONTENT.key.text, gone.name, 0xFF)
+    setup.ranking.failed(gone)
     setup.swarm.roster()
-    assert setup.conduct.failing() == {gone.name}
+    assert setup.ranking.failing() == {gone.name}
     setup.gossip.others[0] = replace(gone, life=2)
     setup.swarm.roster()
-    assert setup.conduct.failing() == frozenset()
-    assert setup.knowledge.holders(CONTENT.key.text, 0) == []
+    assert setup.ranking.failing() == frozenset()
+    assert setup.bitfields.holders(CONTENT.key.text, 0) == []
 
 
 def test_a_node_that_has_left_is_not_asked(setup: SwarmSetup) -> None:
@@ -154,7 +154,7 @@ def test_a_node_that_has_left_is_not_asked(setup: SwarmSetup) -> None:
     gone, *setup.gossip.others = setup.nodes[1:]
     setup.gossip.others.append(gone)
     setup.swarm.roster()
-    setup.knowledge.learn(CONTENT.key.text, gone.name, 0xFF)
+    setup.bitfields.learn(CONTENT.key.text, gone.name, 0xFF)
     setup.leases.ask(CONTENT.key.text, 0, gone.name, same_zone=True)
     assert setup.offer(0).name == setup.swarm.lease_holder(CONTENT.key.text, 0) == gone.name
     setup.gossip.others.remove(gone)

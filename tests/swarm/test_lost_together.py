@@ -9,30 +9,30 @@ from concurrent.futures import ThreadPoolExecutor
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm.client.peers import ASKED_MAX, Peers
-from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.hedging import ANSWER_SECONDS
-from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Conduct
+from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
 from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.swarm.members import Clock, Gossip, members
 
 
 def test_consecutive_silent_nodes_get_shorter_time_outs() -> None:
-    conduct = Conduct(Clock(), random.Random(1))
+    ranking = Ranking(Clock(), random.Random(1))
     waited = 0.0
     for member in members(6):
-        waited += conduct.answer_seconds()
-        conduct.silent(member)
+        waited += ranking.answer_seconds()
+        ranking.silent(member)
     assert waited < 2 * ANSWER_SECONDS
-    conduct.served(members(7)[6])
-    assert conduct.answer_seconds() == ANSWER_SECONDS
+    ranking.served(members(7)[6])
+    assert ranking.answer_seconds() == ANSWER_SECONDS
 
 
 def test_parallel_requests_to_one_silent_node_count_once() -> None:
-    conduct = Conduct(Clock(), random.Random(1))
+    ranking = Ranking(Clock(), random.Random(1))
     for _ in range(8):
-        conduct.silent(members(1)[0])
-    assert conduct.answer_seconds() == ANSWER_SECONDS * SILENCE_SHARE
+        ranking.silent(members(1)[0])
+    assert ranking.answer_seconds() == ANSWER_SECONDS * SILENCE_SHARE
 
 
 def test_a_node_that_hashes_a_blob_answers_before_the_shortest_time_out() -> None:
@@ -59,8 +59,8 @@ async def test_a_silent_node_does_not_delay_the_request_to_the_next() -> None:
         peers = Peers(
             Gossip(members(9)),
             client,
-            Conduct(time.monotonic, rng),
-            Knowledge(rng),
+            Ranking(time.monotonic, rng),
+            Bitfields(rng),
             executor=executor,
             metrics=Metrics("node-0"),
         )

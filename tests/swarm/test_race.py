@@ -54,8 +54,8 @@ class Cluster:
     usual: float | None = 0.01
     spans: dict[str, ByteRange] = field(default_factory=dict)
     lagging: set[str] = field(default_factory=set)
-    left: list[str] = field(default_factory=list)
-    liars: list[str] = field(default_factory=list)
+    aborted: list[str] = field(default_factory=list)
+    blamed: list[str] = field(default_factory=list)
     hedges: int = 0
 
     async def ask(self, asked: ChunkRequest, span: ByteRange, lane: Lane) -> None:
@@ -64,7 +64,7 @@ class Cluster:
         await self.scripts[asked.member.name](lane)
 
     @property
-    def conduct(self) -> Self:
+    def ranking(self) -> Self:
         return self
 
     def usual_seconds(self, _size: int) -> float | None:
@@ -74,10 +74,10 @@ class Cluster:
         self.lagging.add(slow.name)
 
     def stalled(self, asked: ChunkRequest) -> None:
-        self.left.append(asked.member.name)
+        self.aborted.append(asked.member.name)
 
     def sent_false_data(self, asked: ChunkRequest) -> None:
-        self.liars.append(asked.member.name)
+        self.blamed.append(asked.member.name)
 
     def hedged(self) -> None:
         self.hedges += 1
@@ -127,7 +127,7 @@ async def test_the_second_node_continues_at_the_same_byte() -> None:
     sink = await cluster.race()
     assert sink.data == DATA, "half from each node"
     assert set(sink.checksums) == {checksum_of(DATA)}
-    assert (cluster.hedges, cluster.lagging, cluster.left) == (1, {"a"}, [])
+    assert (cluster.hedges, cluster.lagging, cluster.aborted) == (1, {"a"}, [])
 
 
 async def test_a_slow_run_ends_once_another_node_has_sent_its_first_chunk() -> None:
@@ -142,7 +142,7 @@ async def test_a_slow_run_ends_once_another_node_has_sent_its_first_chunk() -> N
     sink = await cluster.race(ByteRange(CHUNK.start, CHUNK.start + 3 * len(CHUNK)))
     assert sink.data == DATA + FIRST_HALF
     assert cluster.spans["b"] == CHUNK
-    assert (cluster.lagging, cluster.left) == ({"a"}, [])
+    assert (cluster.lagging, cluster.aborted) == ({"a"}, [])
 
 
 async def test_the_first_node_is_blamed_if_the_chunk_from_both_is_wrong() -> None:
@@ -155,7 +155,7 @@ async def test_the_first_node_is_blamed_if_the_chunk_from_both_is_wrong() -> Non
     cluster = Cluster({"a": sends(bytes(512), then=hangs), "b": sends(DATA)})
     with pytest.raises(SourceLied):
         await cluster.run(CHUNK, Checking())
-    assert cluster.liars == ["a"]
+    assert cluster.blamed == ["a"]
 
 
 async def test_a_request_can_begin_within_a_chunk() -> None:
@@ -198,7 +198,7 @@ async def test_the_second_request_is_dropped_if_the_first_finishes_earlier() -> 
 async def test_a_third_node_is_asked_if_the_second_sends_false_data() -> None:
     cluster = Cluster({"a": hangs, "b": sends(b"x" * 1024), "c": sends(DATA)})
     assert (await cluster.race()).data == DATA
-    assert cluster.liars == ["b"]
+    assert cluster.blamed == ["b"]
 
 
 async def test_bytes_of_different_versions_are_not_mixed() -> None:
@@ -212,7 +212,7 @@ async def test_a_stalled_node_is_dropped_even_without_another() -> None:
     cluster = Cluster({"a": hangs})
     with pytest.raises(SourceUnavailable, match="sent no data"):
         await cluster.race()
-    assert cluster.left == ["a"]
+    assert cluster.aborted == ["a"]
 
 
 async def test_the_second_node_continues_if_the_first_fails() -> None:

@@ -62,7 +62,7 @@ def question(**fields: object) -> Request:
 
 
 @in_virtual_time
-async def test_node_is_told_to_ask_again_while_upstream_is_slow() -> None:
+async def test_response_is_202_while_upstream_is_slow() -> None:
     upstream = Upstream(2.5 * ASK_AGAIN_SECONDS)
     handler = _answering(upstream.answer)
     for asked in (1, 2):

@@ -57,13 +57,13 @@ def test_the_limit_starts_again_after_an_idle_period() -> None:
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 20)), max_size=60))
 def test_each_node_may_always_request_one_chunk_but_not_more_than_its_share(steps: list[tuple[bool, int]]) -> None:
-    window, under_way = Window(), 0
+    window, in_flight = Window(), 0
     for begins, others in steps:
         if begins and window.has_room(others):
-            assert under_way < max(1, TOGETHER // (1 + others))
+            assert in_flight < max(1, TOGETHER // (1 + others))
             window.begin(0.0)
-            under_way += 1
-        elif under_way:
+            in_flight += 1
+        elif in_flight:
             window.end(0.0, received=True)
-            under_way -= 1
-        assert under_way or window.has_room(others)
+            in_flight -= 1
+        assert in_flight or window.has_room(others)

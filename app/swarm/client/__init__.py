@@ -1,6 +1,6 @@
 """Requests to other nodes."""
 
-from app.swarm.client.peer_client import Declined, NotThere, PeerClient
+from app.swarm.client.peer_client import Declined, PeerClient, Unreachable
 from app.swarm.client.peers import ASKED_MAX, ChunkRequest, Members, Peers
 from app.swarm.client.race import PeerOffer
 from app.swarm.client.remote_operations import RemoteNodes
@@ -10,9 +10,9 @@ __all__ = [
     "ChunkRequest",
     "Declined",
     "Members",
-    "NotThere",
     "PeerClient",
     "PeerOffer",
     "Peers",
     "RemoteNodes",
+    "Unreachable",
 ]

@@ -72,7 +72,7 @@ class NodeStatus:
     received: int
 
 
-class NotThere(SourceUnavailable):
+class Unreachable(SourceUnavailable):
     """No connection to the node could be established, so no request was sent."""
 
 
@@ -116,7 +116,7 @@ class Lane:
         self.began = time.perf_counter()
 
     def expect_checksum(self, checksum: bytes) -> None:
-        """See `Sink`."""
+        """Pass on the checksum of the next chunk. Raises Abandoned."""
         with self._lock:
             if self._closed:
                 raise Abandoned
@@ -130,7 +130,7 @@ class Lane:
         self.received += count
 
     def write(self, data: bytes | memoryview) -> None:
-        """See `Sink`."""
+        """Pass on the next bytes. Raises Abandoned."""
         with self._lock:
             if self._closed:
                 raise Abandoned
@@ -228,7 +228,7 @@ class PeerClient:
         The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one.
         `asker` identifies a request for a chunk in `abort`; other responses must be complete within WHOLE_SECONDS.
 
-        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, NotThere if the node cannot
+        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node cannot
         be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
         """
         pool, certificates = self._connections, self._certificates
@@ -238,7 +238,7 @@ class PeerClient:
             "GET" if body is None else "POST",
             {"Host": member.peer_addr, **self._headers, **(headers or {})},
         )
-        failure: type[SourceUnavailable] = NotThere
+        failure: type[SourceUnavailable] = Unreachable
         try:
             with pool.using(key, lambda: pool.take(key) or _connect(member, tls), asker) as connection:
                 if not connection.is_reusable:  # It is new.

@@ -1,4 +1,4 @@
-"""Gets chunks and names from other nodes. This is the I/O part; `asking` and `ranking` decide which nodes to ask.
+"""Gets chunks and names from other nodes. This is the I/O part; `source_selection` and `ranking` decide which nodes to ask.
 
 A chunk is only accepted if it has the checksum that the node sent with it.
 """
@@ -22,7 +22,7 @@ from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client.peer_client import Declined, Lane, NodeStatus, PeerClient
-from app.swarm.policy import Answer, Conduct, Knowledge, hedging
+from app.swarm.policy import Answer, Bitfields, Ranking, hedging
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class BufferSink:
         self.checksum: bytes | None = None
 
     def expect_checksum(self, checksum: bytes) -> None:
-        """See `Sink`."""
+        """Remember the checksum that the node has sent."""
         self.checksum = checksum
 
     def is_right(self) -> bool:
@@ -71,7 +71,7 @@ class BufferSink:
         return checksum_of(self.data) == self.checksum
 
     def write(self, data: bytes | memoryview) -> None:
-        """See `Sink`."""
+        """Append the next bytes."""
         self.data += data
 
 
@@ -102,8 +102,8 @@ class Peers:
         self,
         gossip: Members,
         client: PeerClient,
-        conduct: Conduct,
-        knowledge: Knowledge,
+        ranking: Ranking,
+        bitfields: Bitfields,
         *,
         executor: Executor,
         metrics: Metrics,
@@ -111,8 +111,8 @@ class Peers:
     ) -> None:
         self._received = received
         self.gossip = gossip
-        self.conduct = conduct
-        self.knowledge = knowledge
+        self.ranking = ranking
+        self.bitfields = bitfields
         self._client = client
         self._executor = executor
         self._metrics = metrics
@@ -120,7 +120,7 @@ class Peers:
     async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> None:
         """Let a node send a chunk into `lane`, and learn from its response. Raises Declined and SourceError."""
         member, content = request.member, request.content
-        with self._judging(member, content):
+        with self._recording(member, content):
             try:
                 status = await asyncio.get_running_loop().run_in_executor(
                     self._executor, self._get_chunk, request, span, lane
@@ -129,7 +129,7 @@ class Peers:
                 self._learn(request, declined.status)
                 raise
             except SourceError:
-                self.knowledge.forget(content, member.name)
+                self.bitfields.forget(content, member.name)
                 raise
             except asyncio.CancelledError:
                 self._client.abort(lane)
@@ -137,12 +137,12 @@ class Peers:
             finally:
                 self._count(member, lane.received)
         if request.lease_without is None:  # The duration of a home's response may include the time of other nodes.
-            self.conduct.sent(member, lane.received, time.perf_counter() - lane.began)
+            self.ranking.sent(member, lane.received, time.perf_counter() - lane.began)
         self._learn(request, status)
 
     async def post(self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
         """Request bytes of a blob with a document. `decode` checks the response. Raises SourceError."""
-        with self._judging(member, path):
+        with self._recording(member, path):
             body = await asyncio.get_running_loop().run_in_executor(
                 self._executor, self._client.post_question, member, path, document
             )
@@ -166,9 +166,9 @@ class Peers:
 
     def _learn(self, request: ChunkRequest, status: NodeStatus) -> None:
         if status.chunks is not None:
-            self.knowledge.learn(request.content, request.member.name, status.chunks)
+            self.bitfields.learn(request.content, request.member.name, status.chunks)
         if status.uploads is not None:
-            self.conduct.reported_load(request.member, status.uploads)
+            self.ranking.reported_load(request.member, status.uploads)
 
     def _get_chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> NodeStatus:
         """Runs in a thread. The duration is measured from here, because the wait for a free thread is not the node's fault."""
@@ -178,21 +178,21 @@ class Peers:
         return self._client.get_chunk(request.member, request.key, request.chunk, span, lane, lease)
 
     def sent_false_data(self, request: ChunkRequest) -> None:
-        """The node sent false or wrong data."""
-        self.conduct.sent_false_data(request.member)
-        self.knowledge.forget(request.content, request.member.name)
+        """The node sent false data, and is avoided for a while."""
+        self.ranking.sent_false_data(request.member)
+        self.bitfields.forget(request.content, request.member.name)
 
     def stalled(self, request: ChunkRequest) -> None:
         """The node sends nothing, and is avoided for a while."""
-        self.conduct.silent(request.member)
-        self.knowledge.forget(request.content, request.member.name)
+        self.ranking.silent(request.member)
+        self.bitfields.forget(request.content, request.member.name)
 
     def hedged(self) -> None:
         """Count a hedged request."""
         self._metrics.hedged.inc()
 
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
-        """Return what a node knows about a blob that it holds under one of `keys`. See `Catalogue.find`."""
+        """Return what a node knows about a blob that it holds under one of `keys`."""
         for key in keys:
             # Any node with part of a blob knows its size, and most nodes that have read it have its beginning.
             texts = (advertised.whole(key), advertised.stretch(key, 0))
@@ -206,7 +206,7 @@ class Peers:
         return None
 
     async def resolve(self, name: Name) -> Resolution | None:
-        """Return how a node has resolved a name. See `Catalogue.resolve`."""
+        """Return how a node has resolved a name."""
         document = await self._ask([advertised.name(name.identity)], protocol.name_path(name))
         try:
             return None if document is None else Resolution.from_json(document.decode())
@@ -221,7 +221,7 @@ class Peers:
     def holders(self, texts: Sequence[str], path: str) -> list[Member]:
         """Return the nodes that advertise any of `texts`, in the order in which to ask them for `path`."""
         holders = {member.name: member for text in texts for member in self.gossip.holders(key_hash(text))}
-        return self.conduct.order(holders.values(), path, zone=self.gossip.me.zone)
+        return self.ranking.order(holders.values(), path, zone=self.gossip.me.zone)
 
     async def first(
         self, members: Sequence[Member], ask: Callable[[Member], Coroutine[Any, Any, T | None]]
@@ -246,7 +246,7 @@ class Peers:
     async def document(self, member: Member, path: str) -> bytes | None:
         """Return a node's document, or None if it sends none."""
         try:
-            with self._judging(member, path):
+            with self._recording(member, path):
                 return await asyncio.get_running_loop().run_in_executor(
                     self._executor, self._client.get_document, member, path
                 )
@@ -255,25 +255,25 @@ class Peers:
             return None
 
     @contextmanager
-    def _judging(self, member: Member, what: str) -> Iterator[None]:
+    def _recording(self, member: Member, what: str) -> Iterator[None]:
         """Record how a node responds."""
-        self.conduct.begin(member)
+        self.ranking.begin(member)
         began = time.perf_counter()
         try:
             yield
-            self.conduct.served(member)
+            self.ranking.served(member)
         except Declined as declined:
-            self.conduct.served(member)
+            self.ranking.served(member)
             if declined.answer is Answer.LACKS and declined.status.chunks is None:  # It sent no bit field either.
-                self.conduct.denied(member, what)
+                self.ranking.denied(member, what)
                 self._metrics.false_positives.inc()
             raise
         except SourceLied:
-            self.conduct.sent_false_data(member)
+            self.ranking.sent_false_data(member)
             raise
         except SourceError:
             is_silent = time.perf_counter() - began >= SILENT_SECONDS
-            (self.conduct.silent if is_silent else self.conduct.failed)(member)
+            (self.ranking.silent if is_silent else self.ranking.failed)(member)
             raise
         finally:
-            self.conduct.end(member)
+            self.ranking.end(member)

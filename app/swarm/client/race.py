@@ -31,21 +31,22 @@ class _Runner:
     watch: hedging.Watch | None = None
     task: "asyncio.Task[SourceError | None] | None" = None
 
-    def look(self, usual: float | None) -> hedging.Verdict:
+    def check(self, usual: float | None) -> hedging.Verdict:
         """Check the request. Time before a thread started it does not count."""
         now = time.perf_counter()
         if not self.lane.began:
-            return hedging.Verdict.GOING
+            return hedging.Verdict.ON_TIME
         if self.watch is None:
             self.watch = hedging.Watch(self.size, usual, self.lane.began, self.request.answer_seconds)
         received = None if self.lane.checksum is None else self.lane.received + self.lane.pending()
-        return self.watch.look(received, now)
+        return self.watch.check(received, now)
 
 
 @dataclass(slots=True)
 class Race:
-    """See the module. `span` is what to write to `sink`: all or the last part of the chunk, and the rest of a run.
+    """A request for a chunk, with its hedged requests.
 
+    `span` is what to write to `sink`: all or the last part of the chunk, and the rest of a run.
     `another` returns the same request to another node that has the chunk, or None.
     """
 
@@ -58,7 +59,7 @@ class Race:
     _hedges: int = 0
     _runners: list[_Runner] = field(default_factory=list)
     _one_ended: asyncio.Event = field(default_factory=asyncio.Event)
-    _next_look: asyncio.TimerHandle | None = None
+    _next_check: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
         """Return when at least the chunk is in the sink. Raises the error of the first request if the second did not succeed either."""
@@ -68,15 +69,15 @@ class Race:
                 first = self._start(
                     tasks, _Runner(self.request, Lane(self.sink), self.span.stop - self.request.chunk.start)
                 )
-                usual = self.peers.conduct.usual_seconds(first.size)
-                self._schedule_check(tasks, first, hedging.first_look_seconds(usual))
+                usual = self.peers.ranking.usual_seconds(first.size)
+                self._schedule_check(tasks, first, hedging.first_check_seconds(usual))
                 while self._runners and winner is None:
                     await self._one_ended.wait()
                     self._one_ended.clear()
                     winner = self._winner(first)
             finally:
-                if self._next_look is not None:
-                    self._next_look.cancel()
+                if self._next_check is not None:
+                    self._next_check.cancel()
                 for runner in self._runners:
                     self._abort(runner)
         if winner is None:
@@ -96,17 +97,17 @@ class Race:
 
     def _schedule_check(self, tasks: asyncio.TaskGroup, first: _Runner, seconds: float) -> None:
         """Use a timer, because a task that wakes up for each check would cost as much as the request itself."""
-        self._next_look = asyncio.get_running_loop().call_later(seconds, self._check, tasks, first)
+        self._next_check = asyncio.get_running_loop().call_later(seconds, self._check, tasks, first)
 
     def _check(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
         try:
             self._hedge_if_slow(tasks, first)
         finally:
-            intervals = (hedging.LOOK_SECONDS if one.watch is None else one.watch.interval for one in self._runners)
-            self._schedule_check(tasks, first, min(intervals, default=hedging.LOOK_SECONDS))
+            intervals = (hedging.CHECK_SECONDS if one.watch is None else one.watch.interval for one in self._runners)
+            self._schedule_check(tasks, first, min(intervals, default=hedging.CHECK_SECONDS))
 
     def _hedge_if_slow(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
-        if self._judge(first) and len(self._runners) == 1 and self._hedges < hedging.HEDGES_MAX:
+        if self._check_runners(first) and len(self._runners) == 1 and self._hedges < hedging.HEDGES_MAX:
             request = self.another()
             if request is not None:
                 self._hedges += 1
@@ -140,14 +141,14 @@ class Race:
                     self._problem = error
         return None
 
-    def _judge(self, first: _Runner) -> bool:
+    def _check_runners(self, first: _Runner) -> bool:
         """Abort stalled requests. Returns whether the first one is still running but slow."""
         is_slow = False
         for runner in tuple(self._runners):
             if runner.task is None or runner.task.done():
                 continue
             request = runner.request
-            match runner.look(self.peers.conduct.usual_seconds(runner.size)):
+            match runner.check(self.peers.ranking.usual_seconds(runner.size)):
                 case hedging.Verdict.STALLED:
                     self.peers.stalled(request)
                     self._abort(runner)
@@ -157,11 +158,11 @@ class Race:
                         self._problem = SourceUnavailable("sent no data")
                 case hedging.Verdict.SLOW:
                     if runner.watch is not None:
-                        self.peers.conduct.lags(
+                        self.peers.ranking.lags(
                             request.member, runner.lane.received + runner.lane.pending(), runner.watch.waited
                         )
                     is_slow |= runner is first
-                case hedging.Verdict.GOING:
+                case hedging.Verdict.ON_TIME:
                     pass
         return is_slow
 
@@ -224,7 +225,7 @@ class PeerOffer:
         return False
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        """See `Offer.fetch`."""
+        """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""
         if self.delay:
             await asyncio.sleep(self.delay)
         if self.allows_run and isinstance(sink, RunSink):

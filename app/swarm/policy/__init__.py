@@ -2,26 +2,30 @@
 
 from app.swarm.policy import hedging
 from app.swarm.policy.admission import Admission
-from app.swarm.policy.bitfields import Knowledge
+from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.leases import Granted, HeldBy, Leases
-from app.swarm.policy.ranking import Conduct
-from app.swarm.policy.source_selection import Answer, Ask, Postpone, Question, Role
+from app.swarm.policy.ranking import Ranking
+from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
 from app.swarm.policy.window import Window
+
+Conduct, Knowledge = Ranking, Bitfields
 
 __all__ = [
     "Admission",
     "Answer",
     "Ask",
+    "Bitfields",
     "Conduct",
     "Granted",
     "HeldBy",
     "Knowledge",
     "Leases",
     "Postpone",
-    "Question",
+    "Ranking",
     "Role",
     "Roster",
+    "SourceSelector",
     "Window",
     "chunk_hash",
     "hedging",

@@ -31,7 +31,7 @@ class Admission:
     """
 
     def __init__(self, *, uploads_max: int, rate_max: float | None, clock: Callable[[], float]) -> None:
-        self.under_way = 0
+        self.in_flight = 0
         self._uploads_max = uploads_max
         self.places = max(SENDING_AT_ONCE, uploads_max // 2)
         self._rate_max = rate_max
@@ -46,11 +46,11 @@ class Admission:
         """Return whether a chunk of `size` bytes may be uploaded now or queued; if so, it counts until `ended` is called."""
         key = content, chunk
         is_first = key not in self._receivers and not self._sending[key]
-        is_full = self.under_way >= min(self._uploads_max, self.places + (self.places // 2 if is_first else 0))
+        is_full = self.in_flight >= min(self._uploads_max, self.places + (self.places // 2 if is_first else 0))
         if is_full or not self._allows(size):
             self._declined_at = self._clock()
             return False
-        self.under_way += 1
+        self.in_flight += 1
         self._sending[key] += 1
         return True
 
@@ -60,7 +60,7 @@ class Admission:
 
     def ended(self, content: str, chunk: int) -> None:
         """The upload has ended, successfully or not."""
-        self.under_way -= 1
+        self.in_flight -= 1
         self._sending[content, chunk] -= 1
         if not self._sending[content, chunk]:
             del self._sending[content, chunk]

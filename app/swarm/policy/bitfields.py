@@ -22,7 +22,7 @@ ANY_SHARE = 0.4
 """Share of chunks that are chosen regardless of which nodes have them."""
 
 
-class Knowledge:
+class Bitfields:
     """Bit fields by blob and node; the oldest are removed."""
 
     def __init__(self, rng: random.Random) -> None:

@@ -16,10 +16,10 @@ machine would consider each other dead and ask upstream.
 import math
 from enum import Enum
 
-LOOK_SECONDS = 0.1
+CHECK_SECONDS = 0.1
 """Interval of the checks of a request that is late or silent."""
 
-LOOK_SECONDS_MAX = 0.5
+CHECK_SECONDS_MAX = 0.5
 """Longest interval. It must be much shorter than STALL_SECONDS: only the next check can see that no byte has arrived in between."""
 
 STALL_SECONDS = 1.0
@@ -51,14 +51,14 @@ HEDGES_MAX = 6
 class Verdict(Enum):
     """The state of a request."""
 
-    GOING = "going"
+    ON_TIME = "on time"
     SLOW = "slow"
     STALLED = "stalled"
 
 
-def first_look_seconds(usual: float | None) -> float:
+def first_check_seconds(usual: float | None) -> float:
     """Return when to check a request for the first time. `usual` is the usual duration for its size, or None if it is unknown."""
-    return min(_slow_after(usual), LOOK_SECONDS_MAX)
+    return min(_slow_after(usual), CHECK_SECONDS_MAX)
 
 
 def _slow_after(usual: float | None) -> float:
@@ -76,7 +76,7 @@ class Watch:
 
     __slots__ = (
         "_answer_seconds",
-        "_looked_at",
+        "_checked_at",
         "_received",
         "_sending",
         "_silent",
@@ -91,30 +91,30 @@ class Watch:
         self._size = size
         self.waited = 0.0
         self._slow_after = _slow_after(usual)
-        self.interval = first_look_seconds(usual)
-        self._looked_at = now
+        self.interval = first_check_seconds(usual)
+        self._checked_at = now
         self._silent = self._sending = 0.0
         self._received: int | None = None
 
-    def look(self, received: int | None, now: float) -> Verdict:
+    def check(self, received: int | None, now: float) -> Verdict:
         """Check the request; must be called again after `interval`.
 
         `received` is the total number of bytes, or None before the response begins.
         """
-        elapsed = min(now - self._looked_at, self.interval + LOOK_SECONDS)
-        self._looked_at = now
+        elapsed = min(now - self._checked_at, self.interval + CHECK_SECONDS)
+        self._checked_at = now
         self.waited += elapsed
         self._silent = 0.0 if received != self._received else self._silent + elapsed
         self._received = received
         self._sending += 0.0 if received is None else elapsed
         until_late = 0.0 if self._silent else self._slow_after - self.waited
-        self.interval = min(max(LOOK_SECONDS, until_late), LOOK_SECONDS_MAX)
-        patience = (
+        self.interval = min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX)
+        stall_after = (
             self._answer_seconds if received is None else min(max(STALL_SECONDS, self._slow_after), STALL_SECONDS_MAX)
         )
         trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < TRICKLE_BYTES_PER_S * self._sending
-        if self._silent >= patience - LOOK_SECONDS / 2 or trickles:
+        if self._silent >= stall_after - CHECK_SECONDS / 2 or trickles:
             return Verdict.STALLED
         rest = self.waited * (self._size - received) / received if received else math.inf
         is_slow = self.waited >= self._slow_after and max(rest, self._silent) >= REST_SHARE * self._slow_after
-        return Verdict.SLOW if is_slow or self.waited >= 2 * self._slow_after else Verdict.GOING
+        return Verdict.SLOW if is_slow or self.waited >= 2 * self._slow_after else Verdict.ON_TIME

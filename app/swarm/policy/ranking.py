@@ -18,7 +18,9 @@ FAILURE_SECONDS = 2.0
 """How long a node is avoided after a failure; doubled with each consecutive failure, up to FAILURE_SECONDS_MAX."""
 
 FAILURE_SECONDS_MAX = 60.0
-LIE_SECONDS = 60.0
+FALSE_DATA_SECONDS = 60.0
+"""How long a node is avoided after it sent false data."""
+
 DENIAL_SECONDS = 5.0
 """How long a node that turned out not to have an item is not asked for it again."""
 
@@ -56,12 +58,12 @@ SPEEDS_KEPT_MAX = 256
 
 class _Failures(NamedTuple):
     in_a_row: int
-    asked_again_at: float
+    retry_at: float
 
 
 class _Speed(NamedTuple):
     bytes_per_s: float
-    believed_until: float
+    expires_at: float
 
 
 class _Load(NamedTuple):
@@ -69,13 +71,13 @@ class _Load(NamedTuple):
     reported_at: float
 
 
-class Conduct:
-    """What this node remembers about the behaviour of others. It is forgotten over time."""
+class Ranking:
+    """Orders peers by their recent failures, speed and load."""
 
     def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
         self._clock = clock
         self._rng = rng
-        self._under_way: dict[str, int] = {}
+        self._in_flight: dict[str, int] = {}
         self._failures: FIFOCache[str, _Failures] = FIFOCache(FAILED_KEPT_MAX)
         self._denials: TTLCache[tuple[str, Hashable], None] = TTLCache(DENIALS_MAX, DENIAL_SECONDS, timer=clock)
         self._speeds: FIFOCache[str, _Speed] = FIFOCache(SPEEDS_KEPT_MAX)
@@ -98,18 +100,18 @@ class Conduct:
         if not self._failures:
             return frozenset()
         now = self._clock()
-        return frozenset(name for name, failures in self._failures.items() if failures.asked_again_at > now)
+        return frozenset(name for name, failures in self._failures.items() if failures.retry_at > now)
 
     def begin(self, member: Member) -> None:
         """A request to the node has started."""
-        self._under_way[member.name] = self._under_way.get(member.name, 0) + 1
+        self._in_flight[member.name] = self._in_flight.get(member.name, 0) + 1
 
     def end(self, member: Member) -> None:
         """A request to the node has ended."""
-        if (left := self._under_way[member.name] - 1) > 0:
-            self._under_way[member.name] = left
+        if (left := self._in_flight[member.name] - 1) > 0:
+            self._in_flight[member.name] = left
         else:
-            del self._under_way[member.name]
+            del self._in_flight[member.name]
 
     def served(self, member: Member) -> None:
         """The node sent what was requested, or correctly reported that it does not have it."""
@@ -131,7 +133,7 @@ class Conduct:
         weight = 1 / self._samples
         self._usual_speed = self._usual_speed ** (1 - weight) * speed**weight
         known = self._speeds.get(member.name)
-        if known is not None and known.believed_until > now:
+        if known is not None and known.expires_at > now:
             speed = (speed + known.bytes_per_s) / 2
         self._speeds[member.name] = _Speed(speed, now + SPEED_SECONDS)
 
@@ -146,7 +148,7 @@ class Conduct:
     def failed(self, member: Member) -> None:
         """The node was unreachable, aborted its response, or stalled. Concurrent requests fail together and count only once."""
         known = self._failures.get(member.name)
-        if known is not None and known.asked_again_at > self._clock():
+        if known is not None and known.retry_at > self._clock():
             return
         times = known.in_a_row if known is not None else 0
         seconds = min(FAILURE_SECONDS * 2 ** min(times, 10), FAILURE_SECONDS_MAX)
@@ -164,7 +166,7 @@ class Conduct:
     def sent_false_data(self, member: Member) -> None:
         """The node sent false data."""
         known = self._failures.get(member.name)
-        self._failures[member.name] = _Failures(known.in_a_row if known else 0, self._clock() + LIE_SECONDS)
+        self._failures[member.name] = _Failures(known.in_a_row if known else 0, self._clock() + FALSE_DATA_SECONDS)
 
     def rejoined(self, member: Member) -> None:
         """The node is back, possibly as a new incarnation; its earlier failures no longer count."""
@@ -187,11 +189,9 @@ class Conduct:
 
     def _cost(self, name: str, now: float) -> tuple[bool, float, float]:
         """Return the sort key: own requests plus the reported load, whose influence decreases with its age."""
-        load = self._usual_load + OWN_WEIGHT * self._under_way.get(name, 0)
+        load = self._usual_load + OWN_WEIGHT * self._in_flight.get(name, 0)
         if (report := self._loads.get(name)) is not None and (age := now - report.reported_at) < LOAD_SECONDS:
             load += (report.uploads - self._usual_load) * (1 - age / LOAD_SECONDS)
         speed = self._speeds.get(name)
-        is_slow = (
-            speed is not None and speed.bytes_per_s < SLOW_SHARE * self._usual_speed and speed.believed_until > now
-        )
+        is_slow = speed is not None and speed.bytes_per_s < SLOW_SHARE * self._usual_speed and speed.expires_at > now
         return is_slow, load, self._rng.random()

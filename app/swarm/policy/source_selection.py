@@ -2,7 +2,7 @@
 
 The steps, in the order of their cost for the cluster:
 
-1. Nodes of this zone that have the chunk: first those that reported it (`knowledge`), then those that may have the whole blob according to
+1. Nodes of this zone that have the chunk: first those that reported it (`bitfields`), then those that may have the whole blob according to
    their filters.
 2. The *home* of the chunk in this zone. A home does not download the chunk for others. It grants the first node that asks a *lease* for the
    next step, and refers all others to this *lease holder*.
@@ -41,13 +41,13 @@ BUSY_ROUND_SECONDS_MAX = 0.08
 COMING_ROUND_SECONDS_MAX = 0.4
 """Limit if no node has the chunk yet: a thousand nodes may be asking the one that fetches it."""
 
-PATIENCE_SECONDS = 15.0
+NO_PROGRESS_SECONDS = 15.0
 """If no other node reports progress with the chunk for this time, this node asks upstream without a lease."""
 
-COMING_PATIENCE_SECONDS = 3.0
+LEASE_HOLDER_STALL_SECONDS = 3.0
 """A lease holder that is fetching the chunk but makes no progress for this time counts as failed, and the next node gets the lease."""
 
-HOME_PATIENCE_SECONDS = 2 * COMING_PATIENCE_SECONDS
+HOME_STALL_SECONDS = 2 * LEASE_HOLDER_STALL_SECONDS
 """The same for a home that is fetching the chunk itself: it may first have to wait for a failed lease holder in the same way. If this were
 shorter, all nodes that wait for the home would ask upstream at the same time."""
 
@@ -96,7 +96,7 @@ class Answer(Enum):
 
 
 class ClusterView(Protocol):
-    """What a `Question` knows about the cluster. No method does I/O."""
+    """What a `SourceSelector` knows about the cluster. No method does I/O."""
 
     def roster(self) -> Roster:
         """Return this node and the other live nodes."""
@@ -154,7 +154,7 @@ class _Turn:
 
 
 @dataclass(slots=True)
-class Question:
+class SourceSelector:
     """Finds the sources for one chunk. `next` returns the next step; `answered` takes the answer to it.
 
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not asked either.
@@ -198,7 +198,7 @@ class Question:
             # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
             own_turn = self.upstream_allowed and self._turn() is None
             waited = self._paused - self._progressed_at
-            if not (self._is_held or (self._is_coming and not own_turn)) or waited >= PATIENCE_SECONDS:
+            if not (self._is_held or (self._is_coming and not own_turn)) or waited >= NO_PROGRESS_SECONDS:
                 return AskUpstream()
             if not self.awaited() and not self._leases_of:
                 return Postpone()
@@ -261,7 +261,7 @@ class Question:
         if received > before:
             self._progress[member] = received, self._paused
         elif self._paused - since >= (
-            HOME_PATIENCE_SECONDS if self._asked.get(member) is Role.HOME else COMING_PATIENCE_SECONDS
+            HOME_STALL_SECONDS if self._asked.get(member) is Role.HOME else LEASE_HOLDER_STALL_SECONDS
         ):
             self.failed(member)
 

@@ -9,7 +9,7 @@ anything to pass on, and the nodes' own links are idle. Therefore only as many c
   connections do not progress equally: one of many may take many times as long as the others, and all nodes wait for its chunk.
 
 Chunks for which a client waits are requested immediately, but count towards the limit. One that was already queued when the client needed it
-is requested next (`turns`).
+is requested next (`upstream_queue`).
 """
 
 AT_ONCE_FIRST = 2
@@ -28,34 +28,34 @@ IDLE_SECONDS = 1.0
 class Window:
     """The limit for one upstream. All times are in seconds, of the same clock."""
 
-    __slots__ = ("_grown", "_idle_since", "_under_way")
+    __slots__ = ("_grown", "_idle_since", "_in_flight")
 
     def __init__(self) -> None:
-        self._under_way = 0
+        self._in_flight = 0
         self._grown = AT_ONCE_FIRST
         self._idle_since = 0.0
 
     @property
     def is_idle(self) -> bool:
         """Whether no request is running."""
-        return not self._under_way
+        return not self._in_flight
 
     def has_room(self, others: int) -> bool:
         """Return whether another chunk may be requested for which no client waits.
 
         `others` is the number of other nodes known to fetch the same blob.
         """
-        return self._under_way < max(1, min(self._grown, TOGETHER // (1 + others)))
+        return self._in_flight < max(1, min(self._grown, TOGETHER // (1 + others)))
 
     def begin(self, now: float) -> None:
         """A request has started."""
         if self.is_idle and now - self._idle_since > IDLE_SECONDS:
             self._grown = AT_ONCE_FIRST
-        self._under_way += 1
+        self._in_flight += 1
 
     def end(self, now: float, *, received: bool) -> None:
         """A request has ended; `received` tells whether the chunk arrived."""
-        self._under_way -= 1
+        self._in_flight -= 1
         self._idle_since = now
         if received:
             self._grown = min(AT_ONCE_MAX, self._grown + 1)

@@ -21,7 +21,7 @@ from app.swarm import protocol
 ANNOUNCED_WITHIN_SECONDS = 1.0
 """Several times as long as gossip needs, and shorter than a node's time-out for responses."""
 
-_LOOK_SECONDS = 0.05
+_POLL_SECONDS = 0.05
 _SUFFIX = ".peerd"
 _NODE = protocol.NODE_HEADER.lower().encode()
 _FROM_PEER = protocol.FROM_PEER_HEADER.lower().encode()
@@ -37,27 +37,27 @@ class MembersOnly:
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """Handle a request."""
-        shown: frozenset[str] | None = scope.get(CLIENT_NAMES)
+        certified: frozenset[str] | None = scope.get(CLIENT_NAMES)
         fault = None
         if scope["method"] == "POST" and all(name != _FROM_PEER for name, _ in scope["headers"]):
             fault = "its POST request lacks the header that nodes send"
-        elif shown is not None:
-            names = {name.removesuffix(_SUFFIX) for name in shown if name.endswith(_SUFFIX)}
-            speaker = next((value for name, value in scope["headers"] if name == _NODE), None)
-            fault = await self._fault(names, None if speaker is None else speaker.decode("latin-1"))
+        elif certified is not None:
+            names = {name.removesuffix(_SUFFIX) for name in certified if name.endswith(_SUFFIX)}
+            claimed = next((value for name, value in scope["headers"] if name == _NODE), None)
+            fault = await self._fault(names, None if claimed is None else claimed.decode("latin-1"))
         if fault is None:
             await self._app(scope, receive, send)
             return
         self._rejections.add(fault)
         await PlainTextResponse(fault, 403)(scope, receive, send)
 
-    async def _fault(self, names: set[str], speaker: str | None) -> str | None:
-        if speaker is not None and speaker not in names:
+    async def _fault(self, names: set[str], claimed: str | None) -> str | None:
+        if claimed is not None and claimed not in names:
             return "its certificate does not belong to the node that it claims to be"
-        for _ in range(round(ANNOUNCED_WITHIN_SECONDS / _LOOK_SECONDS)):
+        for _ in range(round(ANNOUNCED_WITHIN_SECONDS / _POLL_SECONDS)):
             if any(map(self._is_member, names)):
                 return None
             if not names:
                 break
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
         return "its certificate is from the cluster's CA, but names no member"

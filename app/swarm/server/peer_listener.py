@@ -146,9 +146,9 @@ class PeerListener:
             return Response(status_code=404)
         if span.stop > entry.meta.size:
             return Response(status_code=416)
-        return await self._if_here(asker, entry, span, until) or self._decline(404, entry, span.start)
+        return await self._answer_if_here(asker, entry, span, until) or self._decline(404, entry, span.start)
 
-    async def _if_here(
+    async def _answer_if_here(
         self, asker: str, entry: Entry | None, span: ByteRange, until: int
     ) -> "Response | _ChunkAnswer | None":
         """Answer if this node has the bytes or is fetching them."""
@@ -201,7 +201,7 @@ class PeerListener:
         name, failed = common_name(key), frozenset(filter(None, request.without))
         if request.chunk is not None:
             return await self._lease_block(name, entry, span, request.chunk, asker, failed)
-        if (answer := await self._if_here(asker, entry, span, until)) is not None:
+        if (answer := await self._answer_if_here(asker, entry, span, until)) is not None:
             return answer
         is_near = self._zone_of(asker) == self._zone
         return self._refer(
@@ -214,7 +214,7 @@ class PeerListener:
         """Even if this node has the block, it sends it only to its own children in the tree, and to the root."""
         lease = self._leases.ask_for_block(name, chunk_start, span.start, asker, without=failed)
         if isinstance(lease, Granted) or lease.lease_holder == self._me:
-            if (answer := await self._if_here(asker, entry, span, 0)) is not None:
+            if (answer := await self._answer_if_here(asker, entry, span, 0)) is not None:
                 return answer
             lease = self._leases.ask_for_block(name, chunk_start, span.start, asker, without=failed | {self._me})
         return self._refer(lease, entry, span.start)
@@ -235,13 +235,15 @@ class PeerListener:
         pinned, answer = _run_in(entry, span, until), None
         entry.pin(pinned.start, pinned.stop)
         try:
-            answer = await self._promise(asker, entry, span, pinned)
+            answer = await self._check_and_admit(asker, entry, span, pinned)
         finally:
             if not isinstance(answer, _ChunkAnswer):
                 entry.unpin(pinned.start, pinned.stop)
         return answer
 
-    async def _promise(self, asker: str, entry: Entry, span: ByteRange, pinned: range) -> "Response | _ChunkAnswer":
+    async def _check_and_admit(
+        self, asker: str, entry: Entry, span: ByteRange, pinned: range
+    ) -> "Response | _ChunkAnswer":
         chunks = span.chunks(entry.meta.chunk_size)
         name = common_name(entry.meta.key.text)
         try:
@@ -281,7 +283,7 @@ class PeerListener:
             protocol.CHUNKS_HEADER: protocol.write_bits(
                 entry.bits, entry.meta.chunks, span.start // entry.meta.chunk_size
             ),
-            protocol.UPLOADS_HEADER: str(self._admission.under_way),
+            protocol.UPLOADS_HEADER: str(self._admission.in_flight),
         }
         return [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
 
@@ -301,7 +303,7 @@ class PeerListener:
         self, status: int, entry: Entry | None, start: int, alternates: Sequence[str] = (), *, hashed: str = ""
     ) -> Response:
         """Respond without the chunk. `hashed` is the key of a blob of containerd that is being hashed."""
-        headers = {protocol.UPLOADS_HEADER: str(self._admission.under_way)}
+        headers = {protocol.UPLOADS_HEADER: str(self._admission.in_flight)}
         if status == 202 and entry is not None:
             headers[protocol.RECEIVED_HEADER] = str(self._flights.received(entry))
         if hashed and self._store is not None:

@@ -1,4 +1,4 @@
-"""Tests of `knowledge`: bit fields of other nodes, in memory and on the wire."""
+"""Tests of `bitfields`: bit fields of other nodes, in memory and on the wire."""
 
 import random
 
@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from app.cache import layout
-from app.swarm.policy.bitfields import MEMBERS_MAX, Knowledge, random_bit
+from app.swarm.policy.bitfields import MEMBERS_MAX, Bitfields, random_bit
 from app.swarm.protocol import FIELD_CHUNKS_MAX, read_bits, write_bits
 
 
@@ -66,27 +66,27 @@ def test_random_bit_returns_a_set_bit(bits: int, seed: int) -> None:
     seed=st.integers(0, 9),
 )
 def test_only_wanted_chunks_are_chosen(said: dict[str, int], wanted: int, seed: int) -> None:
-    knowledge = Knowledge(random.Random(seed))
+    bitfields = Bitfields(random.Random(seed))
     for name, bits in said.items():
-        knowledge.learn("content", name, bits)
-    assert wanted >> knowledge.choose("content", wanted) & 1
+        bitfields.learn("content", name, bits)
+    assert wanted >> bitfields.choose("content", wanted) & 1
 
 
 def test_chunks_that_other_nodes_have_are_usually_chosen() -> None:
-    knowledge = Knowledge(random.Random(1))
-    knowledge.learn("content", "a", 1 << 7)
-    chosen = [knowledge.choose("content", (1 << 64) - 1) for _ in range(200)]
+    bitfields = Bitfields(random.Random(1))
+    bitfields.learn("content", "a", 1 << 7)
+    chosen = [bitfields.choose("content", (1 << 64) - 1) for _ in range(200)]
     assert 100 < chosen.count(7) < 200
 
 
 def test_the_latest_bit_field_of_a_node_counts_and_the_oldest_are_removed() -> None:
-    knowledge = Knowledge(random.Random(1))
-    knowledge.learn("content", "a", 0b01)
-    knowledge.learn("content", "a", 0b10)
-    assert (knowledge.has("content", "a", 0), knowledge.has("content", "a", 1)) == (False, True)
+    bitfields = Bitfields(random.Random(1))
+    bitfields.learn("content", "a", 0b01)
+    bitfields.learn("content", "a", 0b10)
+    assert (bitfields.has("content", "a", 0), bitfields.has("content", "a", 1)) == (False, True)
     for number in range(MEMBERS_MAX):
-        knowledge.learn("content", f"m{number}", 0)
-    assert knowledge.has("content", "a", 1) is None
-    knowledge.forget("content", "m1")
-    assert knowledge.has("content", "m1", 1) is None
-    assert knowledge.has("other", "m2", 1) is None
+        bitfields.learn("content", f"m{number}", 0)
+    assert bitfields.has("content", "a", 1) is None
+    bitfields.forget("content", "m1")
+    assert bitfields.has("content", "m1", 1) is None
+    assert bitfields.has("other", "m2", 1) is None

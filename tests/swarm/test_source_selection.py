@@ -1,4 +1,4 @@
-"""Tests of `asking`: which node is asked next for a chunk, given the previous answers."""
+"""Tests of `source_selection`: which node is asked next for a chunk, given the previous answers."""
 
 import random
 from dataclasses import dataclass, field
@@ -8,7 +8,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app.swarm.policy.home import Roster, chunk_hash
-from app.swarm.policy.source_selection import PATIENCE_SECONDS, Answer, Ask, AskUpstream, Postpone, Question, Role
+from app.swarm.policy.source_selection import (
+    NO_PROGRESS_SECONDS,
+    Answer,
+    Ask,
+    AskUpstream,
+    Postpone,
+    Role,
+    SourceSelector,
+)
 from peerd_gossip import Member
 from tests.swarm.members import members
 
@@ -63,8 +71,8 @@ def any_node(nodes: list[Member], *, home: bool = False) -> Member:
     return next(one for one in nodes if (one == home_of(nodes)) == home)
 
 
-def question(view: FakeView, *, awaited: bool = True, upstream: bool = True) -> Question:
-    return Question(view, CHUNK, HASH, random.Random(1), lambda: awaited, upstream_allowed=upstream)
+def selector(view: FakeView, *, awaited: bool = True, upstream: bool = True) -> SourceSelector:
+    return SourceSelector(view, CHUNK, HASH, random.Random(1), lambda: awaited, upstream_allowed=upstream)
 
 
 FIVE = members(5)
@@ -73,7 +81,7 @@ ME = any_node(FIVE)
 
 
 def test_the_first_asker_gets_the_lease_and_asks_upstream() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     asking.answered(HOME.name, Answer.LEASE)
     while isinstance(step := asking.next(), Ask):
@@ -83,7 +91,7 @@ def test_the_first_asker_gets_the_lease_and_asks_upstream() -> None:
 
 
 def test_the_second_asker_is_referred_to_the_lease_holder() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     first = next(one.name for one in FIVE if one not in (ME, HOME))
     asking.answered(HOME.name, Answer.TAKEN, [first])
@@ -91,7 +99,7 @@ def test_the_second_asker_is_referred_to_the_lease_holder() -> None:
 
 
 def test_a_failed_lease_holder_is_reported_to_the_home() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     asking.next()
     first = next(one.name for one in FIVE if one not in (ME, HOME))
     asking.answered(HOME.name, Answer.TAKEN, [first])
@@ -102,7 +110,7 @@ def test_a_failed_lease_holder_is_reported_to_the_home() -> None:
 
 
 def test_known_holders_are_asked_before_the_home() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE), known=["node-4"], whole=["node-1"]))
+    asking = selector(FakeView(seen_from(ME, FIVE), known=["node-4"], whole=["node-1"]))
     assert [asking.next(), asking.next()] == [Ask("node-4", role("node-4")), Ask("node-1", role("node-1"))]
 
 
@@ -116,7 +124,7 @@ def test_alternates_of_busy_nodes_are_asked_and_then_the_chunk_is_postponed() ->
     nodes = members(12)
     me, home = any_node(nodes), home_of(nodes)
     others = [one.name for one in nodes if one not in (me, home)]
-    asking = question(FakeView(seen_from(me, nodes), known=[others[0]]), awaited=False)
+    asking = selector(FakeView(seen_from(me, nodes), known=[others[0]]), awaited=False)
     step = asking.next()
     asked = []
     while isinstance(step, Ask):
@@ -130,9 +138,9 @@ def test_alternates_of_busy_nodes_are_asked_and_then_the_chunk_is_postponed() ->
 @pytest.mark.parametrize("hashes", [True, False], ids=["with progress", "stuck"])
 def test_the_asker_waits_for_a_holder_that_hashes_a_large_blob(hashes: bool) -> None:
     holder = next(one.name for one in FIVE if one.name not in (ME.name, HOME.name))
-    asking = question(FakeView(seen_from(ME, FIVE), known=[holder]))
+    asking = selector(FakeView(seen_from(ME, FIVE), known=[holder]))
     waited, rounds = 0.0, 0
-    while isinstance(step := asking.next(), Ask) and waited < 3 * PATIENCE_SECONDS:
+    while isinstance(step := asking.next(), Ask) and waited < 3 * NO_PROGRESS_SECONDS:
         waited += step.delay
         rounds += step.member == holder
         match step:
@@ -146,7 +154,7 @@ def test_the_asker_waits_for_a_holder_that_hashes_a_large_blob(hashes: bool) -> 
 
 
 def test_a_chunk_for_a_client_is_requested_again_after_a_pause() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     asking.answered(HOME.name, Answer.COMING)
     again = asking.next()
@@ -157,13 +165,13 @@ def test_a_chunk_for_a_client_is_requested_again_after_a_pause() -> None:
 
 def test_a_home_asks_the_lease_holder_and_not_upstream() -> None:
     home = any_node(FIVE, home=True)
-    asking = question(FakeView(seen_from(home, FIVE), granted_to=ME.name))
+    asking = selector(FakeView(seen_from(home, FIVE), granted_to=ME.name))
     assert asking.next() == Ask(ME.name, Role.HOLDER)
 
 
 def test_the_home_over_all_zones_asks_upstream_if_no_node_has_the_chunk() -> None:
     home = any_node(FIVE, home=True)
-    asking = question(FakeView(seen_from(home, FIVE)))
+    asking = selector(FakeView(seen_from(home, FIVE)))
     step = asking.next()
     while isinstance(step, Ask):
         assert step.role is Role.HOLDER
@@ -173,7 +181,7 @@ def test_the_home_over_all_zones_asks_upstream_if_no_node_has_the_chunk() -> Non
 
 
 def test_homes_are_not_asked_if_upstream_is_not_allowed() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)), upstream=False)
+    asking = selector(FakeView(seen_from(ME, FIVE)), upstream=False)
     step = asking.next()
     while isinstance(step, Ask):
         assert step.role is Role.HOLDER
@@ -189,7 +197,7 @@ def test_the_lease_of_a_zone_leads_to_the_home_over_all_zones() -> None:
         one for one in nodes if one.zone != all_home.zone and seen_from(one, nodes).homes(HASH)[0].name != one.name
     )
     zone_home = seen_from(me, nodes).homes(HASH)[0]
-    asking = question(FakeView(seen_from(me, nodes)))
+    asking = selector(FakeView(seen_from(me, nodes)))
     assert asking.next() == Ask(zone_home.name, Role.HOME)
     asking.answered(zone_home.name, Answer.LEASE)
     assert asking.next() == Ask(all_home.name, Role.HOME)
@@ -217,7 +225,7 @@ def test_every_question_ends_and_asks_no_holder_twice_in_a_round(seed, count, zo
         return rng.sample(others, min(len(others), rng.randrange(5)))
 
     view = FakeView(seen_from(me, nodes), known=some(), whole=some(), near=some())
-    asking = question(view, awaited=awaited, upstream=upstream)
+    asking = selector(view, awaited=awaited, upstream=upstream)
     asked_as_holder: set[str] = set()
     for _ in range(5_000):
         step = asking.next()
@@ -232,13 +240,13 @@ def test_every_question_ends_and_asks_no_holder_twice_in_a_round(seed, count, zo
         answer = rng.choice(OF_A_HOME if step.role is Role.HOME else ANSWERS)
         asking.answered(step.member, answer, some())
     else:
-        raise AssertionError("the question does not end")
+        raise AssertionError("the selector does not end")
     assert isinstance(step, AskUpstream | Postpone)
     if awaited:
         assert step == AskUpstream(), "a chunk for a client is never postponed"
 
 
-def coming(asking: Question, member: str, received: list[int]) -> bool:
+def coming(asking: SourceSelector, member: str, received: list[int]) -> bool:
     """Return whether `member` is still asked after these answers that it is fetching the chunk, each with its received bytes."""
     for count in received:
         step = asking.next()
@@ -250,13 +258,13 @@ def coming(asking: Question, member: str, received: list[int]) -> bool:
 
 
 def test_a_fetch_with_progress_may_take_any_time() -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     assert coming(asking, HOME.name, list(range(1, 500)))
 
 
-def referred_to(lease_holder: str) -> Question:
-    """Return a question that the chunk's home has referred to the lease holder."""
-    asking = question(FakeView(seen_from(ME, FIVE)))
+def referred_to(lease_holder: str) -> SourceSelector:
+    """Return a selector that the chunk's home has referred to the lease holder."""
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     asking.answered(HOME.name, Answer.TAKEN, [lease_holder])
     return asking
@@ -276,13 +284,13 @@ def test_a_fetch_without_progress_is_finally_given_to_another_node() -> None:
 
 def test_the_asker_waits_longer_for_a_home_that_waits_itself() -> None:
     """The home replaces lease holders without progress. If a thousand nodes gave up on it, each would ask upstream."""
-    assert coming(question(FakeView(seen_from(ME, FIVE))), HOME.name, [7] * 14)
-    assert not coming(question(FakeView(seen_from(ME, FIVE))), HOME.name, [7] * 30), "but not for ever"
+    assert coming(selector(FakeView(seen_from(ME, FIVE))), HOME.name, [7] * 14)
+    assert not coming(selector(FakeView(seen_from(ME, FIVE))), HOME.name, [7] * 30), "but not for ever"
 
 
 def test_a_hedge_asks_one_more_holder_and_does_not_change_the_order() -> None:
     others = [one.name for one in FIVE if one.name not in (ME.name, HOME.name)]
-    asking = question(FakeView(seen_from(ME, FIVE), known=others[:2]))
+    asking = selector(FakeView(seen_from(ME, FIVE), known=others[:2]))
     first = asking.next()
     assert isinstance(first, Ask)
     second = asking.hedge()
@@ -295,7 +303,7 @@ def test_a_hedge_asks_one_more_holder_and_does_not_change_the_order() -> None:
 def test_a_hedge_may_ask_a_holder_that_was_busy() -> None:
     """There may be no other holder, and it takes a second until the slow node counts as stalled."""
     others = [one.name for one in FIVE if one.name not in (ME.name, HOME.name)][:2]
-    asking = question(FakeView(seen_from(ME, FIVE), known=others))
+    asking = selector(FakeView(seen_from(ME, FIVE), known=others))
     first = asking.next()
     assert isinstance(first, Ask)
     asking.answered(first.member, Answer.BUSY)
@@ -310,12 +318,12 @@ def test_a_hedge_stays_in_the_zone_without_a_lease() -> None:
     zone_home = next(one for one in nodes if seen_from(one, nodes).homes(HASH)[0] == one)
     me = next(one for one in nodes if one.zone == zone_home.zone and one != zone_home)
     far = [one.name for one in nodes if one.zone != me.zone]
-    assert question(FakeView(seen_from(me, nodes), known=far)).hedge() is None
+    assert selector(FakeView(seen_from(me, nodes), known=far)).hedge() is None
 
 
 @pytest.mark.parametrize("named", [[], ["gone"], [HOME.name]], ids=["none", "a failed node", "itself"])
 def test_a_home_that_names_no_useful_node_is_not_asked_for_ever(named: list[str]) -> None:
-    asking = question(FakeView(seen_from(ME, FIVE)))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
     asked = []
     while isinstance(step := asking.next(), Ask) and len(asked) < 100:
         asked.append(step.member)

@@ -1,18 +1,18 @@
-"""Tests of `turns`: which chunk is requested from upstream next."""
+"""Tests of `upstream_queue`: which chunk is requested from upstream next."""
 
 import asyncio
 
 import pytest
 
 from app.content.source import Want
-from app.swarm.upstream_queue import Turns
+from app.swarm.upstream_queue import UpstreamQueue
 
 
 class Fetches:
     """Fetches in turn, by name. Each lasts until the test ends it."""
 
     def __init__(self) -> None:
-        self.turns = Turns()
+        self.turns = UpstreamQueue()
         self.wants: dict[str, Want] = {}
         self.begun: list[str] = []
         self._tasks: dict[str, asyncio.Task[None]] = {}
