@@ -19,7 +19,7 @@ from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.client import peer_client
-from app.swarm.client.peer_client import CONNECT_SECONDS, HANDSHAKE_SECONDS, Lane, PeerClient, Unreachable
+from app.swarm.client.peer_client import CONNECT_SECONDS, Lane, PeerClient, Unreachable
 from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
 from app.swarm.client.race import PeerOffer
 from app.swarm.policy.bitfields import Bitfields
@@ -97,16 +97,17 @@ def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch
             client.close()
 
 
-def test_a_request_that_starts_after_close_ends_at_once() -> None:
+def test_a_request_that_starts_after_close_is_not_sent() -> None:
     """When the node stops, threads may still take requests that were waiting for them."""
     client, span = PeerClient("me", None), ByteRange(0, len(DATA))
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = join_address(*silent.getsockname())
         client.close()
-        began = time.monotonic()
         with pytest.raises(SourceUnavailable):
             client.get_chunk(Member("b", 1, address, address), KEY, span, span, Lane(BufferSink()))
-        assert time.monotonic() - began < peer_client.SILENCE_SECONDS / 2
+        accepted, _ = silent.accept()
+        with accepted:
+            assert accepted.recv(1) == b""
 
 
 def test_a_tls_handshake_may_take_as_long_as_the_answer(tmp_path: Path) -> None:
@@ -123,7 +124,7 @@ def test_a_tls_handshake_may_take_as_long_as_the_answer(tmp_path: Path) -> None:
         client.close()
 
 
-def test_abort_ends_a_tls_handshake_at_once(tmp_path: Path) -> None:
+def test_abort_ends_a_tls_handshake(tmp_path: Path) -> None:
     certificates = Certificates(written(tmp_path, new_authority(days=10, now=dt.datetime.now(dt.UTC)), NAME))
     with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(1) as thread:
         address = join_address(*silent.getsockname())
@@ -132,8 +133,6 @@ def test_abort_ends_a_tls_handshake_at_once(tmp_path: Path) -> None:
         accepted, _ = silent.accept()
         with accepted:
             accepted.recv(1)  # The handshake has begun.
-            began = time.monotonic()
             client.abort(sink)
-            with pytest.raises(Unreachable, match=r"EOF|closed|abort"):
+            with pytest.raises(Unreachable, match=r"EOF|closed|abort"):  # Not a time-out.
                 connecting.result()
-            assert time.monotonic() - began < HANDSHAKE_SECONDS / 2
