@@ -5,6 +5,7 @@ that containerd uses is correct. So a pull can only fail because of peerd's resp
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
@@ -35,9 +36,13 @@ def running_containerd(programs: Programs) -> Iterator[Containerd]:
         containerd.close()
 
 
+def running_node(folder: Path, origin: Origin) -> AbstractContextManager[Node]:
+    return running_alone(folder, "--registry", f"trap.test={origin.url}", "--mirror-timeout", "500ms")
+
+
 @pytest.fixture(scope="module")
 def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"trap.test={origin.url}", "--mirror-timeout", "500ms") as node:
+    with running_node(new_folder(), origin) as node:
         yield node
 
 
@@ -74,7 +79,6 @@ FAULTS: Mapping[str, Fault] = {
     **{f"{status}": responding(status) for status in (400, 403, 404, 408, 416, 500, 502)},
     "401 with Basic": responding(401, WWW_Authenticate='Basic realm="trap"'),
     "401 with an unreachable token server": responding(401, WWW_Authenticate='Bearer realm="http://127.0.0.1:9/token"'),
-    "429 with Retry-After": responding(429, Retry_After="1"),
     "503 with Retry-After": responding(503, Retry_After="1"),
     "a redirect to itself": responding(307, Location="?again"),
     **{
@@ -131,6 +135,17 @@ def test_faults_of_upstream(
     repository, image = image_for(f"{where} {fault}", 2 * CHUNK_BYTES + 5)
     publish(origin, repository, image, lambda kind: FAULTS[fault] if kind == where else None)
     pull(running_containerd, tmp_path, node, repository, image)
+
+
+@pytest.mark.parametrize("where", ["tag", "manifest", "blob"])
+def test_rate_limit_of_upstream(
+    running_containerd: Containerd, new_folder: Callable[[], Path], origin: Origin, tmp_path: Path, where: str
+) -> None:
+    """Each case has its own node, because a 429 also stops a node's later requests to that host."""
+    repository, image = image_for(f"{where} 429", 2 * CHUNK_BYTES + 5)
+    publish(origin, repository, image, lambda kind: responding(429, Retry_After="1") if kind == where else None)
+    with running_node(new_folder(), origin) as node:
+        pull(running_containerd, tmp_path, node, repository, image)
 
 
 @with_each_release

@@ -1,5 +1,3 @@
-import time
-
 import pytest
 
 from app.upstream.auth.challenge import Challenge, challenges
@@ -60,8 +58,11 @@ def test_parse_challenges(header: str | None, want: list[Challenge]) -> None:
     assert challenges(header) == want
 
 
-@pytest.mark.parametrize("header", [" " * 20_000, "Bearer" + " " * 20_000 + "\x80", "a " * 10_000])
-def test_long_header_does_not_block_node(header: str) -> None:
-    began = time.perf_counter()
-    challenges(header)
-    assert time.perf_counter() - began < 1
+@pytest.mark.parametrize(
+    ("header", "count"),
+    [(" " * 2_000_000, 0), ("Bearer" + " " * 2_000_000 + "\x80", 1), ("a, " * 100_000, 100_000)],
+    ids=["blanks", "blanks after a scheme", "many schemes"],
+)
+def test_long_header_does_not_block_node(header: str, count: int) -> None:
+    """A parser whose work grows with the square of the number of blanks would need hours."""
+    assert len(challenges(header)) == count
