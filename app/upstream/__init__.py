@@ -7,14 +7,14 @@ use httpx on the event loop; file contents are transferred in threads. Both get 
 from app.upstream.auth import challenges
 from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry, normal_repository
 from app.upstream.registry import ListPage
-from app.upstream.retry import Patience
+from app.upstream.retry import RetryPolicy
 from app.upstream.settings import upstream_config
 from app.upstream.source import UpstreamSource
 
 __all__ = [
     "ListPage",
-    "Patience",
     "RegistryNames",
+    "RetryPolicy",
     "UpstreamConfig",
     "UpstreamSource",
     "challenges",

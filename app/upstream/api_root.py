@@ -12,31 +12,31 @@ from app.upstream.policy import UpstreamUrl
 from app.upstream.transport import Answer
 
 _FOUND_SECONDS = 600.0
-_WANTS_LOGIN_SECONDS = 60.0
+_NEEDS_LOGIN_SECONDS = 60.0
 # After a failed request, the choice may be outdated. It is made again at most this often.
 _RECHECK_SECONDS = 10.0
 
 
-class Sign(IntEnum):
+class Evidence(IntEnum):
     """How strongly a response suggests that a URL is a registry's API; higher is stronger."""
 
     NONE = 0
     BUSY = 1
-    WANTS_LOGIN = 2
+    NEEDS_LOGIN = 2
     FOUND = 3
 
     @classmethod
-    def of(cls, answer: Answer) -> "Sign":
+    def of(cls, answer: Answer) -> "Evidence":
         """Rate a response. HTML pages do not count, because many servers send one for any path."""
         if answer.status in (401, 403):
-            return cls.WANTS_LOGIN
+            return cls.NEEDS_LOGIN
         if answer.status >= 500:
             return cls.BUSY
         is_page = answer.headers.get("Content-Type", "").lower().startswith("text/html")
         return cls.FOUND if answer.status in (200, 206, 416) and not is_page else cls.NONE
 
 
-Probe = Callable[[str], Awaitable[Sign]]
+Probe = Callable[[str], Awaitable[Evidence]]
 """Requests the wanted blob or manifest below one root."""
 
 
@@ -65,15 +65,15 @@ class ApiRoots:
 
     async def find(self, roots: Sequence[str], probe: Probe) -> str:
         """Find the one of `roots` that has the API: try each with `probe`, until one has the wanted content."""
-        signs: list[Sign] = []
+        evidence: list[Evidence] = []
         for root in roots:
-            signs.append(await probe(root))
-            if signs[-1] is Sign.FOUND:
+            evidence.append(await probe(root))
+            if evidence[-1] is Evidence.FOUND:
                 self._choose(roots, root, _FOUND_SECONDS)
                 return root
-        best = roots[signs.index(max(signs))]
-        if signs.count(Sign.WANTS_LOGIN) == 1:
-            self._choose(roots, best, _WANTS_LOGIN_SECONDS)
+        best = roots[evidence.index(max(evidence))]
+        if evidence.count(Evidence.NEEDS_LOGIN) == 1:
+            self._choose(roots, best, _NEEDS_LOGIN_SECONDS)
         return best
 
     def recheck(self, roots: Sequence[str]) -> None:

@@ -7,7 +7,7 @@ the client must answer the challenge itself. The node's credentials are never us
 from app.content.location import FileAtUrl
 from app.upstream.auth import LogIns, Tokens
 from app.upstream.policy import Guard, UpstreamUrl
-from app.upstream.retry import Waiting
+from app.upstream.retry import RetryBudget
 from app.upstream.transport import Answer, Hop, Send, ask
 
 
@@ -22,8 +22,8 @@ class BlobStore:
         """The URL of a file. Never blocks; raises UpstreamForbidden or BadRequest."""
         return self._guard.url(location.url)
 
-    async def ask_for_file(self, location: FileAtUrl, send: Send, waiting: Waiting) -> tuple[Hop, Answer]:
+    async def ask_for_file(self, location: FileAtUrl, send: Send, budget: RetryBudget) -> tuple[Hop, Answer]:
         """Request a file with `send`, and follow redirects; raises the same errors as `exchange.ask`."""
         hop = Hop(self.url(location), location.authorization)
-        log_in = LogIns(self._tokens, self._guard, waiting, first=hop.url.origin, asker=None)
-        return await ask(hop, send, guard=self._guard, waiting=waiting, log_in=log_in)
+        log_in = LogIns(self._tokens, self._guard, budget, first=hop.url.origin, scope=None)
+        return await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from app.errors import UpstreamDown, UpstreamUnavailable
 from app.upstream.policy import Guard
-from app.upstream.retry import Patience
+from app.upstream.retry import RetryPolicy
 from app.upstream.transport import Answer, ControlClient, Hop, StreamedAnswer, ask, content_encoding
 
 BODY_BYTES_MAX = 32 << 20
@@ -37,10 +37,10 @@ ANSWER_SECONDS = 3600.0
 class HubApi:
     """Sends requests with the client's credential only, never with this node's."""
 
-    def __init__(self, guard: Guard, client: ControlClient, patience: Patience) -> None:
+    def __init__(self, guard: Guard, client: ControlClient, retries: RetryPolicy) -> None:
         self._guard = guard
         self._client = client
-        self._patience = patience
+        self._retries = retries
         self._requests = asyncio.Semaphore(REQUESTS_MAX)
         self._large_bodies = asyncio.Semaphore(LARGE_BODIES_MAX)
         self._streams = asyncio.Semaphore(STREAMS_MAX)
@@ -96,7 +96,7 @@ class HubApi:
             return Answer(answer.status, answer.headers)
 
         async with AsyncExitStack() as stack:
-            await ask(Hop(self._guard.url(url), authorization), send, guard=self._guard, waiting=self._patience.begin())
+            await ask(Hop(self._guard.url(url), authorization), send, guard=self._guard, budget=self._retries.begin())
             if (answer := responses.pop()).status >= 500:
                 raise UpstreamDown(f"{url.partition('?')[0]} answers {answer.status}")
             yield answer

@@ -27,7 +27,7 @@ AskFor = Callable[[Mapping[str, str]], Awaitable[Answer]]
 """Requests the file with these headers."""
 
 
-async def first_look(ask_for: AskFor, what: str) -> Stat:
+async def probe_file(ask_for: AskFor, what: str) -> Stat:
     """Find out size and version of a file; one request, or two if the response to the first cannot be used.
 
     Raises:

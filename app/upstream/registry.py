@@ -22,12 +22,12 @@ from app.content.manifest_document import (
 )
 from app.content.source import ManifestStat
 from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
-from app.upstream.api_root import ApiRoots, Sign, api_roots
-from app.upstream.auth import Asker, LogIns, Tokens
+from app.upstream.api_root import ApiRoots, Evidence, api_roots
+from app.upstream.auth import LogIns, LoginScope, Tokens
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
 from app.upstream.probe import RANGE_OF_ONE_BYTE
-from app.upstream.retry import Patience, RecentFailures, Waiting, needs_login
+from app.upstream.retry import RecentFailures, RetryBudget, RetryPolicy, needs_login
 from app.upstream.transport import (
     Answer,
     ControlClient,
@@ -68,15 +68,15 @@ class Registry:
     """All registries."""
 
     def __init__(
-        self, names: RegistryNames, guard: Guard, tokens: Tokens, client: ControlClient, patience: Patience
+        self, names: RegistryNames, guard: Guard, tokens: Tokens, client: ControlClient, retries: RetryPolicy
     ) -> None:
         self._names = names
         self._guard = guard
         self._tokens = tokens
         self._client = client
-        self._patience = patience
-        self._api_roots = ApiRoots(patience.clock)
-        self._login_failures = RecentFailures(patience.clock, needs_login)
+        self._retries = retries
+        self._api_roots = ApiRoots(retries.clock)
+        self._login_failures = RecentFailures(retries.clock, needs_login)
 
     def is_trusted(self, registry: str) -> bool:
         """Whether the operator has named a registry, or it is Docker Hub. Any client may have set up another one."""
@@ -86,7 +86,7 @@ class Registry:
     async def node_secret(self, location: _InRegistry) -> str | None:
         """Identifies this node's credentials for a location; None if it has none. Raises the errors of `url`."""
         repository = normal_repository(location.registry, location.repository)
-        return await self._tokens.node_secret(Asker(location.registry, self.url(location), repository))
+        return await self._tokens.node_secret(LoginScope(location.registry, self.url(location), repository))
 
     def url(self, location: _InRegistry) -> UpstreamUrl:
         """The URL of a blob or manifest. Never blocks; raises UpstreamForbidden or BadRequest."""
@@ -94,13 +94,13 @@ class Registry:
         return self._url(self._api_roots.known(roots) or roots[0], location)
 
     async def ask_for_blob(
-        self, location: BlobInRegistry, send: Send, waiting: Waiting, *, alone: bool = False
+        self, location: BlobInRegistry, send: Send, budget: RetryBudget, *, alone: bool = False
     ) -> tuple[Hop, Answer]:
         """Request a blob with `send`, and follow redirects; raises the same errors as `exchange.ask`.
 
         `alone`: use only the client's credential, see `_ask_alone`.
         """
-        return await self._ask(location, send, waiting, alone=alone)
+        return await self._ask(location, send, budget, alone=alone)
 
     async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
         """The current manifest of `location`, by HEAD, or by GET if the response to HEAD does not describe one.
@@ -149,7 +149,7 @@ class Registry:
         async def send(hop: Hop) -> Answer:
             return await self._client.send("GET", hop, headers=_ACCEPT_LISTS, body_bytes_max=DOCUMENT_SIZE_MAX)
 
-        _, answer = await self._ask(location, send, self._patience.begin(), alone=alone)
+        _, answer = await self._ask(location, send, self._retries.begin(), alone=alone)
         if answer.status != 200:
             raise failure(answer, str(location))
         refuse_encoded(answer.headers)
@@ -165,10 +165,10 @@ class Registry:
         async def send(hop: Hop) -> Answer:
             return await self._client.send(method, hop, headers=_ACCEPT_MANIFESTS, body_bytes_max=DOCUMENT_SIZE_MAX)
 
-        _, answer = await self._ask(location, send, self._patience.begin(), alone=alone)
+        _, answer = await self._ask(location, send, self._retries.begin(), alone=alone)
         return answer
 
-    async def _ask(self, location: _InRegistry, send: Send, waiting: Waiting, *, alone: bool) -> tuple[Hop, Answer]:
+    async def _ask(self, location: _InRegistry, send: Send, budget: RetryBudget, *, alone: bool) -> tuple[Hop, Answer]:
         """Send a request to the registry's API, after finding its URL if necessary."""
         roots = self._roots(location)
         ask_at = self._ask_alone if alone else self._ask_for_client
@@ -182,80 +182,80 @@ class Registry:
                     "GET", hop, headers=headers, body_bytes_max=_PROBE_BYTES_MAX, needs_body=False
                 )
 
-            async def probe(root: str) -> Sign:
+            async def probe(root: str) -> Evidence:
                 try:
-                    url, waiting = self._url(root, location), self._patience.begin(quick_retries=0)
-                    _, answer = await ask_at(location, url, send_probe, waiting)
+                    url, budget = self._url(root, location), self._retries.begin(quick_retries=0)
+                    _, answer = await ask_at(location, url, send_probe, budget)
                 except UpstreamRefused:
-                    return Sign.WANTS_LOGIN
+                    return Evidence.NEEDS_LOGIN
                 except UpstreamUnavailable:
-                    return Sign.BUSY
+                    return Evidence.BUSY
                 except UpstreamForbidden:
-                    return Sign.NONE
-                return Sign.of(answer)
+                    return Evidence.NONE
+                return Evidence.of(answer)
 
             root = await self._api_roots.find(roots, probe)
         try:
-            hop, answer = await ask_at(location, self._url(root, location), send, waiting)
+            hop, answer = await ask_at(location, self._url(root, location), send, budget)
         except UpstreamRefused:
             self._api_roots.recheck(roots)
             raise
-        if Sign.of(answer) is not Sign.FOUND:
+        if Evidence.of(answer) is not Evidence.FOUND:
             self._api_roots.recheck(roots)
         return hop, answer
 
     async def _ask_for_client(
-        self, location: _InRegistry, url: UpstreamUrl, send: Send, waiting: Waiting
+        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget
     ) -> tuple[Hop, Answer]:
         """Use the client's credential first, if it sent one, and this node's if that is refused."""
         repository = normal_repository(location.registry, location.repository)
-        node = Asker(location.registry, url, repository)
+        node = LoginScope(location.registry, url, repository)
         if location.authorization is None:
-            return await self._ask_without_client(location, node, send, waiting)
+            return await self._ask_without_client(location, node, send, budget)
         try:
-            return await self._ask_as(replace(node, own=location.authorization), send, waiting)
+            return await self._ask_as(replace(node, client_credential=location.authorization), send, budget)
         except UpstreamRefused as error:
             refusal = error
         with contextlib.suppress(UpstreamRefused):
-            return await self._ask_as(node, send, waiting)
+            return await self._ask_as(node, send, budget)
         raise refusal
 
     async def _ask_alone(
-        self, location: _InRegistry, url: UpstreamUrl, send: Send, waiting: Waiting
+        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget
     ) -> tuple[Hop, Answer]:
         """Use only the client's credential, or none if it sent none, to find out what upstream would give to this client.
 
         Tokens from earlier requests with this credential are not used, because they may remain valid for longer than the credential.
         """
         repository = normal_repository(location.registry, location.repository)
-        asker = Asker(location.registry, url, repository, location.authorization, alone=True)
-        if asker.own is None:
-            return await self._ask_without_client(location, asker, send, waiting)
-        return await self._ask_as(asker, send, waiting)
+        scope = LoginScope(location.registry, url, repository, location.authorization, alone=True)
+        if scope.client_credential is None:
+            return await self._ask_without_client(location, scope, send, budget)
+        return await self._ask_as(scope, send, budget)
 
     async def _ask_without_client(
-        self, location: _InRegistry, asker: Asker, send: Send, waiting: Waiting
+        self, location: _InRegistry, scope: LoginScope, send: Send, budget: RetryBudget
     ) -> tuple[Hop, Answer]:
         """Remember a 401 for the whole repository: containerd's first request for each layer has no credential."""
         if isinstance(location, ListInRegistry):  # A registry may refuse its lists to clients that may pull.
-            return await self._ask_as(asker, send, waiting)
-        key = asker.url.origin, asker.url.target.rsplit("/", 2)[0], asker.alone
-        return await self._login_failures.ask(key, lambda: self._ask_as(asker, send, waiting))
+            return await self._ask_as(scope, send, budget)
+        key = scope.url.origin, scope.url.target.rsplit("/", 2)[0], scope.alone
+        return await self._login_failures.ask(key, lambda: self._ask_as(scope, send, budget))
 
-    async def _ask_as(self, asker: Asker, send: Send, waiting: Waiting) -> tuple[Hop, Answer]:
-        """Send a request with the credentials of `asker`.
+    async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, Answer]:
+        """Send a request with the credentials of `scope`.
 
         Raises UpstreamRefused with the registry's own challenge, even if another host refused: the client can only answer that one.
         """
-        hop = Hop(asker.url, await self._tokens.remembered(asker) or asker.own)
-        log_in = LogIns(self._tokens, self._guard, waiting, first=asker.url.origin, asker=asker)
+        hop = Hop(scope.url, await self._tokens.remembered(scope) or scope.client_credential)
+        log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
         try:
-            hop, answer = await ask(hop, send, guard=self._guard, waiting=waiting, log_in=log_in, by_registry=True)
+            hop, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in, by_registry=True)
         except UpstreamRefused as error:
             # By a token server, and so for the whole repository. ghcr.io answers 403 for private ones.
-            raise _refusal(str(error), 401, asker, log_in) from error
+            raise _refusal(str(error), 401, scope, log_in) from error
         if answer.status in (401, 403):
-            raise _refusal(refusal_text(answer, str(asker.url)), answer.status, asker, log_in)
+            raise _refusal(refusal_text(answer, str(scope.url)), answer.status, scope, log_in)
         return hop, answer
 
     def _roots(self, location: _InRegistry) -> tuple[str, ...]:
@@ -275,9 +275,9 @@ class Registry:
         return replace(url, registry=RegistryAt(location.registry, url.origin))
 
 
-def _refusal(text: str, status: int, asker: Asker, log_in: LogIns) -> UpstreamRefused:
+def _refusal(text: str, status: int, scope: LoginScope, log_in: LogIns) -> UpstreamRefused:
     """The error for a refused request. It has no challenge if `--registry` replaces the registry: clients would answer with a credential for the original."""
-    is_own = asker.registry is not None and is_host_of(asker.registry, asker.url.origin.host)
+    is_own = scope.registry is not None and is_host_of(scope.registry, scope.url.origin.host)
     return UpstreamRefused(text, status=status, challenge=log_in.challenge if is_own else None)
 
 

@@ -29,11 +29,11 @@ from app.upstream.blob_store import BlobStore
 from app.upstream.config import RegistryNames, UpstreamConfig, policy
 from app.upstream.hub_api import HubApi
 from app.upstream.policy import Guard, Resolve, resolve
-from app.upstream.probe import first_look
+from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations
 from app.upstream.registry import Registry
 from app.upstream.replicas import Replicas
-from app.upstream.retry import Patience, RecentFailures, Waiting, attempts, is_unknown
+from app.upstream.retry import RecentFailures, RetryBudget, RetryPolicy, attempts, is_unknown
 from app.upstream.transport import (
     REFUSES_RANGES,
     Accepts,
@@ -51,7 +51,7 @@ from app.upstream.transport import (
 from app.upstream.ttl_cache import Remembered
 
 # A server without ranges answers the first request with the whole file. Up to this size it is read, to keep the connection.
-_FIRST_LOOK_BYTES_MAX = 64 * 1024
+_PROBE_BYTES_MAX = 64 * 1024
 _IDENTITY = {"Accept-Encoding": "identity", "User-Agent": "peerd"}
 
 
@@ -67,7 +67,7 @@ class UpstreamSource:
         locations: Locations,
         client: ControlClient,
         connections: ByteConnections,
-        patience: Patience,
+        retries: RetryPolicy,
     ) -> None:
         self._registry = registry
         self.is_trusted = registry.is_trusted
@@ -78,9 +78,9 @@ class UpstreamSource:
         self._locations = locations
         self._client = client
         self._connections = connections
-        self._patience = patience
+        self._retries = retries
         self._replicas = Replicas(time.monotonic)
-        self._missing = RecentFailures(patience.clock, is_unknown)
+        self._missing = RecentFailures(retries.clock, is_unknown)
         self._seal = Seal()
 
     @classmethod
@@ -91,7 +91,7 @@ class UpstreamSource:
         executor: Executor,
         *,
         on_refused: Callable[[str], None] = lambda _reason: None,
-        patience: Patience | None = None,
+        retries: RetryPolicy | None = None,
         resolve: Resolve = resolve,
         connect_timeout_seconds: float = 3.0,
         read_timeout_seconds: float = 5.0,
@@ -103,14 +103,14 @@ class UpstreamSource:
             config: the options; raises ValueError for invalid ones.
             executor: runs the transfers, one per thread.
             on_refused: called with the reason when the guard refuses a request.
-            patience: how long to wait for a busy upstream; includes clock, sleep and randomness.
+            retries: how long to wait for a busy upstream; includes clock, sleep and randomness.
             resolve: DNS.
             connect_timeout_seconds: for TCP and TLS each.
             read_timeout_seconds: for a transfer without progress, which may continue from another source, and for unacknowledged data.
             answer_timeout_seconds: for a complete response to a short request. overlaybd waits as long for a registry, and 4 MiB at 140 KiB/s
                 take as long.
         """
-        patience = patience or Patience()
+        retries = retries or RetryPolicy()
         names = RegistryNames(config)
         guard = Guard(
             policy(config, names),
@@ -131,13 +131,13 @@ class UpstreamSource:
         ) as (client, connections):
             tokens = Tokens(client, guard, credentials, logins)
             yield cls(
-                registry=Registry(names, guard, tokens, client, patience),
+                registry=Registry(names, guard, tokens, client, retries),
                 blob_store=BlobStore(guard, tokens),
-                hub_api=HubApi(guard, client, patience),
-                locations=Locations(patience.clock),
+                hub_api=HubApi(guard, client, retries),
+                locations=Locations(retries.clock),
                 client=client,
                 connections=connections,
-                patience=patience,
+                retries=retries,
             )
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
@@ -159,13 +159,13 @@ class UpstreamSource:
         async def ask_for(headers: Mapping[str, str]) -> Answer:
             async def send(hop: Hop) -> Answer:
                 return await self._client.send(
-                    "GET", hop, headers=headers, body_bytes_max=_FIRST_LOOK_BYTES_MAX, needs_body=False
+                    "GET", hop, headers=headers, body_bytes_max=_PROBE_BYTES_MAX, needs_body=False
                 )
 
-            return await self._ask(location, send, self._patience.begin(), alone=alone)
+            return await self._ask(location, send, self._retries.begin(), alone=alone)
 
         asked_at = self._replicas.clock()
-        stat = await first_look(ask_for, str(location))
+        stat = await probe_file(ask_for, str(location))
         if isinstance(location, FileAtUrl) and stat.validator is not None:
             return replace(stat, validator=self._replicas.canonical_validator(location.canonical_url, stat, asked_at))
         return stat
@@ -285,11 +285,11 @@ class UpstreamSource:
 
         try:
             # Most chunks are at the same location as the previous one. Follow the redirects again only if this one is not.
-            if remembered is not None and self._patience.refusals.get(remembered.quota) is None:
+            if remembered is not None and self._retries.refusals.get(remembered.quota) is None:
                 first_answer = await self._connections.exchange(remembered, headers, receive, only_source=only_source)
                 if first_answer.status in (200, 206):  # `check` has accepted it already.
                     return
-            answer = await self._ask(location, send, self._patience.begin(quick_retries=0))
+            answer = await self._ask(location, send, self._retries.begin(quick_retries=0))
             if answer.status in REFUSES_RANGES and sent_range:
                 # Upstream can handle ranges, so this is a temporary failure. If the next attempt gets the same response, `check` decides.
                 raise failure(answer, "the content")
@@ -303,18 +303,18 @@ class UpstreamSource:
                 raise
             raise SourceUnavailable(str(error)) from error
 
-    async def _ask(self, location: Location, send: Send, waiting: Waiting, *, alone: bool = False) -> Answer:
+    async def _ask(self, location: Location, send: Send, budget: RetryBudget, *, alone: bool = False) -> Answer:
         """Request a blob or file, and remember its location. `alone` as in `stat`."""
         match location:
             case BlobInRegistry():
                 origin = self._registry.url(location)
                 return await self._locations.ask(
-                    location, origin, lambda: self._registry.ask_for_blob(location, send, waiting, alone=alone)
+                    location, origin, lambda: self._registry.ask_for_blob(location, send, budget, alone=alone)
                 )
             case FileAtUrl():
                 origin = self._blob_store.url(location)
                 return await self._locations.ask(
-                    location, origin, lambda: self._blob_store.ask_for_file(location, send, waiting)
+                    location, origin, lambda: self._blob_store.ask_for_file(location, send, budget)
                 )
             case _:
                 assert_never(location)
@@ -322,4 +322,4 @@ class UpstreamSource:
     async def back_off(self, attempt: int) -> None:
         """Pause for a random time before attempt number `attempt`, counted from 0."""
         if attempt:
-            await self._patience.sleep(self._patience.pause_seconds(attempt))
+            await self._retries.sleep(self._retries.pause_seconds(attempt))

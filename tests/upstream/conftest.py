@@ -75,7 +75,7 @@ async def open_source(executor: ThreadPoolExecutor, time: VirtualTime) -> AsyncI
     async with AsyncExitStack() as stack:
 
         async def open_source(config: UpstreamConfig = LOOPBACK, **arguments) -> UpstreamSource:
-            arguments.setdefault("patience", time.patience())
+            arguments.setdefault("retries", time.retries())
             return await stack.enter_async_context(UpstreamSource.open(config, executor, **arguments))
 
         yield open_source

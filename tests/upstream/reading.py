@@ -9,7 +9,7 @@ from app.content.location import FileAtUrl, Location
 from app.content.source import Abandoned, Content, Stat
 from app.content.validator import Validator
 from app.upstream.config import UpstreamConfig
-from app.upstream.retry.backoff import Patience
+from app.upstream.retry.backoff import RetryPolicy
 from app.upstream.source import UpstreamSource
 
 LOOPBACK = UpstreamConfig(allow=("127.0.0.1:*",))
@@ -47,8 +47,8 @@ class VirtualTime:
         self.pauses.append(seconds)
         self.now += seconds
 
-    def patience(self, deadline_seconds: float = 10.0) -> Patience:
-        return Patience(deadline_seconds, rng=random.Random(0), sleep=self.sleep, clock=self.clock)
+    def retries(self, deadline_seconds: float = 10.0) -> RetryPolicy:
+        return RetryPolicy(deadline_seconds, rng=random.Random(0), sleep=self.sleep, clock=self.clock)
 
 
 def file(url: str, **rest) -> FileAtUrl:

@@ -21,7 +21,7 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.upstream.config import UpstreamConfig
-from app.upstream.retry.backoff import Patience
+from app.upstream.retry.backoff import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import LOOPBACK, BytesSink, content, etag, fetch, file
@@ -341,7 +341,7 @@ async def test_silent_upstream_times_out(open_source) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.gone()
 
-    source = await open_source(read_timeout_seconds=0.2, answer_timeout_seconds=1.1, patience=Patience())
+    source = await open_source(read_timeout_seconds=0.2, answer_timeout_seconds=1.1, retries=RetryPolicy())
     async with upstream(script) as store:
         with pytest.raises(SourceUnavailable, match="timed out"):
             await fetch(source, content(file(f"{store.url}/x"), SIZE), 5, 9)

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from app.upstream.auth.challenge import Challenge, challenges
-from app.upstream.auth.token import Asker, Tokens
+from app.upstream.auth.token import LoginScope, Tokens
 from app.upstream.policy import Guard, Origin, UpstreamUrl
-from app.upstream.retry import Waiting
+from app.upstream.retry import RetryBudget
 from app.upstream.transport import Answer, Hop
 
 # distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.
@@ -32,18 +32,20 @@ class LogIns:
     """Handles 401 and 403 for one request and its redirects; a `LogIn` for `exchange.ask`.
 
     Args:
-        asker: the scope of logins at the first host; None if the client must answer its challenge itself.
+        scope: the scope of logins at the first host; None if the client must answer its challenge itself.
         first: the first host.
 
     Attributes:
         challenge: the first `WWW-Authenticate` of the first host; None if there was none.
     """
 
-    def __init__(self, tokens: Tokens, guard: Guard, waiting: Waiting, *, first: Origin, asker: Asker | None) -> None:
+    def __init__(
+        self, tokens: Tokens, guard: Guard, budget: RetryBudget, *, first: Origin, scope: LoginScope | None
+    ) -> None:
         self._tokens = tokens
         self._guard = guard
-        self._waiting = waiting
-        self._asker = asker
+        self._budget = budget
+        self._scope = scope
         self._first = first
         self._hosts: dict[Origin, _Host] = {}
         self.challenge: str | None = None
@@ -53,23 +55,23 @@ class LogIns:
         origin = hop.url.origin
         if origin == self._first:
             self.challenge = self.challenge or refusal.headers.get("WWW-Authenticate")
-        asker = self._asker if origin == self._first else self._redirected(hop.url)
+        scope = self._scope if origin == self._first else self._redirected(hop.url)
         host = self._hosts.setdefault(origin, _Host())
         # A 403 after a login has no challenge, but another credential may have the missing permission. If a remembered password is refused, look for
         # another one: ECR answers 403 to an expired password. A remembered token is kept, because a 403 may apply to a single image.
         challenge = refusal.headers.get("WWW-Authenticate")
         remembered = [one for one in challenges(hop.authorization) if one.scheme == "basic"]
         host.offered = challenges(challenge) or host.offered or remembered
-        if asker is None or not host.offered:
+        if scope is None or not host.offered:
             return None
-        login = await self._tokens.login(asker, host.offered, hop.authorization, host.attempts, self._waiting)
+        login = await self._tokens.login(scope, host.offered, hop.authorization, host.attempts, self._budget)
         if login is None:
             return None
         host.attempts = login.next_attempt
         return login.authorization
 
-    def _redirected(self, url: UpstreamUrl) -> Asker:
+    def _redirected(self, url: UpstreamUrl) -> LoginScope:
         # Without TLS, send credentials only to hosts that options name, because any server can redirect to any host.
         is_unencrypted = url.origin.scheme != "https" and not self._guard.is_listed(url)
-        is_pull = self._asker is not None and not self._asker.alone and _PULL.fullmatch(url.target) is not None
-        return Asker(None, url, url.repository, alone=is_unencrypted or not is_pull)
+        is_pull = self._scope is not None and not self._scope.alone and _PULL.fullmatch(url.target) is not None
+        return LoginScope(None, url, url.repository, alone=is_unencrypted or not is_pull)

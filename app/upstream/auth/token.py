@@ -21,7 +21,7 @@ from app.upstream.auth.challenge import Challenge
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.auth.request_hash import Seal
 from app.upstream.policy import Guard, UpstreamUrl
-from app.upstream.retry import Waiting
+from app.upstream.retry import RetryBudget
 from app.upstream.transport import Answer, ControlClient, Hop, ask, failure
 from app.upstream.ttl_cache import Remembered
 
@@ -43,27 +43,27 @@ _URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
-class Asker:
+class LoginScope:
     """The scope of a login: the host, the content and the credential.
 
     Attributes:
         registry: the name that clients use; None for the target of a redirect.
         url: the requested URL.
         repository: the name that clients use.
-        own: the client's own `Authorization`, if it is to be used instead of the node's credentials.
-        alone: whether to find out what the client itself would get: without the node's credentials and without remembered tokens for `own`.
+        client_credential: the client's own `Authorization`, if it is to be used instead of the node's credentials.
+        alone: whether to find out what the client itself would get: without the node's credentials and without remembered tokens for `client_credential`.
     """
 
     registry: str | None
     url: UpstreamUrl
     repository: str
-    own: str | None = None
+    client_credential: str | None = None
     alone: bool = False
 
     @property
     def is_remembered(self) -> bool:
-        """Whether tokens may be reused. A token for `own` may remain valid for longer than `own`."""
-        return self.own is None or not self.alone
+        """Whether tokens may be reused. A token for `client_credential` may remain valid for longer than `client_credential`."""
+        return self.client_credential is None or not self.alone
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,19 +91,19 @@ class Tokens:
         self._seal = Seal()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
 
-    def _key(self, asker: Asker) -> str:
+    def _key(self, scope: LoginScope) -> str:
         """The key for remembered logins. Contains only a hash of the credential."""
-        default = "nobody" if asker.alone else "node"
-        own = self._seal.of_text(asker.own).hex() if asker.own else default
-        return f"{asker.url.origin} {asker.registry} {asker.repository} {own}"
+        default = "anonymous" if scope.alone else "node"
+        own = self._seal.of_text(scope.client_credential).hex() if scope.client_credential else default
+        return f"{scope.url.origin} {scope.registry} {scope.repository} {own}"
 
-    async def remembered(self, asker: Asker) -> str | None:
+    async def remembered(self, scope: LoginScope) -> str | None:
         """The remembered `Authorization`, if it has not expired."""
-        login = await self._remembered.get(self._key(asker)) if asker.is_remembered else None
+        login = await self._remembered.get(self._key(scope)) if scope.is_remembered else None
         return login.authorization if login else None
 
     async def login(
-        self, asker: Asker, offered: Sequence[Challenge], refused: str | None, attempt: int, waiting: Waiting
+        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
     ) -> Login | None:
         """Log in after `refused` was rejected with the challenges `offered`; None if there is nothing more to try.
 
@@ -114,40 +114,40 @@ class Tokens:
             UpstreamUnavailable: the token server cannot be reached, or its response is invalid.
             UpstreamRefused: the token server rejects all credentials.
         """
-        if not asker.is_remembered:
-            found = await self._log_in(asker, offered, refused, attempt, waiting)
+        if not scope.is_remembered:
+            found = await self._log_in(scope, offered, refused, attempt, budget)
             return found[0] if found else None
         return await self._remembered.once(
-            f"{self._key(asker)} {attempt}", lambda: self._log_in_again(asker, offered, refused, attempt, waiting)
+            f"{self._key(scope)} {attempt}", lambda: self._log_in_again(scope, offered, refused, attempt, budget)
         )
 
     async def _log_in_again(
-        self, asker: Asker, offered: Sequence[Challenge], refused: str | None, attempt: int, waiting: Waiting
+        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
     ) -> Login | None:
         # Concurrent logins share one call of this method, so none deletes a new login of another.
-        known = await self._remembered.get(self._key(asker))
+        known = await self._remembered.get(self._key(scope))
         if known is not None and known.authorization != refused and known.next_attempt > attempt:
             return known
-        await self._remembered.forget(self._key(asker))
-        found = await self._log_in(asker, offered, refused, attempt, waiting)
+        await self._remembered.forget(self._key(scope))
+        found = await self._log_in(scope, offered, refused, attempt, budget)
         if found is None:
             return None
         login, seconds = found
         await self._remembered.put(
-            self._key(asker), login, min(seconds, _CLIENT_TOKEN_SECONDS_MAX) if asker.own else seconds
+            self._key(scope), login, min(seconds, _CLIENT_TOKEN_SECONDS_MAX) if scope.client_credential else seconds
         )
         return login
 
     async def _log_in(
-        self, asker: Asker, offered: Sequence[Challenge], refused: str | None, attempt: int, waiting: Waiting
+        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
     ) -> tuple[Login, float] | None:
         """Log in; returns the login and how many seconds to remember it."""
         refusal: UpstreamRefused | None = None
-        attempts = [(credential, one) for credential in await self._credentials_for(asker) for one in _usable(offered)]
+        attempts = [(credential, one) for credential in await self._credentials_for(scope) for one in _usable(offered)]
         for number, (credential, challenge) in enumerate(attempts[attempt:], attempt + 1):
             if challenge.scheme == "bearer":
                 try:
-                    authorization, seconds = await self._token(asker, challenge, credential, waiting)
+                    authorization, seconds = await self._token(scope, challenge, credential, budget)
                 except UpstreamRefused as error:
                     refusal = error
                 else:
@@ -158,33 +158,33 @@ class Tokens:
             raise refusal
         return None
 
-    async def _credentials_for(self, asker: Asker) -> Sequence[Credential | None]:
-        """The credentials to try for `asker`, in order. None stands for an anonymous token."""
-        if asker.own is not None:
-            own = Credential.from_basic(asker.own)
+    async def _credentials_for(self, scope: LoginScope) -> Sequence[Credential | None]:
+        """The credentials to try for `scope`, in order. None stands for an anonymous token."""
+        if scope.client_credential is not None:
+            own = Credential.from_basic(scope.client_credential)
             # A rejected bearer token of the client must not be replaced by an anonymous one.
-            return [own] if own is not None or not asker.alone else []
-        if asker.alone:
+            return [own] if own is not None or not scope.alone else []
+        if scope.alone:
             return [None]
         # Anonymous last, so that public images work even if the node's credential has expired.
-        return [*await self._of_node(asker), None]
+        return [*await self._of_node(scope), None]
 
-    async def node_secret(self, asker: Asker) -> str | None:
-        """A text that identifies the node's credentials for `asker`; None without `--registry-auth`.
+    async def node_secret(self, scope: LoginScope) -> str | None:
+        """A text that identifies the node's credentials for `scope`; None without `--registry-auth`.
 
         A registry without an entry may redirect to one that has an entry. The text then holds for this process only.
         """
         if self._credentials.is_absent:
             return None
-        return " ".join(one.identity_token or one.basic for one in await self._of_node(asker)) or _THIS_PROCESS
+        return " ".join(one.identity_token or one.basic for one in await self._of_node(scope)) or _THIS_PROCESS
 
-    async def _of_node(self, asker: Asker) -> Sequence[Credential]:
+    async def _of_node(self, scope: LoginScope) -> Sequence[Credential]:
         if self._credentials.is_absent:
             return []
-        found = await self._find(asker.url.netloc, asker.url.repository)
+        found = await self._find(scope.url.netloc, scope.url.repository)
         # Only if the host has no entry, so that a mirror that refuses its own password does not get the one for Docker Hub.
-        if not found and asker.registry is not None:
-            found = await self._find(asker.registry, asker.repository)
+        if not found and scope.registry is not None:
+            found = await self._find(scope.registry, scope.repository)
         return found
 
     async def _find(self, registry: str, repository: str) -> Sequence[Credential]:
@@ -192,21 +192,21 @@ class Tokens:
             return await asyncio.to_thread(self._credentials.find, registry, repository)
 
     async def _token(
-        self, asker: Asker, challenge: Challenge, credential: Credential | None, waiting: Waiting
+        self, scope: LoginScope, challenge: Challenge, credential: Credential | None, budget: RetryBudget
     ) -> tuple[str, float]:
         """Request a token; returns the value of `Authorization` and how many seconds to remember it."""
-        realm = self._realm(asker, challenge, credential)
+        realm = self._realm(scope, challenge, credential)
         wanted = {
             "service": challenge.parameters.get("service", ""),
-            "scope": challenge.parameters.get("scope") or f"repository:{asker.url.repository}:pull",
+            "scope": challenge.parameters.get("scope") or f"repository:{scope.url.repository}:pull",
         }
         if credential is not None and credential.identity_token is not None:
-            answer = await self._exchange_identity_token(realm, wanted, credential.identity_token, waiting)
+            answer = await self._exchange_identity_token(realm, wanted, credential.identity_token, budget)
         else:
             query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
             url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
             hop = Hop(url, credential.basic if credential else None)
-            _, answer = await ask(hop, self._get, guard=self._guard, waiting=waiting)
+            _, answer = await ask(hop, self._get, guard=self._guard, budget=budget)
         if answer.status in (400, 404):
             # An expired identity token is a 400 (RFC 6749, section 5.2). Neither status is about the image.
             raise UpstreamRefused(f"{realm.origin} answers {answer.status} to a request for a token", status=401)
@@ -214,12 +214,12 @@ class Tokens:
             raise failure(answer, f"a token from {realm.origin}")
         return _token_of(answer, realm)
 
-    def _realm(self, asker: Asker, challenge: Challenge, credential: Credential | None) -> UpstreamUrl:
-        realm = self._guard.redirected(asker.url, challenge.parameters["realm"], by_registry=asker.registry is not None)
-        if asker.url.origin.scheme == "https" and realm.origin.scheme != "https" and credential is not None:
+    def _realm(self, scope: LoginScope, challenge: Challenge, credential: Credential | None) -> UpstreamUrl:
+        realm = self._guard.redirected(scope.url, challenge.parameters["realm"], by_registry=scope.registry is not None)
+        if scope.url.origin.scheme == "https" and realm.origin.scheme != "https" and credential is not None:
             with self._guard.counting_refusals():
                 raise UpstreamForbidden(
-                    f"{asker.url.origin} requests a login at {realm.origin}, but peerd does not send credentials without TLS",
+                    f"{scope.url.origin} requests a login at {realm.origin}, but peerd does not send credentials without TLS",
                     reason="redirect",
                 )
         return realm
@@ -228,12 +228,12 @@ class Tokens:
         return await self._client.send("GET", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX)
 
     async def _exchange_identity_token(
-        self, realm: UpstreamUrl, wanted: dict[str, str], identity_token: str, waiting: Waiting
+        self, realm: UpstreamUrl, wanted: dict[str, str], identity_token: str, budget: RetryBudget
     ) -> Answer:
         form = {"grant_type": "refresh_token", "client_id": "peerd", "refresh_token": identity_token, **wanted}
         # Not through `ask`, because a form with a credential must not follow redirects.
         hop = Hop(realm)
-        return await waiting.retry(
+        return await budget.retry(
             lambda: self._client.send("POST", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX, form=form),
             str(realm.origin),
             hop.quota,

@@ -47,7 +47,7 @@ Reply = TypeVar("Reply", bound=_Response)
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class RetryPolicy:
     """Limits for waiting, with the clock.
 
     Attributes:
@@ -66,22 +66,22 @@ class Patience:
     def __post_init__(self) -> None:
         object.__setattr__(self, "refusals", Refusals(self.clock, self.rng))
 
-    def begin(self, *, quick_retries: int | None = None) -> "Waiting":
+    def begin(self, *, quick_retries: int | None = None) -> "RetryBudget":
         """Start the deadline of an operation."""
-        return Waiting(self, self.quick_retries if quick_retries is None else quick_retries)
+        return RetryBudget(self, self.quick_retries if quick_retries is None else quick_retries)
 
     def pause_seconds(self, attempt: int) -> float:
         """A random pause before attempt number `attempt`, counted from 0; none before the first."""
         return self.rng.uniform(0, _PAUSE_SECONDS * 2**attempt) if attempt else 0.0
 
 
-class Waiting:
+class RetryBudget:
     """The deadline and the remaining retries of one operation, which sends its requests one after the other."""
 
-    def __init__(self, patience: Patience, quick_retries: int) -> None:
-        self._patience = patience
+    def __init__(self, retries: RetryPolicy, quick_retries: int) -> None:
+        self._retries = retries
         self._quick_retries_left = quick_retries
-        self._deadline = patience.clock() + patience.deadline_seconds
+        self._deadline = retries.clock() + retries.deadline_seconds
         self._pauses = 0
 
     async def retry(self, ask: Callable[[], Awaitable[Reply]], host: str, quota: Hashable = None) -> Reply:
@@ -92,7 +92,7 @@ class Waiting:
         Raises:
             UpstreamUnavailable: `host` is busy until after the deadline, or `ask` still raises it after the retries.
         """
-        refusals, quota = self._patience.refusals, quota or host
+        refusals, quota = self._retries.refusals, quota or host
         while True:
             probe = None
             if (refusal := refusals.get(quota)) is not None:
@@ -111,7 +111,7 @@ class Waiting:
 
     async def _attempt(self, ask: Callable[[], Awaitable[Reply]], host: str, quota: Hashable) -> Reply | None:
         """Send one request; None if the caller should repeat it. The pause before that is already over."""
-        started, refusals = self._patience.clock(), self._patience.refusals
+        started, refusals = self._retries.clock(), self._retries.refusals
         try:
             answer = await ask()
         except UpstreamUntrusted as error:
@@ -140,13 +140,13 @@ class Waiting:
         if refusal.error is not None:
             raise anew(refusal.error)
         deadline = self._deadline if refusal.has_retry_after else min(self._deadline, refusal.since + WAIT_SECONDS_MAX)
-        seconds = refusal.until - self._patience.clock()
+        seconds = refusal.until - self._retries.clock()
         if refusal.until > deadline:
             raise UpstreamUnavailable(f"{host} keeps answering 429", retry_after_seconds=max(seconds, 1.0))
-        await self._patience.sleep(seconds)
+        await self._retries.sleep(seconds)
 
     def _may_retry(self, started: float) -> bool:
-        if self._quick_retries_left == 0 or self._patience.clock() - started > _QUICK_SECONDS:
+        if self._quick_retries_left == 0 or self._retries.clock() - started > _QUICK_SECONDS:
             return False
         self._quick_retries_left -= 1
         return True
@@ -155,13 +155,13 @@ class Waiting:
         """Sleep for `wanted_seconds`, or for a random time; raises UpstreamUnavailable if that would exceed the deadline."""
         self._pauses += 1
         if wanted_seconds is None:
-            seconds = self._patience.pause_seconds(self._pauses)
+            seconds = self._retries.pause_seconds(self._pauses)
         else:  # Some servers always send `Retry-After: 0`: retry at once only the first time.
-            seconds = wanted_seconds or self._patience.pause_seconds(self._pauses - 1)
-        if self._patience.clock() + seconds > self._deadline:
+            seconds = wanted_seconds or self._retries.pause_seconds(self._pauses - 1)
+        if self._retries.clock() + seconds > self._deadline:
             state = f"keeps answering {status}" if status else "cannot be reached"
             raise UpstreamDown(f"{host} {state}", retry_after_seconds=max(seconds, 1.0) if status else None)
-        await self._patience.sleep(seconds)
+        await self._retries.sleep(seconds)
 
 
 def _retry_after_seconds(headers: Mapping[str, str]) -> float | None:

@@ -77,7 +77,7 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
     Raises:
         ContentChanged: the response is for another version.
         RangesUnsupported: the response has the whole file, in the right version; or the server cannot handle ranges. Only the first request for a
-            file without a digest finds that out, see `first_look`.
+            file without a digest finds that out, see `probe_file`.
         SourceLied: the response contradicts itself or `stat`.
         PeerdError: as `failure`, for other statuses.
     """

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamRejected, UpstreamUnavailable
 from app.upstream.policy import Guard, Origin, UpstreamUrl
-from app.upstream.retry import Waiting
+from app.upstream.retry import RetryBudget
 
 # Statuses that mean "send the same request there" (RFC 9110, section 15.4). 300 has no single target, and 304 and 305 are not redirects.
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -81,11 +81,11 @@ LogIn = Callable[[Hop, Answer], Awaitable[str | None]]
 
 
 async def ask(
-    hop: Hop, send: Send, *, guard: Guard, waiting: Waiting, log_in: LogIn | None = None, by_registry: bool = False
+    hop: Hop, send: Send, *, guard: Guard, budget: RetryBudget, log_in: LogIn | None = None, by_registry: bool = False
 ) -> tuple[Hop, Answer]:
     """Send a request to `hop` with `send`, and follow redirects. Returns the last hop and its response.
 
-    `send` makes one request and raises UpstreamUnavailable if the host cannot be reached. `waiting` decides how long to wait for a busy upstream.
+    `send` makes one request and raises UpstreamUnavailable if the host cannot be reached. `budget` decides how long to wait for a busy upstream.
     `by_registry` as in `Guard.redirected`.
 
     Raises:
@@ -94,7 +94,7 @@ async def ask(
     """
     first, redirects = hop.url, 0
     while redirects <= _REDIRECTS_MAX:
-        answer = await waiting.retry(_sender(send, hop), str(hop.url.origin), hop.quota)
+        answer = await budget.retry(_sender(send, hop), str(hop.url.origin), hop.quota)
         if log_in is not None and answer.status in (401, 403):
             authorization = await log_in(hop, answer)
             if authorization is None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from app.errors import ContentUnknown, UpstreamUnavailable, UpstreamUntrusted
-from app.upstream.retry.backoff import Patience
+from app.upstream.retry.backoff import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
@@ -30,7 +30,7 @@ async def test_single_request_tests_host_after_429(open_source, monkeypatch: pyt
         else:
             await wire.send(part(DATA, asked, ETag='"e"'))
 
-    source = await open_source(patience=Patience())
+    source = await open_source(retries=RetryPolicy())
     async with upstream(script) as store:
         stats = await asyncio.gather(*(source.stat(file(f"{store.url}/{number}")) for number in range(20)))
         assert {stat.size for stat in stats} == {256}

@@ -47,13 +47,13 @@ UNREACHABLE = UpstreamUnavailable("refused")
     ],
 )
 async def test_busy_upstream_is_retried(time: VirtualTime, replies: list[Answer], pauses: list[float]) -> None:
-    await time.patience().begin().retry(Replies(time, *replies), "a.example")
+    await time.retries().begin().retry(Replies(time, *replies), "a.example")
     assert time.pauses == pauses
 
 
 async def test_retry_after_with_date(time: VirtualTime) -> None:
     later = format_datetime(datetime.now(UTC) + timedelta(seconds=5), usegmt=True)
-    await time.patience().begin().retry(Replies(time, Answer(503, {"Retry-After": later}), OK), "a.example")
+    await time.retries().begin().retry(Replies(time, Answer(503, {"Retry-After": later}), OK), "a.example")
     assert 3 < time.pauses[0] <= 5
 
 
@@ -62,7 +62,7 @@ async def test_retry_after_with_date(time: VirtualTime) -> None:
 )
 async def test_random_pauses_without_valid_retry_after(time: VirtualTime, value: str) -> None:
     busy = Answer(503, {"Retry-After": value})
-    await time.patience().begin().retry(Replies(time, busy, busy, busy, OK), "a.example")
+    await time.retries().begin().retry(Replies(time, busy, busy, busy, OK), "a.example")
     assert len(time.pauses) == 3
     assert all(0 < seconds <= 0.25 * 2**attempt for attempt, seconds in enumerate(time.pauses, start=1))
 
@@ -70,28 +70,28 @@ async def test_random_pauses_without_valid_retry_after(time: VirtualTime, value:
 async def test_retry_after_of_zero_causes_no_storm_of_requests(time: VirtualTime) -> None:
     replies = Replies(time, *[Answer(503, {"Retry-After": "0"})] * 100)
     with pytest.raises(UpstreamUnavailable):
-        await time.patience(10).begin().retry(replies, "a.example")
+        await time.retries(10).begin().retry(replies, "a.example")
     assert time.pauses[0] == 0
     assert len(time.pauses) < 20
 
 
 async def test_error_at_deadline_has_retry_after(time: VirtualTime) -> None:
     with pytest.raises(UpstreamUnavailable, match=r"a\.example keeps answering 503") as error:
-        await time.patience(10).begin().retry(Replies(time, Answer(503, {"Retry-After": "120"})), "a.example")
+        await time.retries(10).begin().retry(Replies(time, Answer(503, {"Retry-After": "120"})), "a.example")
     assert error.value.retry_after_seconds == 120
     assert time.pauses == []
 
 
 async def test_requests_of_one_operation_share_deadline(time: VirtualTime) -> None:
-    waiting = time.patience(10).begin()
-    await waiting.retry(Replies(time, Answer(503, {"Retry-After": "6"}), OK), "a.example")
+    budget = time.retries(10).begin()
+    await budget.retry(Replies(time, Answer(503, {"Retry-After": "6"}), OK), "a.example")
     with pytest.raises(UpstreamUnavailable):
-        await waiting.retry(Replies(time, Answer(503, {"Retry-After": "6"}), OK), "b.example")
+        await budget.retry(Replies(time, Answer(503, {"Retry-After": "6"}), OK), "b.example")
 
 
 async def test_endless_429_without_retry_after(time: VirtualTime) -> None:
     with pytest.raises(UpstreamUnavailable) as error:
-        await time.patience(10).begin().retry(Replies(time, *[Answer(429, {})] * 1000), "a.example")
+        await time.retries(10).begin().retry(Replies(time, *[Answer(429, {})] * 1000), "a.example")
     assert error.value.retry_after_seconds >= 1
     assert 0 < time.now <= 10
 
@@ -100,18 +100,18 @@ async def test_endless_429_without_retry_after(time: VirtualTime) -> None:
     "failed", [UNREACHABLE, *(Answer(status, {}) for status in (408, 500, 502, 504, 520, 522))], ids=repr
 )
 async def test_quick_failure_is_retried_twice(time: VirtualTime, failed: Answer | Exception) -> None:
-    assert await time.patience().begin().retry(Replies(time, failed, failed, OK), "a.example") == OK
+    assert await time.retries().begin().retry(Replies(time, failed, failed, OK), "a.example") == OK
     replies = Replies(time, failed, failed, failed, OK)
     if isinstance(failed, Exception):
         with pytest.raises(UpstreamUnavailable):
-            await time.patience().begin().retry(replies, "a.example")
+            await time.retries().begin().retry(replies, "a.example")
     else:
-        assert await time.patience().begin().retry(replies, "a.example") == failed
+        assert await time.retries().begin().retry(replies, "a.example") == failed
 
 
 async def test_slow_failure_is_not_retried(time: VirtualTime) -> None:
     with pytest.raises(UpstreamUnavailable, match="refused"):
-        await time.patience().begin().retry(Replies(time, UNREACHABLE, OK, seconds=3.0), "a.example")
+        await time.retries().begin().retry(Replies(time, UNREACHABLE, OK, seconds=3.0), "a.example")
 
 
 async def test_stat_and_fetch_after_503(source: UpstreamSource, time: VirtualTime) -> None:
@@ -139,14 +139,14 @@ async def test_endless_503_is_reported_with_retry_after(source: UpstreamSource) 
 
 
 async def test_unreachable_host_is_requested_again_after_429(time: VirtualTime) -> None:
-    patience = time.patience()
+    retries = time.retries()
     with pytest.raises(UpstreamUnavailable):
-        await patience.begin(quick_retries=0).retry(Replies(time, Answer(429, {}), UNREACHABLE), "a.example")
-    assert await patience.begin().retry(Replies(time, OK), "a.example") == OK
+        await retries.begin(quick_retries=0).retry(Replies(time, Answer(429, {}), UNREACHABLE), "a.example")
+    assert await retries.begin().retry(Replies(time, OK), "a.example") == OK
 
 
 async def test_cancelled_request_after_429_does_not_block_others(time: VirtualTime) -> None:
-    patience, asked = time.patience(), asyncio.Event()
+    retries, asked = time.retries(), asyncio.Event()
     replies = [Answer(429, {})]
 
     async def ask() -> Answer:
@@ -155,16 +155,16 @@ async def test_cancelled_request_after_429_does_not_block_others(time: VirtualTi
         asked.set()
         return await asyncio.Future()
 
-    request = asyncio.create_task(patience.begin().retry(ask, "a.example"))
+    request = asyncio.create_task(retries.begin().retry(ask, "a.example"))
     await asked.wait()
     request.cancel()
     await asyncio.wait({request})
-    assert await patience.begin().retry(Replies(time, OK), "a.example") == OK
+    assert await retries.begin().retry(Replies(time, OK), "a.example") == OK
 
 
 async def test_retry_after_in_unix_time(time: VirtualTime) -> None:
     moment = str(int(datetime.now(UTC).timestamp()) + 6)
-    await time.patience().begin().retry(Replies(time, Answer(429, {"Retry-After": moment}), OK), "a.example")
+    await time.retries().begin().retry(Replies(time, Answer(429, {"Retry-After": moment}), OK), "a.example")
     assert 3 < time.pauses[0] <= 6
 
 
