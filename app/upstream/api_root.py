@@ -8,8 +8,8 @@ containerd's `hosts.toml`.
 from collections.abc import Awaitable, Callable, Sequence
 from enum import IntEnum
 
+from app.upstream.messages import Answer
 from app.upstream.policy import UpstreamUrl
-from app.upstream.transport import Answer
 
 _FOUND_SECONDS = 600.0
 _NEEDS_LOGIN_SECONDS = 60.0

@@ -6,9 +6,10 @@ the client must answer the challenge itself. The node's credentials are never us
 
 from app.content.location import FileAtUrl
 from app.upstream.auth import LogIns, Tokens
+from app.upstream.messages import Answer, Hop, Send
 from app.upstream.policy import Guard, UpstreamUrl
 from app.upstream.retry import RetryBudget
-from app.upstream.transport import Answer, Hop, Send, ask
+from app.upstream.transport import ask
 
 
 class BlobStore:

@@ -11,9 +11,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from app.errors import UpstreamDown, UpstreamUnavailable
+from app.upstream.messages import Answer, Hop
 from app.upstream.policy import Guard
 from app.upstream.retry import RetryPolicy
-from app.upstream.transport import Answer, ControlClient, Hop, StreamedAnswer, ask, content_encoding
+from app.upstream.transport import ControlClient, StreamedAnswer, ask, content_encoding
 
 BODY_BYTES_MAX = 32 << 20
 """Of a response that is held in memory; the list of a repository with 100,000 files fits."""

@@ -11,8 +11,8 @@ from typing import Self
 
 from app.content.location import Location
 from app.upstream.auth import Seal
+from app.upstream.messages import Answer, Hop
 from app.upstream.policy import UpstreamUrl
-from app.upstream.transport import Answer, Hop
 
 _REMEMBERED_SECONDS = 240.0
 # Longer than signatures are valid (Docker Hub and Azure's registries: 20 minutes, ghcr.io: 5), because an expired URL costs one request. A client's

@@ -25,20 +25,11 @@ from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden
 from app.upstream.api_root import ApiRoots, Evidence, api_roots
 from app.upstream.auth import LogIns, LoginScope, Tokens
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
+from app.upstream.messages import Answer, Hop, Send, failure, refusal_text
 from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
 from app.upstream.probe import RANGE_OF_ONE_BYTE
-from app.upstream.retry import RecentFailures, RetryBudget, RetryPolicy, needs_login
-from app.upstream.transport import (
-    Answer,
-    ControlClient,
-    Hop,
-    Send,
-    ask,
-    content_length,
-    failure,
-    refusal_text,
-    refuse_encoded,
-)
+from app.upstream.retry import RetryBudget, RetryPolicy
+from app.upstream.transport import ControlClient, ask, content_length, refuse_encoded
 
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 # A server without ranges sends the whole file. Up to this size it is read, to keep the connection.
@@ -76,7 +67,6 @@ class Registry:
         self._client = client
         self._retries = retries
         self._api_roots = ApiRoots(retries.clock)
-        self._login_failures = RecentFailures(retries.clock, needs_login)
 
     def is_trusted(self, registry: str) -> bool:
         """Whether the operator has named a registry, or it is Docker Hub. Any client may have set up another one."""
@@ -240,7 +230,7 @@ class Registry:
         if isinstance(location, ListInRegistry):  # A registry may refuse its lists to clients that may pull.
             return await self._ask_as(scope, send, budget)
         key = scope.url.origin, scope.url.target.rsplit("/", 2)[0], scope.alone
-        return await self._login_failures.ask(key, lambda: self._ask_as(scope, send, budget))
+        return await self._retries.gates.unless_failed(key, UpstreamRefused, lambda: self._ask_as(scope, send, budget))
 
     async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, Answer]:
         """Send a request with the credentials of `scope`.

@@ -19,12 +19,6 @@ FILES_MAX = 1000
 RESPONSES_MAX = 32
 """Number of responses to remember for each file."""
 
-RETRIES = 3
-"""How often to repeat a request that returned another version, because another server may have the expected one."""
-
-RETRIES_ALTERNATING = 16
-"""The same if both versions are known to be served at the same time."""
-
 
 @dataclass(frozen=True, slots=True)
 class _Response:
@@ -88,12 +82,11 @@ class Replicas:
             known.add(received, asked_at, self.clock())
             return known.is_same(expected, received)
 
-    def retries(self, file: Hashable, expected: Stat) -> int:
-        """How often to repeat a request for the version `expected`."""
+    def alternate(self, file: Hashable, expected: Stat) -> bool:
+        """Whether the version `expected` and another one are known to be served at the same time."""
         with self._lock:
             known = self._files.get(file)
-            alternates = known is not None and any(expected.validator in pair for pair in known.alternating)
-        return RETRIES_ALTERNATING if alternates else RETRIES
+            return known is not None and any(expected.validator in pair for pair in known.alternating)
 
     def canonical_validator(self, file: Hashable, version: Stat, asked_at: float) -> Validator | None:
         """The first validator that was seen for the same bytes, so that they are cached only once."""

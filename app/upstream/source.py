@@ -17,6 +17,7 @@ from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestIn
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
 from app.errors import (
     ContentChanged,
+    ContentUnknown,
     PeerdError,
     RangesUnsupported,
     SourceUnavailable,
@@ -28,24 +29,21 @@ from app.upstream.auth import CredentialFile, Login, Seal, Tokens
 from app.upstream.blob_store import BlobStore
 from app.upstream.config import RegistryNames, UpstreamConfig, policy
 from app.upstream.hub_api import HubApi
+from app.upstream.messages import Answer, Hop, Send, failure
 from app.upstream.policy import Guard, Resolve, resolve
 from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations
 from app.upstream.registry import Registry
 from app.upstream.replicas import Replicas
-from app.upstream.retry import RecentFailures, RetryBudget, RetryPolicy, attempts, is_unknown
+from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport import (
     REFUSES_RANGES,
     Accepts,
-    Answer,
     ByteConnections,
     ControlClient,
-    Hop,
-    Send,
     check_part,
     check_whole,
     copy_body,
-    failure,
     open_clients,
 )
 from app.upstream.ttl_cache import Remembered
@@ -79,8 +77,8 @@ class UpstreamSource:
         self._client = client
         self._connections = connections
         self._retries = retries
+        self._gates = retries.gates
         self._replicas = Replicas(time.monotonic)
-        self._missing = RecentFailures(retries.clock, is_unknown)
         self._seal = Seal()
 
     @classmethod
@@ -144,7 +142,7 @@ class UpstreamSource:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
         if content.location is None:
             return iter(())
-        return attempts(content, content.location, self.fetch, self.back_off, chunk=chunk)
+        return self._retries.attempts(content.location.host, partial(self.fetch, content, content.location), chunk)
 
     async def stat(self, location: Location, *, alone: bool = False) -> Stat:
         """Request size and validator of a blob or file from upstream. Raises UpstreamError, ContentUnknown or SourceLied.
@@ -153,7 +151,8 @@ class UpstreamSource:
         """
         if alone:
             return await self._stat(location, alone=True)
-        return await self._missing.ask(self._seal.of(location), lambda: self._stat(location, alone=False))
+        key = self._seal.of(location)
+        return await self._gates.unless_failed(key, ContentUnknown, lambda: self._stat(location, alone=False))
 
     async def _stat(self, location: Location, *, alone: bool) -> Stat:
         async def ask_for(headers: Mapping[str, str]) -> Answer:
@@ -175,12 +174,12 @@ class UpstreamSource:
         if alone:
             return await self._registry.manifest_stat(location, alone=True)
         key = ("HEAD", self._seal.of(location))
-        return await self._missing.ask(key, lambda: self._registry.manifest_stat(location))
+        return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest_stat(location))
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
         """The bytes of a manifest, not checked against their digest, and its media type; errors as in `stat`."""
         key = ("GET", self._seal.of(location))
-        return await self._missing.ask(key, lambda: self._registry.manifest(location))
+        return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest(location))
 
     async def is_down(self, location: Requested, seconds: float) -> bool:
         """Whether upstream has an outage: it accepts no connection within `seconds`, or answers 5xx.
@@ -229,7 +228,8 @@ class UpstreamSource:
             try:
                 await self._fetch(content, location, span, sink, accepts)
             except ContentChanged:  # Or another replica answered. None of its bytes were used.
-                if retries >= self._replicas.retries(file, content.stat):
+                alternate = self._replicas.alternate(file, content.stat)
+                if retries >= self._retries.version_retries(replicas_alternate=alternate):
                     raise
                 retries += 1
             else:
@@ -273,6 +273,7 @@ class UpstreamSource:
             check(answer)
             read_body(response)
 
+        exchange = partial(self._connections.exchange, headers=headers, receive=receive, only_source=only_source)
         remembered, sent_range = self._locations.remembered(location), self._locations.sent_range(location)
         first_answer: Answer | None = None
 
@@ -281,12 +282,12 @@ class UpstreamSource:
             if first_answer is not None and hop == remembered:
                 answer, first_answer = first_answer, None
                 return answer
-            return await self._connections.exchange(hop, headers, receive, only_source=only_source)
+            return await self._gates.transfer(hop, exchange)
 
         try:
             # Most chunks are at the same location as the previous one. Follow the redirects again only if this one is not.
-            if remembered is not None and self._retries.refusals.get(remembered.quota) is None:
-                first_answer = await self._connections.exchange(remembered, headers, receive, only_source=only_source)
+            if remembered is not None and remembered.quota not in self._gates.pauses:
+                first_answer = await self._gates.transfer(remembered, exchange)
                 if first_answer.status in (200, 206):  # `check` has accepted it already.
                     return
             answer = await self._ask(location, send, self._retries.begin(quick_retries=0))
@@ -318,8 +319,3 @@ class UpstreamSource:
                 )
             case _:
                 assert_never(location)
-
-    async def back_off(self, attempt: int) -> None:
-        """Pause for a random time before attempt number `attempt`, counted from 0."""
-        if attempt:
-            await self._retries.sleep(self._retries.pause_seconds(attempt))

@@ -11,13 +11,13 @@ import pytest
 from app.errors import UpstreamDown, UpstreamUnavailable
 from app.observability.logs import silence_http_libraries
 from app.upstream.config import UpstreamConfig
+from app.upstream.messages import Answer, Hop
 from app.upstream.policy.guard import Guard, HostPattern, Policy
 from app.upstream.policy.proxies import Proxies
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.transport import httpx_transport
 from app.upstream.transport.async_client import ControlClient
 from app.upstream.transport.clients import open_clients
-from app.upstream.transport.exchange import Answer, Hop
 from tests.upstream.conversation import Asked, Script, Wire, response, upstream
 from tests.upstream.test_connecting import FakeDns
 

@@ -6,9 +6,9 @@ import pytest
 
 from app.content.location import FileAtUrl
 from app.upstream import redirects as locations
+from app.upstream.messages import Answer, Hop
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.redirects import Locations
-from app.upstream.transport.exchange import Answer, Hop
 from tests.upstream.reading import VirtualTime
 
 FILE = FileAtUrl("http://store.test/x", authorization="Bearer OWN")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.upstream.transport.exchange import Answer, failure
+from app.upstream.messages import Answer, failure
 
 TOKEN = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJzdWIiOiJtZSJ9"
 

@@ -61,7 +61,8 @@ def test_versions_with_other_size_or_time_are_not_combined(time: VirtualTime, on
         for received in (other, one):
             asked_at, time.now = time.now + 1, time.now + 2
             assert replicas.accepts("file", one, received, asked_at) is (received is one)
-    assert replicas.retries("file", one) > replicas.retries("another file", one)
+    assert replicas.alternate("file", one)
+    assert not replicas.alternate("another file", one)
 
 
 Server = tuple[bytes, dict[str, str]]

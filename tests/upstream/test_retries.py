@@ -5,8 +5,9 @@ from email.utils import format_datetime
 import pytest
 
 from app.errors import UpstreamUnavailable
+from app.upstream.messages import Answer, Hop
+from app.upstream.policy import UpstreamUrl
 from app.upstream.source import UpstreamSource
-from app.upstream.transport.exchange import Answer
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
 
@@ -19,7 +20,7 @@ class Replies:
     def __init__(self, time: VirtualTime, *replies: Answer | Exception, seconds: float = 0.0) -> None:
         self.time, self.replies, self.seconds = time, list(replies), seconds
 
-    async def __call__(self) -> Answer:
+    async def __call__(self, _hop: Hop) -> Answer:
         self.time.now += self.seconds
         reply = self.replies.pop(0)
         if isinstance(reply, Exception):
@@ -27,6 +28,7 @@ class Replies:
         return reply
 
 
+HOP, OTHER_HOP = (Hop(UpstreamUrl.parse(f"https://{host}/x")) for host in ("a.example", "b.example"))
 OK = Answer(200, {})
 UNREACHABLE = UpstreamUnavailable("refused")
 
@@ -47,13 +49,13 @@ UNREACHABLE = UpstreamUnavailable("refused")
     ],
 )
 async def test_busy_upstream_is_retried(time: VirtualTime, replies: list[Answer], pauses: list[float]) -> None:
-    await time.retries().begin().retry(Replies(time, *replies), "a.example")
+    await time.retries().begin().send(HOP, Replies(time, *replies))
     assert time.pauses == pauses
 
 
 async def test_retry_after_with_date(time: VirtualTime) -> None:
     later = format_datetime(datetime.now(UTC) + timedelta(seconds=5), usegmt=True)
-    await time.retries().begin().retry(Replies(time, Answer(503, {"Retry-After": later}), OK), "a.example")
+    await time.retries().begin().send(HOP, Replies(time, Answer(503, {"Retry-After": later}), OK))
     assert 3 < time.pauses[0] <= 5
 
 
@@ -62,7 +64,7 @@ async def test_retry_after_with_date(time: VirtualTime) -> None:
 )
 async def test_random_pauses_without_valid_retry_after(time: VirtualTime, value: str) -> None:
     busy = Answer(503, {"Retry-After": value})
-    await time.retries().begin().retry(Replies(time, busy, busy, busy, OK), "a.example")
+    await time.retries().begin().send(HOP, Replies(time, busy, busy, busy, OK))
     assert len(time.pauses) == 3
     assert all(0 < seconds <= 0.25 * 2**attempt for attempt, seconds in enumerate(time.pauses, start=1))
 
@@ -70,28 +72,28 @@ async def test_random_pauses_without_valid_retry_after(time: VirtualTime, value:
 async def test_retry_after_of_zero_causes_no_storm_of_requests(time: VirtualTime) -> None:
     replies = Replies(time, *[Answer(503, {"Retry-After": "0"})] * 100)
     with pytest.raises(UpstreamUnavailable):
-        await time.retries(10).begin().retry(replies, "a.example")
+        await time.retries(10).begin().send(HOP, replies)
     assert time.pauses[0] == 0
     assert len(time.pauses) < 20
 
 
 async def test_error_at_deadline_has_retry_after(time: VirtualTime) -> None:
-    with pytest.raises(UpstreamUnavailable, match=r"a\.example keeps answering 503") as error:
-        await time.retries(10).begin().retry(Replies(time, Answer(503, {"Retry-After": "120"})), "a.example")
+    with pytest.raises(UpstreamUnavailable, match=r"a\.example:443 keeps answering 503") as error:
+        await time.retries(10).begin().send(HOP, Replies(time, Answer(503, {"Retry-After": "120"})))
     assert error.value.retry_after_seconds == 120
     assert time.pauses == []
 
 
 async def test_requests_of_one_operation_share_deadline(time: VirtualTime) -> None:
     budget = time.retries(10).begin()
-    await budget.retry(Replies(time, Answer(503, {"Retry-After": "6"}), OK), "a.example")
+    await budget.send(HOP, Replies(time, Answer(503, {"Retry-After": "6"}), OK))
     with pytest.raises(UpstreamUnavailable):
-        await budget.retry(Replies(time, Answer(503, {"Retry-After": "6"}), OK), "b.example")
+        await budget.send(OTHER_HOP, Replies(time, Answer(503, {"Retry-After": "6"}), OK))
 
 
 async def test_endless_429_without_retry_after(time: VirtualTime) -> None:
     with pytest.raises(UpstreamUnavailable) as error:
-        await time.retries(10).begin().retry(Replies(time, *[Answer(429, {})] * 1000), "a.example")
+        await time.retries(10).begin().send(HOP, Replies(time, *[Answer(429, {})] * 1000))
     assert error.value.retry_after_seconds >= 1
     assert 0 < time.now <= 10
 
@@ -100,18 +102,39 @@ async def test_endless_429_without_retry_after(time: VirtualTime) -> None:
     "failed", [UNREACHABLE, *(Answer(status, {}) for status in (408, 500, 502, 504, 520, 522))], ids=repr
 )
 async def test_quick_failure_is_retried_twice(time: VirtualTime, failed: Answer | Exception) -> None:
-    assert await time.retries().begin().retry(Replies(time, failed, failed, OK), "a.example") == OK
+    assert await time.retries().begin().send(HOP, Replies(time, failed, failed, OK)) == OK
     replies = Replies(time, failed, failed, failed, OK)
     if isinstance(failed, Exception):
         with pytest.raises(UpstreamUnavailable):
-            await time.retries().begin().retry(replies, "a.example")
+            await time.retries().begin().send(HOP, replies)
     else:
-        assert await time.retries().begin().retry(replies, "a.example") == failed
+        assert await time.retries().begin().send(HOP, replies) == failed
+
+
+@pytest.mark.parametrize(
+    ("reply", "requests", "seconds"),
+    [
+        (UNREACHABLE, 3, 1.5),
+        (Answer(429, {}), 5, 2),
+        (Answer(429, {"Retry-After": "1"}), 11, 10),
+        (Answer(503, {"Retry-After": "1"}), 11, 10),
+        (Answer(503, {}), 11, 10),
+    ],
+)
+async def test_worst_case(time: VirtualTime, reply: Answer | Exception, requests: int, seconds: float) -> None:
+    """The table in the docstring of `app.upstream.retry`."""
+    for seed in range(200):
+        policy, replies, began = time.retries(), Replies(time, *[reply] * 100), time.now
+        policy.rng.seed(seed)
+        with pytest.raises(UpstreamUnavailable):
+            await policy.begin().send(HOP, replies)
+        assert 100 - len(replies.replies) <= requests
+        assert time.now - began <= seconds
 
 
 async def test_slow_failure_is_not_retried(time: VirtualTime) -> None:
     with pytest.raises(UpstreamUnavailable, match="refused"):
-        await time.retries().begin().retry(Replies(time, UNREACHABLE, OK, seconds=3.0), "a.example")
+        await time.retries().begin().send(HOP, Replies(time, UNREACHABLE, OK, seconds=3.0))
 
 
 async def test_stat_and_fetch_after_503(source: UpstreamSource, time: VirtualTime) -> None:
@@ -141,30 +164,30 @@ async def test_endless_503_is_reported_with_retry_after(source: UpstreamSource) 
 async def test_unreachable_host_is_requested_again_after_429(time: VirtualTime) -> None:
     retries = time.retries()
     with pytest.raises(UpstreamUnavailable):
-        await retries.begin(quick_retries=0).retry(Replies(time, Answer(429, {}), UNREACHABLE), "a.example")
-    assert await retries.begin().retry(Replies(time, OK), "a.example") == OK
+        await retries.begin(quick_retries=0).send(HOP, Replies(time, Answer(429, {}), UNREACHABLE))
+    assert await retries.begin().send(HOP, Replies(time, OK)) == OK
 
 
 async def test_cancelled_request_after_429_does_not_block_others(time: VirtualTime) -> None:
     retries, asked = time.retries(), asyncio.Event()
     replies = [Answer(429, {})]
 
-    async def ask() -> Answer:
+    async def ask(_hop: Hop) -> Answer:
         if replies:
             return replies.pop()
         asked.set()
         return await asyncio.Future()
 
-    request = asyncio.create_task(retries.begin().retry(ask, "a.example"))
+    request = asyncio.create_task(retries.begin().send(HOP, ask))
     await asked.wait()
     request.cancel()
     await asyncio.wait({request})
-    assert await retries.begin().retry(Replies(time, OK), "a.example") == OK
+    assert await retries.begin().send(HOP, Replies(time, OK)) == OK
 
 
 async def test_retry_after_in_unix_time(time: VirtualTime) -> None:
     moment = str(int(datetime.now(UTC).timestamp()) + 6)
-    await time.retries().begin().retry(Replies(time, Answer(429, {"Retry-After": moment}), OK), "a.example")
+    await time.retries().begin().send(HOP, Replies(time, Answer(429, {"Retry-After": moment}), OK))
     assert 3 < time.pauses[0] <= 6
 
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.token import LoginScope, Tokens
+from app.upstream.messages import Answer, Hop
 from app.upstream.policy import Guard, Origin, UpstreamUrl
 from app.upstream.retry import RetryBudget
-from app.upstream.transport import Answer, Hop
 
 # distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.
 _PULL = re.compile(r"/v2(?:/\w[\w.-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?", re.ASCII)

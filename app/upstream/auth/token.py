@@ -20,9 +20,10 @@ from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.auth.challenge import Challenge
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.auth.request_hash import Seal
+from app.upstream.messages import Answer, Hop, failure
 from app.upstream.policy import Guard, UpstreamUrl
 from app.upstream.retry import RetryBudget
-from app.upstream.transport import Answer, ControlClient, Hop, ask, failure
+from app.upstream.transport import ControlClient, ask
 from app.upstream.ttl_cache import Remembered
 
 # The specification: "If omitted, this defaults to 60 seconds".
@@ -232,11 +233,9 @@ class Tokens:
     ) -> Answer:
         form = {"grant_type": "refresh_token", "client_id": "peerd", "refresh_token": identity_token, **wanted}
         # Not through `ask`, because a form with a credential must not follow redirects.
-        hop = Hop(realm)
-        return await budget.retry(
-            lambda: self._client.send("POST", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX, form=form),
-            str(realm.origin),
-            hop.quota,
+        return await budget.send(
+            Hop(realm),
+            lambda hop: self._client.send("POST", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX, form=form),
         )
 
 

@@ -1,180 +1,245 @@
-"""Waits and retries while upstream is busy.
+"""Decides whether to repeat a request, and how long to pause before. The package's docstring has the worst case.
 
-Honours `Retry-After` (RFC 9110, section 10.2.3) up to a deadline. Clients get a 429 or 503 only if upstream stays busy for longer: overlaybd
-turns a few quick errors into an I/O error inside a running container, and containerd repeats a request five times immediately after a 429.
+Clients get a 429 or 503 only if upstream stays busy until a deadline: overlaybd turns a few quick errors into an I/O
+error inside a running container, and containerd repeats a request five times immediately after a 429.
 """
 
 import asyncio
-import logging
 import random
-import re
 import time
-from collections.abc import Awaitable, Callable, Hashable, Mapping
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
-from typing import Protocol, TypeVar
 
-from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted, anew, without_frames
-from app.upstream.retry.rate_limits import WAIT_SECONDS_MAX, Refusal, Refusals
-
-log = logging.getLogger(__name__)
+from app.content.byte_range import ByteRange
+from app.content.retry_after import retry_after_seconds
+from app.content.source import Offer, Sink, SourceKind
+from app.errors import (
+    ContentUnknown,
+    SourceLied,
+    SourceUnavailable,
+    UpstreamDown,
+    UpstreamRefused,
+    UpstreamUnavailable,
+    UpstreamUntrusted,
+    anew,
+)
+from app.upstream.messages import Answer, Hop, Send
+from app.upstream.retry.rate_limits import Gates, Pause
 
 # Statuses for a failure of this one request. A retry often succeeds. Cloudflare answers 520 to 524 if the server behind it fails.
 _TRANSIENT = frozenset({408, 500, 502, 504, 520, 521, 522, 523, 524})
 # First pause if upstream sends no Retry-After. It doubles each time, with full jitter, so that a thousand nodes that were refused together do not
 # retry together (Brooker, "Exponential Backoff and Jitter", 2015).
 _PAUSE_SECONDS = 0.25
-_UNTRUSTED_SECONDS = 10.0
 # After a failure that took longer than this, do not retry immediately, because a client is waiting.
 _QUICK_SECONDS = 1.0
-# `RateLimit: "resolvers";r=0;t=55`, which the Hugging Face Hub sends instead of Retry-After: no requests remain for 55 s
-# (draft-ietf-httpapi-ratelimit-headers).
-_EXHAUSTED = re.compile(r";\s*r=0\s*;\s*t=([0-9]+)")
-# Larger numbers are points in time, not durations: this one was in 2001.
-_UNIX_TIME_MIN = 1e9
+# How long after the first 429 without `Retry-After` requests wait for the host. Later ones fail at once.
+_WAIT_SECONDS_MAX = 2.0
+# How long other requests wait for the first one after a pause. It may already be receiving a whole file.
+_PROBE_SECONDS_MAX = 1.0
+# Consecutive attempts from the same byte. Clients that have already received the first chunk cannot use another server,
+# and a file of 10,000 chunks must not fail because upstream answers one in twenty requests with an error.
+_ATTEMPTS_MAX, _LATER_ATTEMPTS_MAX = 3, 6
+
+Fetch = Callable[[ByteRange, Sink], Awaitable[None]]
+"""Writes a range of the content to a sink; raises the same errors as `Offer.fetch`."""
 
 
-class _Response(Protocol):
-    @property
-    def status(self) -> int: ...
-
-    @property
-    def headers(self) -> Mapping[str, str]: ...
-
-
-Reply = TypeVar("Reply", bound=_Response)
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RetryPolicy:
-    """Limits for waiting, with the clock.
+    """The limits for retries, with the clock and the gates that all operations share.
 
     Attributes:
-        deadline_seconds: for all pauses and attempts of one operation together. No client should wait longer for a byte.
-        quick_retries: how often to retry after an immediate failure (refused, reset, 500).
-        refusals: hosts that get no requests for a while; shared by all operations.
+        deadline_seconds: for all pauses of one operation together. No client should wait longer for a byte.
     """
 
     deadline_seconds: float = 10.0
-    quick_retries: int = 2
     rng: random.Random = field(default_factory=random.Random)
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     clock: Callable[[], float] = time.monotonic
-    refusals: Refusals = field(init=False)
+    gates: Gates = field(init=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "refusals", Refusals(self.clock, self.rng))
+        self.gates = Gates(self.clock, self.rng)
 
-    def begin(self, *, quick_retries: int | None = None) -> "RetryBudget":
-        """Start the deadline of an operation."""
-        return RetryBudget(self, self.quick_retries if quick_retries is None else quick_retries)
+    def begin(self, *, quick_retries: int = 2) -> "RetryBudget":
+        """Start an operation. `quick_retries`: how often to retry after an immediate failure (refused, reset, 500)."""
+        return RetryBudget(self, self.clock() + self.deadline_seconds, quick_retries)
 
     def pause_seconds(self, attempt: int) -> float:
         """A random pause before attempt number `attempt`, counted from 0; none before the first."""
         return self.rng.uniform(0, _PAUSE_SECONDS * 2**attempt) if attempt else 0.0
 
+    def version_retries(self, *, replicas_alternate: bool) -> int:
+        """How often to repeat a request that returned another version, because a replica may have the expected one."""
+        return 16 if replicas_alternate else 3
 
+    def attempts(self, host: str, fetch: Fetch, chunk: int) -> Iterator[Offer]:
+        """Yield attempts for one chunk, as long as they make progress.
+
+        Some servers close each connection after part of the body, but still deliver. So only attempts that start at the
+        same byte count. Time-outs always count: each takes long, and the client may have another server.
+        """
+        number, start, timeouts = 0, -1, 0
+        while True:
+            attempt = _Attempt(host, self, fetch, number, previous_start=start)
+            yield attempt
+            number, start, timeouts = attempt.number + 1, attempt.start, timeouts + attempt.timed_out
+            number_max = _LATER_ATTEMPTS_MAX if chunk and not attempt.is_lasting else _ATTEMPTS_MAX
+            # Only the start of the next attempt shows whether the received bytes were kept.
+            if attempt.is_last or timeouts >= _ATTEMPTS_MAX or number >= number_max + attempt.has_received:
+                return
+
+
+@dataclass(slots=True)
 class RetryBudget:
     """The deadline and the remaining retries of one operation, which sends its requests one after the other."""
 
-    def __init__(self, retries: RetryPolicy, quick_retries: int) -> None:
-        self._retries = retries
-        self._quick_retries_left = quick_retries
-        self._deadline = retries.clock() + retries.deadline_seconds
-        self._pauses = 0
+    _policy: RetryPolicy
+    _deadline: float
+    _quick_retries: int
+    _pauses: int = 0
 
-    async def retry(self, ask: Callable[[], Awaitable[Reply]], host: str, quota: Hashable = None) -> Reply:
-        """Call `ask` until the response is not 429 or 503.
-
-        `host` is for messages. `quota` identifies requests that share a rate limit.
+    async def send(self, hop: Hop, send: Send) -> Answer:
+        """Call `send` until the response is not 429 or 503.
 
         Raises:
-            UpstreamUnavailable: `host` is busy until after the deadline, or `ask` still raises it after the retries.
+            UpstreamUnavailable: the host is busy until after the deadline, or `send` still raises it after the retries.
         """
-        refusals, quota = self._retries.refusals, quota or host
+        pauses = self._policy.gates.pauses
         while True:
-            probe = None
-            if (refusal := refusals.get(quota)) is not None:
-                if refusals.is_refused(quota):
-                    await self._wait_for(refusal, host)
-                    continue
-                if (probe := await refusals.begin_probe(refusal)) is None:
-                    continue
-            try:
-                answer = await self._attempt(ask, host, quota)
-            finally:
-                if refusal is not None and probe is not None:
-                    refusals.end_probe(refusal, probe)
-            if answer is not None:
-                return answer
+            pause = pauses.get(hop.quota)
+            if pause is not None and pause.until > self._policy.clock():
+                await self._wait_for(pause, hop)
+                continue
+            async with AsyncExitStack() as probing:
+                if pause is not None:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(_PROBE_SECONDS_MAX):
+                            await probing.enter_async_context(pause.probe)
+                    if pauses.get(hop.quota) is not pause:  # Another request has brought a result.
+                        continue
+                if (answer := await self._send_once(hop, send)) is not None:
+                    return answer
 
-    async def _attempt(self, ask: Callable[[], Awaitable[Reply]], host: str, quota: Hashable) -> Reply | None:
-        """Send one request; None if the caller should repeat it. The pause before that is already over."""
-        started, refusals = self._retries.clock(), self._retries.refusals
+    async def _send_once(self, hop: Hop, send: Send) -> Answer | None:
+        """None if the caller should repeat the request. This operation's own pause before that is already over."""
+        started, gates = self._policy.clock(), self._policy.gates
         try:
-            answer = await ask()
+            answer = await send(hop)
         except UpstreamUntrusted as error:
-            if refusals.failed(quota, without_frames(error), _UNTRUSTED_SECONDS):
-                log.warning("%s", error)
+            gates.untrusted(hop.quota, error)
             raise
         except UpstreamUnavailable:
-            refusals.clear(quota)
+            gates.pauses.pop(hop.quota, None)
             if not self._may_retry(started):
                 raise
         else:
             if answer.status == 429:
-                refusals.limited(quota, _retry_after_seconds(answer.headers))
+                gates.limited(hop.quota, retry_after_seconds(answer.headers))
                 return None
-            refusals.clear(quota)
+            gates.pauses.pop(hop.quota, None)
             if answer.status == 503:
-                await self._pause(_retry_after_seconds(answer.headers), host, answer.status)
+                await self._back_off(hop, answer)
                 return None
             if answer.status not in _TRANSIENT or not self._may_retry(started):
                 return answer
-        await self._pause(None, host, None)
+        await self._back_off(hop, None)
         return None
 
-    async def _wait_for(self, refusal: Refusal, host: str) -> None:
+    async def _wait_for(self, pause: Pause, hop: Hop) -> None:
         """Sleep until the host accepts requests again; raises at once if that is too late for this operation."""
-        if refusal.error is not None:
-            raise anew(refusal.error)
-        deadline = self._deadline if refusal.has_retry_after else min(self._deadline, refusal.since + WAIT_SECONDS_MAX)
-        seconds = refusal.until - self._retries.clock()
-        if refusal.until > deadline:
-            raise UpstreamUnavailable(f"{host} keeps answering 429", retry_after_seconds=max(seconds, 1.0))
-        await self._retries.sleep(seconds)
+        if pause.error is not None:
+            raise anew(pause.error)
+        deadline = self._deadline if pause.has_retry_after else min(self._deadline, pause.since + _WAIT_SECONDS_MAX)
+        seconds = pause.until - self._policy.clock()
+        if pause.until > deadline:
+            raise UpstreamUnavailable(f"{hop.url.origin} keeps answering 429", retry_after_seconds=max(seconds, 1.0))
+        await self._policy.sleep(seconds)
 
     def _may_retry(self, started: float) -> bool:
-        if self._quick_retries_left == 0 or self._retries.clock() - started > _QUICK_SECONDS:
+        if self._quick_retries == 0 or self._policy.clock() - started > _QUICK_SECONDS:
             return False
-        self._quick_retries_left -= 1
+        self._quick_retries -= 1
         return True
 
-    async def _pause(self, wanted_seconds: float | None, host: str, status: int | None) -> None:
-        """Sleep for `wanted_seconds`, or for a random time; raises UpstreamUnavailable if that would exceed the deadline."""
+    async def _back_off(self, hop: Hop, busy: Answer | None) -> None:
+        """Sleep as long as a 503 asks, or for a random time; raises UpstreamDown if that would exceed the deadline."""
         self._pauses += 1
-        if wanted_seconds is None:
-            seconds = self._retries.pause_seconds(self._pauses)
+        if busy is None or (wanted := retry_after_seconds(busy.headers)) is None:
+            seconds = self._policy.pause_seconds(self._pauses)
         else:  # Some servers always send `Retry-After: 0`: retry at once only the first time.
-            seconds = wanted_seconds or self._retries.pause_seconds(self._pauses - 1)
-        if self._retries.clock() + seconds > self._deadline:
-            state = f"keeps answering {status}" if status else "cannot be reached"
-            raise UpstreamDown(f"{host} {state}", retry_after_seconds=max(seconds, 1.0) if status else None)
-        await self._retries.sleep(seconds)
+            seconds = wanted or self._policy.pause_seconds(self._pauses - 1)
+        if self._policy.clock() + seconds > self._deadline:
+            state = "keeps answering 503" if busy else "cannot be reached"
+            raise UpstreamDown(f"{hop.url.origin} {state}", retry_after_seconds=max(seconds, 1.0) if busy else None)
+        await self._policy.sleep(seconds)
 
 
-def _retry_after_seconds(headers: Mapping[str, str]) -> float | None:
-    """The seconds from now in `Retry-After` or `RateLimit`; None if both are missing or invalid."""
-    value = headers.get("Retry-After", "").strip()
-    if not value and (exhausted := _EXHAUSTED.search(headers.get("RateLimit", ""))):
-        value = exhausted[1]
-    if value.isascii() and value.isdigit():
-        seconds = float(value[:18])
-        # Docker Hub has sent Unix time.
-        return max(0.0, seconds - time.time()) if seconds >= _UNIX_TIME_MIN else seconds
-    try:
-        moment = parsedate_to_datetime(value)
-    except (ValueError, OverflowError):
-        return None
-    return max(0.0, (moment.replace(tzinfo=moment.tzinfo or UTC) - datetime.now(UTC)).total_seconds())
+@dataclass(eq=False)
+class _Attempt:
+    """One attempt at upstream; an Offer.
+
+    Attributes:
+        name: upstream's host, or the registry's name.
+        number: how many attempts before this one started at the same byte.
+        start: that byte; -1 before `fetch`.
+        has_received: whether any bytes arrived.
+        timed_out: whether it failed because nothing arrived in time.
+        is_lasting: whether it failed because upstream does not have the file or sends something else.
+        is_last: whether another attempt would not help: upstream is busy, not trusted or requires another credential.
+    """
+
+    name: str
+    _policy: RetryPolicy = field(repr=False)
+    _fetch: Fetch = field(repr=False)
+    number: int
+    previous_start: int
+    start = -1
+    has_received = timed_out = is_lasting = is_last = False
+    kind = SourceKind.UPSTREAM
+    trusted = True
+
+    async def fetch(self, span: ByteRange, sink: Sink) -> None:
+        """As `Offer.fetch`; pauses first if the previous attempt made no progress."""
+        if self.start < 0:  # A second call requests the whole file, because upstream ignores ranges.
+            self.start = span.start
+            if span.start > self.previous_start:
+                self.number = 0
+            if self.number:
+                await self._policy.sleep(self._policy.pause_seconds(self.number))
+        try:
+            await self._fetch(span, _WatchedSink(sink, self))
+        except UpstreamRefused:
+            self.is_last = True
+            raise
+        except (ContentUnknown, SourceLied):
+            self.is_lasting = True
+            raise
+        except (UpstreamUnavailable, SourceUnavailable) as error:
+            self.timed_out = _has_timed_out(error)
+            self.is_last = isinstance(error, UpstreamUnavailable) or isinstance(error.__cause__, UpstreamUntrusted)
+            raise
+
+
+@dataclass(frozen=True, slots=True)
+class _WatchedSink:
+    """A sink that tells its attempt when bytes have arrived."""
+
+    sink: Sink
+    attempt: _Attempt
+
+    def write(self, data: bytes | memoryview) -> None:
+        self.sink.write(data)
+        self.attempt.has_received = True
+
+    def expect_checksum(self, checksum: bytes) -> None:
+        self.sink.expect_checksum(checksum)
+
+
+def _has_timed_out(error: BaseException | None) -> bool:
+    """Whether nothing arrived in time, before the response or within its body."""
+    while error is not None and not isinstance(error, TimeoutError):
+        error = error.__cause__
+    return error is not None

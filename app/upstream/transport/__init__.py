@@ -15,16 +15,13 @@ from app.upstream.transport.body import (
 )
 from app.upstream.transport.clients import open_clients
 from app.upstream.transport.connections import ByteConnections
-from app.upstream.transport.exchange import Answer, Hop, Send, ask, failure, refusal_text
+from app.upstream.transport.exchange import ask
 
 __all__ = [
     "REFUSES_RANGES",
     "Accepts",
-    "Answer",
     "ByteConnections",
     "ControlClient",
-    "Hop",
-    "Send",
     "StreamedAnswer",
     "ask",
     "check_part",
@@ -33,9 +30,7 @@ __all__ = [
     "content_length",
     "content_range",
     "copy_body",
-    "failure",
     "open_clients",
-    "refusal_text",
     "refuse_encoded",
     "refuse_partial",
 ]

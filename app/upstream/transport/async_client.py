@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 import httpx
 
 from app.errors import UpstreamDown, UpstreamUnavailable
+from app.upstream.messages import Answer, Hop
 from app.upstream.transport.dialler import Dialler, Route, reason
-from app.upstream.transport.exchange import Answer, Hop
 from app.upstream.transport.httpx_transport import HEADERS, ON_CONNECTED, ROUTE
 
 _UNNEEDED_BODY_SECONDS_MAX = 1.0

@@ -12,8 +12,8 @@ from app.content.source import Sink, Stat
 from app.content.validator import Validator
 from app.errors import ContentChanged, PeerdError, RangesUnsupported, SourceLied, SourceUnavailable
 from app.http1 import Response
+from app.upstream.messages import Answer, failure
 from app.upstream.transport.dialler import reason
-from app.upstream.transport.exchange import Answer, failure
 
 # Less than a chunk, so that clients get its beginning while the rest arrives.
 _ENOUGH_BYTES = 512 << 10

@@ -5,13 +5,11 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Executor
 from contextlib import ExitStack, suppress
-from functools import partial
 
 from app.http1 import Connection, Pool, Response, ask
+from app.upstream.messages import Answer, Hop
 from app.upstream.policy import Origin
-from app.upstream.transport.connection_limits import ConnectionLimits
 from app.upstream.transport.dialler import Dialler, Route
-from app.upstream.transport.exchange import Answer, Hop
 
 # Unneeded bodies up to this size are read to their end, which is cheaper than another TLS handshake.
 _DRAIN_BYTES_MAX = 64 * 1024
@@ -36,7 +34,6 @@ class ByteConnections:
         self._executor = executor
         self._pool = pool
         self._slow: dict[Origin, tuple[float, float]] = {}
-        self._limits = ConnectionLimits()
         self._slow_requests = asyncio.Semaphore(_SLOW_REQUESTS_MAX)
 
     async def exchange(
@@ -53,10 +50,6 @@ class ByteConnections:
             UpstreamUnavailable: the connection failed, or there was no response in time.
             Exception: any error of `receive`.
         """
-        in_turn = partial(self._in_turn, hop, headers, receive, only_source=only_source)
-        return await self._limits.run(hop.url.origin, in_turn)
-
-    async def _in_turn(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
         is_slow = self._first_byte_seconds(hop.url.origin) > self._read_timeout_seconds
         if only_source or not is_slow:
             return await self._exchange(hop, headers, receive, only_source=only_source)

@@ -1,0 +1,92 @@
+"""Requests to upstream and its responses, as values, and the errors that unsuccessful responses stand for."""
+
+import re
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from dataclasses import dataclass, field
+
+from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamRejected, UpstreamUnavailable
+from app.upstream.policy import UpstreamUrl
+
+# Statuses about a proxy, the connection or the load.
+_NOT_ABOUT_THE_REQUEST = (407, 408, 421, 425, 429)
+# The explanation in the error document of a blob store (XML) or a registry (JSON). It ends before anything that could be a credential or the query
+# of a URL: a word with ? or =, or one that is as long as a personal access token (26 characters at GitLab, 36 at Docker Hub).
+_WORD = rb"(?!(?i:basic|bearer) )[!#-;>@-~]{1,25}"
+_EXPLANATION = re.compile(rb'(?:<Message>|"message" ?: ?")((?:' + _WORD + rb" ){0,60}" + _WORD + rb")(?![!#-;=-~])")
+
+
+@dataclass(frozen=True, slots=True)
+class Hop:
+    """The URL of one request, and its `Authorization`."""
+
+    url: UpstreamUrl
+    authorization: str | None = field(default=None, repr=False)
+
+    def redirected(self, url: UpstreamUrl) -> "Hop":
+        """The hop for a redirect to `url`. It has the credential only if scheme, host and port are unchanged.
+
+        Another port is another server, and `http` would send the credential in plain text (RFC 9110, section 15.4; CVE-2018-1000007 in curl). A signed
+        URL needs no credential, and S3 even answers 400 if there are two.
+        """
+        return Hop(url, self.authorization if url.origin == self.url.origin else None)
+
+    @property
+    def quota(self) -> Hashable:
+        """A key for requests that share a rate limit. Contains only a keyed hash of the credential.
+
+        Registries limit each account separately. Docker Hub limits manifests but not blobs, and the Hugging Face Hub limits files separately.
+        A certificate that is refused for a file may be trusted for a registry.
+        """
+        target = self.url.target
+        return (
+            self.url.origin,
+            self.url.registry,
+            hash(self.authorization),
+            "/manifests/" in target,
+            "/resolve" in target,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """A response.
+
+    Attributes:
+        status: of the final response, not of an interim one.
+        headers: case-insensitive.
+        body: None if it was not requested, or is longer than the limit.
+    """
+
+    status: int
+    headers: Mapping[str, str] = field(repr=False)
+    body: bytes | None = field(default=None, repr=False)
+
+
+Send = Callable[[Hop], Awaitable[Answer]]
+"""Makes one request. Raises UpstreamUnavailable if the host cannot be reached."""
+
+
+def failure(answer: Answer, what: str) -> PeerdError:
+    """The error for an unsuccessful response to a request for `what`."""
+    match answer.status:
+        case 401 | 403 as status:
+            challenge = answer.headers.get("WWW-Authenticate")
+            return UpstreamRefused(refusal_text(answer, what), status=status, challenge=challenge)
+        case 404 | 410 as status:
+            return ContentUnknown(f"upstream answers {status} for {what}: not found")
+        case status if status >= 500:
+            return UpstreamDown(refusal_text(answer, what))
+        case status if status >= 400 and status not in _NOT_ABOUT_THE_REQUEST:
+            return UpstreamRejected(refusal_text(answer, what))
+        case _:
+            return UpstreamUnavailable(refusal_text(answer, what))
+
+
+def refusal_text(answer: Answer, what: str) -> str:
+    """Describes an unsuccessful response, with upstream's own explanation if it sent one: a signature may have expired, or a policy may apply."""
+    explanation = _EXPLANATION.search(answer.body or b"")
+    if explanation is not None:
+        reason = f": {explanation[1].decode()}"
+    else:
+        reason = ": it requires another credential" if answer.status in (401, 403) else ""
+    return f"upstream answers {answer.status} for {what}{reason}"
