@@ -5,13 +5,14 @@ redirects. Signatures expire and servers fail, so a remembered location is only 
 current version of a file, the request starts at the client's own URL.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Self
+
+from cachetools import LRUCache, TTLCache
 
 from app.content.location import Location
 from app.upstream.auth import Seal
-from app.upstream.messages import Answer, Hop
+from app.upstream.messages import Hop
 from app.upstream.policy import UpstreamUrl
 
 _REMEMBERED_SECONDS = 240.0
@@ -24,8 +25,6 @@ _NO_RANGES_SECONDS = 60.0
 # Maximum number of remembered locations.
 _LOCATIONS_MAX = 4096
 
-AskAtOrigin = Callable[[], Awaitable[tuple[Hop, Answer]]]
-
 
 @dataclass(frozen=True, slots=True)
 class _RedirectEnd:
@@ -35,20 +34,13 @@ class _RedirectEnd:
         hop: its URL, and a credential unless it is the client's.
         needs_client_credential: whether to add the client's credential, which is taken from each request and never stored.
         sent_range: whether it sent a range of this content.
+        until: when to follow the redirects again.
     """
 
     hop: Hop
     needs_client_credential: bool
     sent_range: bool
-
-    @classmethod
-    def of(cls, location: Location, hop: Hop, *, sent_range: bool) -> Self | None:
-        """The end to remember; None if its credential was obtained with the client's, because then it must not be kept either."""
-        if hop.authorization is None or location.authorization is None:
-            return cls(hop, needs_client_credential=False, sent_range=sent_range)
-        if hop.authorization == location.authorization:
-            return cls(Hop(hop.url), needs_client_credential=True, sent_range=sent_range)
-        return None
+    until: float
 
 
 class Locations:
@@ -57,48 +49,42 @@ class Locations:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._seal = Seal()
-        self._ends: dict[bytes, tuple[_RedirectEnd, float]] = {}
-        self._without_ranges: dict[bytes, float] = {}
+        self._ends: LRUCache[bytes, _RedirectEnd] = LRUCache(_LOCATIONS_MAX)
+        self._without_ranges: TTLCache[bytes, None] = TTLCache(_LOCATIONS_MAX, _NO_RANGES_SECONDS, clock)
 
     def remembered(self, location: Location) -> Hop | None:
-        """Where bytes of this content were found recently with the same credential, so that the next request can skip the redirects."""
-        end, until = self._ends.get(self._seal.of(location), (None, 0.0))
-        if end is None or self._clock() >= until:
+        """Where this content was found recently with the same credential, so that a request can skip the redirects."""
+        end = self._ends.get(self._seal.of(location))
+        if end is None or self._clock() >= end.until:
             return None
         return Hop(end.hop.url, location.authorization) if end.needs_client_credential else end.hop
 
     def sent_range(self, location: Location) -> bool:
         """Whether the last request that followed the redirects got a range of this content."""
-        end, _ = self._ends.get(self._seal.of(location), (None, 0.0))
+        end = self._ends.get(self._seal.of(location))
         return end is not None and end.sent_range
 
     def ignores_ranges(self, location: Location) -> bool:
         """Whether a request for a range of this content would get all of it."""
-        if not self._without_ranges:
-            return False
-        return self._clock() < self._without_ranges.get(self._seal.of(location), 0.0)
+        return bool(self._without_ranges) and self._seal.of(location) in self._without_ranges
 
     def forget(self, location: Location, *, ignores_ranges: bool = False) -> None:
         """Forget a location that failed. `ignores_ranges`: whether the response had no range."""
-        seal, now = self._seal.of(location), self._clock()
-        self._ends.pop(seal, None)
-        self._without_ranges.pop(seal, None)
+        key = self._seal.of(location)
+        self._ends.pop(key, None)
+        self._without_ranges.pop(key, None)
         if ignores_ranges:
-            self._without_ranges = {known: until for known, until in self._without_ranges.items() if now < until}
-            self._without_ranges[seal] = now + _NO_RANGES_SECONDS
+            self._without_ranges[key] = None
 
-    def _remember(self, location: Location, origin: UpstreamUrl, hop: Hop, answer: Answer) -> None:
-        """Remember a location, unless a server redirects to itself: it may do so to balance load, and a retry must be able to reach another replica."""
+    def remember(self, location: Location, first: UpstreamUrl, last: Hop, status: int) -> None:
+        """Record that a request for `location` began at `first`, and that `last` answered it with `status`."""
         self.forget(location)
-        end = _RedirectEnd.of(location, hop, sent_range=answer.status == 206)
-        if end and answer.status in (200, 206) and (hop.url == origin or hop.url.origin != origin.origin):
-            seconds = _REMEMBERED_SECONDS if hop.url == origin else _REDIRECT_REMEMBERED_SECONDS
-            self._ends[self._seal.of(location)] = end, self._clock() + seconds
-            if len(self._ends) > _LOCATIONS_MAX:
-                del self._ends[next(iter(self._ends))]
-
-    async def ask(self, location: Location, origin: UpstreamUrl, at_origin: AskAtOrigin) -> Answer:
-        """Request `location` with `at_origin`, which starts at `origin`, and remember where the redirects end."""
-        hop, answer = await at_origin()
-        self._remember(location, origin, hop, answer)
-        return answer
+        # A server may redirect to itself to balance load, and a retry must be able to reach another replica.
+        if status not in (200, 206) or (last.url != first and last.url.origin == first.origin):
+            return
+        is_clients = last.authorization is not None and location.authorization is not None
+        if is_clients and last.authorization != location.authorization:
+            return  # This token was obtained with the client's credential, so it must not be kept either.
+        until = self._clock() + (_REMEMBERED_SECONDS if last.url == first else _REDIRECT_REMEMBERED_SECONDS)
+        hop = Hop(last.url) if is_clients else last
+        self._ends[self._seal.of(location)] = _RedirectEnd(hop, is_clients, status == 206, until)

@@ -237,7 +237,7 @@ class Registry:
 
         Raises UpstreamRefused with the registry's own challenge, even if another host refused: the client can only answer that one.
         """
-        hop = Hop(scope.url, await self._tokens.remembered(scope) or scope.client_credential)
+        hop = Hop(scope.url, self._tokens.remembered(scope) or scope.client_credential)
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
         try:
             hop, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in, by_registry=True)

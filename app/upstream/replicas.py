@@ -12,6 +12,8 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
+from cachetools import FIFOCache
+
 from app.content.source import Stat
 from app.content.validator import Validator
 
@@ -66,7 +68,7 @@ class Replicas:
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
         self._lock = threading.Lock()
-        self._files: OrderedDict[Hashable, _File] = OrderedDict()
+        self._files: FIFOCache[Hashable, _File] = FIFOCache(FILES_MAX)
 
     def accepts(self, file: Hashable, expected: Stat, received: Stat, asked_at: float) -> bool:
         """Whether bytes of the version `received`, requested at `asked_at`, may be combined with those of `expected`."""
@@ -77,8 +79,6 @@ class Replicas:
             if known is None:
                 known = self._files[file] = _File()
                 known.add(expected, float("-inf"), float("-inf"))
-                if len(self._files) > FILES_MAX:
-                    self._files.popitem(last=False)
             known.add(received, asked_at, self.clock())
             return known.is_same(expected, received)
 

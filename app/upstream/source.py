@@ -10,10 +10,10 @@ from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Self, assert_never
+from typing import Self
 
 from app.content.byte_range import ByteRange
-from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
 from app.errors import (
     ContentChanged,
@@ -25,12 +25,12 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.http1 import Response
-from app.upstream.auth import CredentialFile, Login, Seal, Tokens
+from app.upstream.auth import CredentialFile, Seal, Tokens
 from app.upstream.blob_store import BlobStore
 from app.upstream.config import RegistryNames, UpstreamConfig, policy
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure
-from app.upstream.policy import Guard, Resolve, resolve
+from app.upstream.policy import Guard, Resolve, UpstreamUrl, resolve
 from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations
 from app.upstream.registry import Registry
@@ -46,7 +46,6 @@ from app.upstream.transport import (
     copy_body,
     open_clients,
 )
-from app.upstream.ttl_cache import Remembered
 
 # A server without ranges answers the first request with the whole file. Up to this size it is read, to keep the connection.
 _PROBE_BYTES_MAX = 64 * 1024
@@ -118,7 +117,6 @@ class UpstreamSource:
         )
         credentials = CredentialFile(config.auth_file)
         await asyncio.to_thread(credentials.check)
-        logins: Remembered[Login | None] = Remembered()
         async with open_clients(
             config,
             guard,
@@ -127,7 +125,7 @@ class UpstreamSource:
             read_timeout_seconds=read_timeout_seconds,
             answer_timeout_seconds=answer_timeout_seconds,
         ) as (client, connections):
-            tokens = Tokens(client, guard, credentials, logins)
+            tokens = Tokens(client, guard, credentials, retries.clock)
             yield cls(
                 registry=Registry(names, guard, tokens, client, retries),
                 blob_store=BlobStore(guard, tokens),
@@ -188,7 +186,7 @@ class UpstreamSource:
         """
         connected = asyncio.Event()
         try:
-            url = self._blob_store.url(location) if isinstance(location, FileAtUrl) else self._registry.url(location)
+            url = self._url(location)
             async with asyncio.timeout(seconds):
                 answer = await self._client.send(
                     "HEAD", Hop(url), headers={}, body_bytes_max=0, on_connected=connected.set
@@ -306,16 +304,13 @@ class UpstreamSource:
 
     async def _ask(self, location: Location, send: Send, budget: RetryBudget, *, alone: bool = False) -> Answer:
         """Request a blob or file, and remember its location. `alone` as in `stat`."""
-        match location:
-            case BlobInRegistry():
-                origin = self._registry.url(location)
-                return await self._locations.ask(
-                    location, origin, lambda: self._registry.ask_for_blob(location, send, budget, alone=alone)
-                )
-            case FileAtUrl():
-                origin = self._blob_store.url(location)
-                return await self._locations.ask(
-                    location, origin, lambda: self._blob_store.ask_for_file(location, send, budget)
-                )
-            case _:
-                assert_never(location)
+        first = self._url(location)
+        if isinstance(location, FileAtUrl):
+            last, answer = await self._blob_store.ask_for_file(location, send, budget)
+        else:
+            last, answer = await self._registry.ask_for_blob(location, send, budget, alone=alone)
+        self._locations.remember(location, first, last, answer.status)
+        return answer
+
+    def _url(self, location: Requested) -> UpstreamUrl:
+        return self._blob_store.url(location) if isinstance(location, FileAtUrl) else self._registry.url(location)

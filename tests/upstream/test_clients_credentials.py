@@ -30,7 +30,7 @@ def reachable_texts(root: object) -> Iterator[str]:
             children = [*current.keys(), *current.values()]
         elif isinstance(current, list | tuple | set | frozenset):
             children = list(current)
-        elif type(current).__module__.startswith(("app.", "aiocache")):
+        elif type(current).__module__.startswith("app."):
             slots = [name for kind in type(current).__mro__ for name in getattr(kind, "__slots__", ())]
             children = [*getattr(current, "__dict__", {}).values(), *(getattr(current, name, None) for name in slots)]
         for child in children:

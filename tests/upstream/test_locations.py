@@ -6,7 +6,7 @@ import pytest
 
 from app.content.location import FileAtUrl
 from app.upstream import redirects as locations
-from app.upstream.messages import Answer, Hop
+from app.upstream.messages import Hop
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.redirects import Locations
 from tests.upstream.reading import VirtualTime
@@ -15,43 +15,40 @@ FILE = FileAtUrl("http://store.test/x", authorization="Bearer OWN")
 HOP = Hop(UpstreamUrl.parse(FILE.url), "Bearer OWN")
 
 
-async def remember(known: Locations, location: FileAtUrl = FILE, status: int = 206, hop: Hop = HOP) -> None:
-    async def at_origin() -> tuple[Hop, Answer]:
-        return hop, Answer(status, {})
-
-    await known.ask(location, HOP.url, at_origin)
+def remember(known: Locations, location: FileAtUrl = FILE, status: int = 206, hop: Hop = HOP) -> None:
+    known.remember(location, HOP.url, hop, status)
 
 
-async def test_location_is_remembered_for_its_credential(time: VirtualTime) -> None:
+def test_location_is_remembered_for_its_credential(time: VirtualTime) -> None:
     known_locations = Locations(time.clock)
     assert known_locations.remembered(FILE) is None
-    await remember(known_locations)
+    remember(known_locations)
     assert known_locations.remembered(FILE) == HOP
     assert known_locations.remembered(replace(FILE, authorization=None)) is None
     time.now += 1000
     assert known_locations.remembered(FILE) is None
 
 
-async def test_redirect_is_remembered_longer_than_client_token(time: VirtualTime) -> None:
+def test_redirect_is_remembered_longer_than_client_token(time: VirtualTime) -> None:
     """Otherwise the registry would refuse the rest of a large layer."""
     known_locations, signed = Locations(time.clock), Hop(UpstreamUrl.parse("http://blobs.test/x?signature=1"))
-    await remember(known_locations, hop=signed)
+    remember(known_locations, hop=signed)
     time.now += 1200
     assert known_locations.remembered(FILE) == signed
 
 
 @pytest.mark.parametrize("status", [403, 404, 416, 503])
-async def test_failed_location_is_forgotten(time: VirtualTime, status: int) -> None:
+def test_failed_location_is_forgotten(time: VirtualTime, status: int) -> None:
     known_locations = Locations(time.clock)
-    await remember(known_locations)
-    await remember(known_locations, status=status)
+    remember(known_locations)
+    remember(known_locations, status=status)
     assert known_locations.remembered(FILE) is None
 
 
-async def test_oldest_location_is_forgotten(time: VirtualTime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_location_is_forgotten(time: VirtualTime, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locations, "_LOCATIONS_MAX", 2)
     known_locations = Locations(time.clock)
     files = [FileAtUrl(f"http://store.test/{number}") for number in range(3)]
     for one in files:
-        await remember(known_locations, one)
+        remember(known_locations, one)
     assert [known_locations.remembered(one) for one in files] == [None, HOP, HOP]

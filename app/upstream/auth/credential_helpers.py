@@ -11,7 +11,8 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+
+from cachetools import TTLCache, cached
 
 _log = logging.getLogger(__name__)
 
@@ -24,33 +25,17 @@ _NOT_FOUND = b"credentials not found"
 _IDENTITY = "<token>"
 
 
-@dataclass(frozen=True, slots=True)
-class _Cached:
-    """An entry as in `auths` of a `config.json`; None if the helper has none."""
-
-    entry: Mapping[str, str] | None
-    until: float
-
-
 class CredentialHelpers:
     """Runs helpers, one at a time. Blocks."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._cached: dict[tuple[str, str], _Cached] = {}
+        self._run = cached(TTLCache(_SERVERS_MAX, CACHE_SECONDS, clock))(_run)
         self._lock = threading.Lock()
 
     def get(self, name: str, server: str) -> Mapping[str, str] | None:
-        """The credentials of the helper `name` for `server`, as an entry of `auths`. If the helper fails, logs a warning and returns None."""
+        """The credentials of the helper `name` for `server`, as an entry of `auths`. Logs failures and returns None."""
         with self._lock:
-            cached = self._cached.get((name, server))
-            if cached is None or self._clock() >= cached.until:
-                cached = _Cached(_run(name, server), self._clock() + CACHE_SECONDS)
-                self._cached.pop((name, server), None)
-                self._cached[name, server] = cached
-                if len(self._cached) > _SERVERS_MAX:
-                    del self._cached[next(iter(self._cached))]
-        return cached.entry
+            return self._run(name, server)
 
 
 def program(name: str) -> str:

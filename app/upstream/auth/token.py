@@ -11,10 +11,13 @@ registry uses TLS, the credential is never sent to a token server without TLS.
 import asyncio
 import re
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from urllib.parse import quote, urlencode
 
+from cachetools import TLRUCache
+
+from app.concurrency.single_flight import SingleFlight
 from app.content.json_text import parsed
 from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.auth.challenge import Challenge
@@ -24,7 +27,6 @@ from app.upstream.messages import Answer, Hop, failure
 from app.upstream.policy import Guard, UpstreamUrl
 from app.upstream.retry import RetryBudget
 from app.upstream.transport import ControlClient, ask
-from app.upstream.ttl_cache import Remembered
 
 # The specification: "If omitted, this defaults to 60 seconds".
 _EXPIRES_SECONDS = 60.0
@@ -36,6 +38,8 @@ _BASIC_SECONDS = 300.0
 _THIS_PROCESS = secrets.token_hex()
 # Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter than that of a layer.
 _CLIENT_TOKEN_SECONDS_MAX = 60.0
+# Keys contain names from clients, so their number must be limited.
+_LOGINS_MAX = 4096
 _TOKEN_BYTES_MAX = 256 * 1024
 # Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs threads of the same pool, which may
 # have only five.
@@ -69,26 +73,24 @@ class LoginScope:
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """An `Authorization`, and the number of the next attempt in case it is refused."""
+    """An `Authorization`, the number of the next attempt in case it is refused, and how long to remember it."""
 
     authorization: str = field(repr=False)
     next_attempt: int
+    seconds: float
 
 
 class Tokens:
     """Logs in to registries, and remembers their tokens."""
 
     def __init__(
-        self,
-        client: ControlClient,
-        guard: Guard,
-        credentials: CredentialFile,
-        remembered: Remembered[Login | None],
+        self, client: ControlClient, guard: Guard, credentials: CredentialFile, clock: Callable[[], float]
     ) -> None:
         self._client = client
         self._guard = guard
         self._credentials = credentials
-        self._remembered = remembered
+        self._logins = TLRUCache[str, Login](_LOGINS_MAX, lambda _key, login, now: now + login.seconds, clock)
+        self._in_flight: SingleFlight[str, Login | None] = SingleFlight()
         self._seal = Seal()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
 
@@ -98,9 +100,9 @@ class Tokens:
         own = self._seal.of_text(scope.client_credential).hex() if scope.client_credential else default
         return f"{scope.url.origin} {scope.registry} {scope.repository} {own}"
 
-    async def remembered(self, scope: LoginScope) -> str | None:
+    def remembered(self, scope: LoginScope) -> str | None:
         """The remembered `Authorization`, if it has not expired."""
-        login = await self._remembered.get(self._key(scope)) if scope.is_remembered else None
+        login = self._logins.get(self._key(scope)) if scope.is_remembered else None
         return login.authorization if login else None
 
     async def login(
@@ -116,33 +118,25 @@ class Tokens:
             UpstreamRefused: the token server rejects all credentials.
         """
         if not scope.is_remembered:
-            found = await self._log_in(scope, offered, refused, attempt, budget)
-            return found[0] if found else None
-        return await self._remembered.once(
-            f"{self._key(scope)} {attempt}", lambda: self._log_in_again(scope, offered, refused, attempt, budget)
-        )
+            return await self._log_in(scope, offered, refused, attempt, budget)
+        key = self._key(scope)
 
-    async def _log_in_again(
-        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
-    ) -> Login | None:
-        # Concurrent logins share one call of this method, so none deletes a new login of another.
-        known = await self._remembered.get(self._key(scope))
-        if known is not None and known.authorization != refused and known.next_attempt > attempt:
-            return known
-        await self._remembered.forget(self._key(scope))
-        found = await self._log_in(scope, offered, refused, attempt, budget)
-        if found is None:
-            return None
-        login, seconds = found
-        await self._remembered.put(
-            self._key(scope), login, min(seconds, _CLIENT_TOKEN_SECONDS_MAX) if scope.client_credential else seconds
-        )
-        return login
+        async def replace_login() -> Login | None:
+            known = self._logins.get(key)
+            if known is not None and known.authorization != refused and known.next_attempt > attempt:
+                return known
+            self._logins.pop(key, None)
+            if login := await self._log_in(scope, offered, refused, attempt, budget):
+                self._logins[key] = login
+            return login
+
+        # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
+        return await self._in_flight.ask(f"{key} {attempt}", replace_login)
 
     async def _log_in(
         self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
-    ) -> tuple[Login, float] | None:
-        """Log in; returns the login and how many seconds to remember it."""
+    ) -> Login | None:
+        seconds_max = _CLIENT_TOKEN_SECONDS_MAX if scope.client_credential else _EXPIRES_SECONDS_MAX
         refusal: UpstreamRefused | None = None
         attempts = [(credential, one) for credential in await self._credentials_for(scope) for one in _usable(offered)]
         for number, (credential, challenge) in enumerate(attempts[attempt:], attempt + 1):
@@ -152,9 +146,9 @@ class Tokens:
                 except UpstreamRefused as error:
                     refusal = error
                 else:
-                    return Login(authorization, number), seconds
+                    return Login(authorization, number, min(seconds, seconds_max))
             elif credential is not None and credential.identity_token is None and credential.basic != refused:
-                return Login(credential.basic, number), _BASIC_SECONDS
+                return Login(credential.basic, number, min(_BASIC_SECONDS, seconds_max))
         if refusal is not None:
             raise refusal
         return None
@@ -256,4 +250,4 @@ def _token_of(answer: Answer, realm: UpstreamUrl) -> tuple[str, float]:
     if not isinstance(token, str) or not token.isascii() or not token.isprintable() or " " in token or not token:
         raise UpstreamUnavailable(f"{realm.origin} sent no valid token")
     margin_seconds = min(_MARGIN_SECONDS_MAX, expires_seconds / 4)
-    return f"Bearer {token}", min(expires_seconds - margin_seconds, _EXPIRES_SECONDS_MAX)
+    return f"Bearer {token}", expires_seconds - margin_seconds

@@ -18,6 +18,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from cachetools import LRUCache
+
 from app.settings.registry_tls import RegistryTls
 from app.upstream.policy.url import Origin, RegistryAt
 
@@ -59,7 +61,7 @@ class ClientTls:
     contexts: Sequence[ssl.SSLContext]
     may_be_plain: bool = False
     problems: Sequence[str] = ()
-    _turns: dict[Origin, int] = field(default_factory=dict)
+    _turns: LRUCache[Origin, int] = field(default_factory=lambda: LRUCache(_REMEMBERED_MAX))
 
     def context_for(self, server: Origin) -> ssl.SSLContext:
         """The context to use next."""
@@ -67,8 +69,6 @@ class ClientTls:
 
     def rejected(self, server: Origin, context: ssl.SSLContext) -> None:
         """Go on to the next client certificate after `context`."""
-        if len(self._turns) >= _REMEMBERED_MAX:
-            self._turns.clear()
         self._turns[server] = (self.contexts.index(context) + 1) % len(self.contexts)
 
 
@@ -107,7 +107,7 @@ class Trust:
             except (OSError, ValueError) as error:
                 raise ValueError(f"--upstream-ca {ca} cannot be used: {_cause(error)}") from error
         self._usual = ClientTls([context])
-        self._known: dict[RegistryAt, _Known] = {}
+        self._known: LRUCache[RegistryAt, _Known] = LRUCache(_REMEMBERED_MAX)
         # By settings and the bytes of their files. A context takes a MiB, and a new one needs new connections.
         self._loaded: WeakValueDictionary[tuple[RegistryTls, tuple[bytes | None, ...]], ClientTls]
         self._loaded = WeakValueDictionary()
@@ -116,9 +116,7 @@ class Trust:
         """The settings for requests on behalf of `registry`; with None, for all others."""
         if registry is None:
             return self._usual
-        known = self._known[registry] = self._known.pop(registry, _Known())  # The least recently used is first.
-        if len(self._known) > _REMEMBERED_MAX:
-            del self._known[next(iter(self._known))]
+        known = self._known.setdefault(registry, _Known())
         if known.reading is None and self._clock() - known.read_at >= _FRESH_SECONDS:
             known.reading = asyncio.get_running_loop().run_in_executor(self._executor, self._load, registry)
             known.reading.add_done_callback(lambda reading: self._update(known, reading))

@@ -1,10 +1,11 @@
 """File transfers from upstreams. The event loop gets a connection, and a thread makes one request on it."""
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Executor
 from contextlib import ExitStack, suppress
+
+from cachetools import TTLCache
 
 from app.http1 import Connection, Pool, Response, ask
 from app.upstream.messages import Answer, Hop
@@ -17,7 +18,7 @@ _DRAIN_BYTES_MAX = 64 * 1024
 # request. After a time-out, the next requests to the same origin wait twice as long, up to this maximum.
 _FIRST_BYTE_SECONDS_MAX = 20.0
 # How long an origin counts as slow after its last time-out.
-_SLOW_SECONDS = 60.0
+_SLOW_SECONDS, _SLOW_ORIGINS_MAX = 60.0, 1000
 # Maximum number of threads that wait for slow origins, so that others remain for the rest.
 _SLOW_REQUESTS_MAX = 8
 
@@ -33,7 +34,7 @@ class ByteConnections:
         self._dialler = dialler
         self._executor = executor
         self._pool = pool
-        self._slow: dict[Origin, tuple[float, float]] = {}
+        self._first_byte_seconds: TTLCache[Origin, float] = TTLCache(_SLOW_ORIGINS_MAX, _SLOW_SECONDS)
         self._slow_requests = asyncio.Semaphore(_SLOW_REQUESTS_MAX)
 
     async def exchange(
@@ -50,7 +51,7 @@ class ByteConnections:
             UpstreamUnavailable: the connection failed, or there was no response in time.
             Exception: any error of `receive`.
         """
-        is_slow = self._first_byte_seconds(hop.url.origin) > self._read_timeout_seconds
+        is_slow = self._first_byte_seconds.get(hop.url.origin, 0.0) > self._read_timeout_seconds
         if only_source or not is_slow:
             return await self._exchange(hop, headers, receive, only_source=only_source)
         loop = asyncio.get_running_loop()
@@ -67,7 +68,7 @@ class ByteConnections:
 
     async def _exchange(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
         route = await self._dialler.route(hop.url)
-        seconds = _FIRST_BYTE_SECONDS_MAX if only_source else self._first_byte_seconds(route.origin)
+        seconds = _FIRST_BYTE_SECONDS_MAX if only_source else self._first_byte_seconds.get(route.origin, 0.0)
         seconds = max(seconds, self._read_timeout_seconds)
 
         def transfer(connection: Connection) -> Answer | OSError:
@@ -97,9 +98,7 @@ class ByteConnections:
             if isinstance(result, Answer):
                 return result
             if isinstance(result, TimeoutError):
-                now = time.monotonic()
-                self._slow = {one: slow for one, slow in self._slow.items() if slow[1] > now}
-                self._slow[route.origin] = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX), now + _SLOW_SECONDS
+                self._first_byte_seconds[route.origin] = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX)
             if idle is None:
                 raise route.failed(result) from result
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
@@ -129,8 +128,3 @@ class ByteConnections:
                 await done.wait()
             raise
         return running.result()
-
-    def _first_byte_seconds(self, origin: Origin) -> float:
-        """How long to wait for a response of `origin`."""
-        seconds, until = self._slow.get(origin, (0.0, 0.0))
-        return seconds if time.monotonic() < until else self._read_timeout_seconds
