@@ -9,6 +9,7 @@ from pathlib import Path
 
 from app import docker_hub
 from app.errors import BadRequest, PeerdError, UpstreamForbidden
+from app.settings import Settings
 from app.settings.registry_tls import RegistryTls
 from app.upstream.policy import HostPattern, Policy, Proxies, ReadRegistryTls, UpstreamUrl, literal
 
@@ -42,8 +43,29 @@ class UpstreamConfig:
     registry_tls: ReadRegistryTls = field(default=lambda _name, _host, _port: RegistryTls(), repr=False)
 
 
+def upstream_config(settings: Settings, environ: Mapping[str, str]) -> UpstreamConfig:
+    """The options for upstreams. Raises ValueError for an invalid proxy in the environment."""
+    return UpstreamConfig(
+        registries={one.name: one.url for one in settings.registry},
+        auth_file=settings.registry_auth,
+        allow=settings.upstream_allow,
+        # The default hub is like any public host: an operator who allows only listed hosts has not listed it.
+        hubs=tuple(hub.url for hub in settings.hub) if "hub" in settings.model_fields_set else (),
+        deny_unlisted=settings.upstream_deny_unlisted,
+        ca=settings.upstream_ca,
+        hosts=tuple(str(one) for one in settings.hosts),
+        default_registry=settings.default_registry or docker_hub.NAME,
+        proxies=Proxies.from_environment(environ),
+    )
+
+
 class RegistryNames:
-    """URLs of registries by the names that clients use. Raises ValueError for invalid options."""
+    """URLs of registries by the names that clients use. Raises ValueError for invalid options.
+
+    Attributes:
+        listed: the registries that options name, as `normal_registry` spells them.
+        policy: which hosts the options allow.
+    """
 
     def __init__(self, config: UpstreamConfig) -> None:
         self._bases = {
@@ -55,9 +77,10 @@ class RegistryNames:
         mirrored = [_without_scheme(host) for host in config.hosts]
         defaults = [config.default_registry] if config.default_registry else []
         listed = {normal_registry(name) for name in (*mirrored, *config.registries, *defaults)}
-        self._listed = frozenset(listed - {"_default"})
-        self._allowed_registries = self._listed if mirrored and "_default" not in mirrored else None
-        self._option_hosts = frozenset(self._hosts_of_options(config))
+        self.listed = frozenset(listed - {"_default"})
+        self._allowed_registries = self.listed if mirrored and "_default" not in mirrored else None
+        option_hosts = frozenset((url.origin.host, url.origin.port) for url in self._option_urls(config))
+        self.policy = Policy(tuple(map(HostPattern.parse, config.allow)), option_hosts, config.deny_unlisted)
 
     def base(self, registry: str) -> UpstreamUrl:
         """The URL below which `registry` has its `/v2/`. Never blocks.
@@ -78,41 +101,19 @@ class RegistryNames:
             raise BadRequest(f"{name[:128]!r} is not a registry's name; expected e.g. ghcr.io or localhost:5000")
         return url
 
-    def option_hosts(self) -> frozenset[tuple[str, int]]:
-        """Hosts and ports that options name, and which are therefore allowed."""
-        return self._option_hosts
-
-    def listed(self) -> frozenset[str]:
-        """The registries that options name, as `normal_registry` spells them."""
-        return self._listed
-
     def origins(self) -> frozenset[str]:
         """Schemes and hosts of `--registry`, as written in URLs, for `app.content.url_digest`."""
         return frozenset(f"{url.origin.scheme}://{url.netloc.lower()}" for url in self._bases.values())
 
-    def _hosts_of_options(self, config: UpstreamConfig) -> Iterator[tuple[str, int]]:
-        for url in self._bases.values():
-            yield url.origin.host, url.origin.port
-        for text in config.hubs:
-            url = _option_url(text, "--hub")
-            yield url.origin.host, url.origin.port
+    def _option_urls(self, config: UpstreamConfig) -> Iterator[UpstreamUrl]:
+        """The servers that options name, and which are therefore allowed."""
+        yield from self._bases.values()
+        yield from (_option_url(text, "--hub") for text in config.hubs)
         for host in config.hosts:
-            if _without_scheme(host) == "_default":
-                continue
-            url = _option_url(host if "://" in host else f"https://{host}", "--hosts")
-            yield url.origin.host, url.origin.port
+            if _without_scheme(host) != "_default":
+                yield _option_url(host if "://" in host else f"https://{host}", "--hosts")
             if normal_registry(_without_scheme(host)) == docker_hub.NAME:
-                url = UpstreamUrl.parse(docker_hub.URL)
-                yield url.origin.host, url.origin.port
-
-
-def policy(config: UpstreamConfig, names: RegistryNames) -> Policy:
-    """Which hosts these options allow; raises ValueError for an invalid pattern."""
-    return Policy(
-        allow=tuple(HostPattern.parse(pattern) for pattern in config.allow),
-        option_hosts=names.option_hosts(),
-        deny_unlisted=config.deny_unlisted,
-    )
+                yield UpstreamUrl.parse(docker_hub.URL)
 
 
 def normal_registry(name: str) -> str:

@@ -57,7 +57,7 @@ class HubApi:
         """
         async with _place(self._requests), AsyncExitStack() as large, self._open(method, url, authorization) as answer:
             body, is_whole = await beginning_of(answer.body, SHORT_BYTES_MAX)
-            if not is_whole and _stated_size(answer.headers) <= size_max:
+            if not is_whole and answer.stated_size <= size_max:
                 await large.enter_async_context(_place(self._large_bodies))
                 rest, is_whole = await beginning_of(answer.body, size_max - len(body))
                 body += rest
@@ -125,11 +125,6 @@ def decoded(body: bytes, headers: Mapping[str, str], size_max: int) -> bytes | N
     except zlib.error as error:
         raise UpstreamUnavailable(f"a response of the hub cannot be decoded: {error}") from error
     return body if len(body) <= size_max else None
-
-
-def _stated_size(headers: Mapping[str, str]) -> int:
-    length = headers.get("Content-Length", "")
-    return int(length) if length.isascii() and length.isdigit() and len(length) <= 18 else 0
 
 
 @asynccontextmanager

@@ -5,13 +5,15 @@ redirects. Signatures expire and servers fail, so a remembered location is only 
 current version of a file, the request starts at the client's own URL.
 """
 
+import json
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from cachetools import LRUCache, TTLCache
 
-from app.content.location import Location
-from app.upstream.auth import Seal
+from app.content.keyed_hash import KeyedHash
+from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
+from app.upstream.config import normal_registry, normal_repository
 from app.upstream.messages import Hop
 from app.upstream.policy import UpstreamUrl
 
@@ -24,6 +26,18 @@ _REDIRECT_REMEMBERED_SECONDS = 3600.0
 _NO_RANGES_SECONDS = 60.0
 # Maximum number of remembered locations.
 _LOCATIONS_MAX = 4096
+_HASH = KeyedHash()
+
+
+def request_hash(location: Requested) -> bytes:
+    """A keyed hash of a location and its `Authorization`. It includes a URL's query, which may contain a signature."""
+    if isinstance(location, FileAtUrl):
+        place = ["file", location.url]
+    else:
+        what = f"manifest {location.reference}" if isinstance(location, ManifestInRegistry) else str(location.digest)
+        place = [what, normal_registry(location.registry), normal_repository(location.registry, location.repository)]
+    # JSON, so that different lists never give the same text.
+    return _HASH.of(json.dumps([*place, location.authorization]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,29 +62,28 @@ class Locations:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._seal = Seal()
         self._ends: LRUCache[bytes, _RedirectEnd] = LRUCache(_LOCATIONS_MAX)
         self._without_ranges: TTLCache[bytes, None] = TTLCache(_LOCATIONS_MAX, _NO_RANGES_SECONDS, clock)
 
     def remembered(self, location: Location) -> Hop | None:
         """Where this content was found recently with the same credential, so that a request can skip the redirects."""
-        end = self._ends.get(self._seal.of(location))
+        end = self._ends.get(request_hash(location))
         if end is None or self._clock() >= end.until:
             return None
         return Hop(end.hop.url, location.authorization) if end.needs_client_credential else end.hop
 
     def sent_range(self, location: Location) -> bool:
         """Whether the last request that followed the redirects got a range of this content."""
-        end = self._ends.get(self._seal.of(location))
+        end = self._ends.get(request_hash(location))
         return end is not None and end.sent_range
 
     def ignores_ranges(self, location: Location) -> bool:
         """Whether a request for a range of this content would get all of it."""
-        return bool(self._without_ranges) and self._seal.of(location) in self._without_ranges
+        return bool(self._without_ranges) and request_hash(location) in self._without_ranges
 
     def forget(self, location: Location, *, ignores_ranges: bool = False) -> None:
         """Forget a location that failed. `ignores_ranges`: whether the response had no range."""
-        key = self._seal.of(location)
+        key = request_hash(location)
         self._ends.pop(key, None)
         self._without_ranges.pop(key, None)
         if ignores_ranges:
@@ -87,4 +100,4 @@ class Locations:
             return  # This token was obtained with the client's credential, so it must not be kept either.
         until = self._clock() + (_REMEMBERED_SECONDS if last.url == first else _REDIRECT_REMEMBERED_SECONDS)
         hop = Hop(last.url) if is_clients else last
-        self._ends[self._seal.of(location)] = _RedirectEnd(hop, is_clients, status == 206, until)
+        self._ends[request_hash(location)] = _RedirectEnd(hop, is_clients, status == 206, until)

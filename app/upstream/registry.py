@@ -7,6 +7,7 @@ import contextlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 
 from app import docker_hub
 from app.content.digest import Digest
@@ -32,8 +33,6 @@ from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport import ControlClient, ask, content_length, refuse_encoded
 
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
-# A server without ranges sends the whole file. Up to this size it is read, to keep the connection.
-_PROBE_BYTES_MAX = 64 * 1024
 _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
 
@@ -71,7 +70,7 @@ class Registry:
     def is_trusted(self, registry: str) -> bool:
         """Whether the operator has named a registry, or it is Docker Hub. Any client may have set up another one."""
         name = normal_registry(registry)
-        return name in self._names.listed() or name == docker_hub.NAME
+        return name in self._names.listed or name == docker_hub.NAME
 
     async def node_secret(self, location: _InRegistry) -> str | None:
         """Identifies this node's credentials for a location; None if it has none. Raises the errors of `url`."""
@@ -83,23 +82,14 @@ class Registry:
         roots = self._roots(location)
         return self._url(self._api_roots.known(roots) or roots[0], location)
 
-    async def ask_for_blob(
-        self, location: BlobInRegistry, send: Send, budget: RetryBudget, *, alone: bool = False
-    ) -> tuple[Hop, Answer]:
-        """Request a blob with `send`, and follow redirects; raises the same errors as `exchange.ask`.
-
-        `alone`: use only the client's credential, see `_ask_alone`.
-        """
-        return await self._ask(location, send, budget, alone=alone)
-
     async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
         """The current manifest of `location`, by HEAD, or by GET if the response to HEAD does not describe one.
 
         A registry that `is_trusted` does not accept must send the manifest: it could name the digest of one that it
-        does not have. `alone` as in `ask_for_blob`.
+        does not have. `alone` as in `ask`.
         """
         if self.is_trusted(location.registry):
-            answer = await self._ask_for_manifest("HEAD", location, alone=alone)
+            answer = await self._ask_for_document("HEAD", location, alone=alone)
             # A registry without HEAD answers 405 or 400, and the proxies of Harbor and Nexus 404 until the first GET.
             if answer.status == 200 and (stat := _stat_of_headers(answer.headers)) is not None:
                 return stat
@@ -108,11 +98,11 @@ class Registry:
         return ManifestStat(Digest.of(body, algorithm), media_type, len(body), body)
 
     async def manifest(self, location: ManifestInRegistry, *, alone: bool = False) -> tuple[bytes, str]:
-        """The bytes of a manifest and its media type. The caller must check the digest. `alone` as in `ask_for_blob`.
+        """The bytes of a manifest and its media type. The caller must check the digest. `alone` as in `ask`.
 
         Raises SourceLied for status 200 without a manifest.
         """
-        answer = await self._ask_for_manifest("GET", location, alone=alone)
+        answer = await self._ask_for_document("GET", location, alone=alone)
         if 400 <= answer.status < 500 and answer.status not in (404, 408, 410):
             # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. That is no outage.
             raise UpstreamRefused(refusal_text(answer, str(location)), status=answer.status)
@@ -134,12 +124,8 @@ class Registry:
         return answer.body, media_type
 
     async def list_page(self, location: ListInRegistry, *, alone: bool) -> ListPage:
-        """A page of a list. `alone` as in `ask_for_blob`. Raises ContentUnknown if the registry has no such list."""
-
-        async def send(hop: Hop) -> Answer:
-            return await self._client.send("GET", hop, headers=_ACCEPT_LISTS, body_bytes_max=DOCUMENT_SIZE_MAX)
-
-        _, answer = await self._ask(location, send, self._retries.begin(), alone=alone)
+        """A page of a list. `alone` as in `ask`. Raises ContentUnknown if the registry has no such list."""
+        answer = await self._ask_for_document("GET", location, alone=alone)
         if answer.status != 200:
             raise failure(answer, str(location))
         refuse_encoded(answer.headers)
@@ -151,26 +137,26 @@ class Registry:
         following = _NEXT_QUERY.search(answer.headers.get("Link", ""))
         return ListPage(answer.body, following[1] if following else None, answer.headers.get("OCI-Filters-Applied"))
 
-    async def _ask_for_manifest(self, method: str, location: ManifestInRegistry, *, alone: bool) -> Answer:
-        async def send(hop: Hop) -> Answer:
-            return await self._client.send(method, hop, headers=_ACCEPT_MANIFESTS, body_bytes_max=DOCUMENT_SIZE_MAX)
-
-        _, answer = await self._ask(location, send, self._retries.begin(), alone=alone)
+    async def _ask_for_document(
+        self, method: str, location: ManifestInRegistry | ListInRegistry, *, alone: bool
+    ) -> Answer:
+        headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
+        send = partial(self._client.send, method, headers=headers, body_bytes_max=DOCUMENT_SIZE_MAX)
+        _, answer = await self.ask(location, send, self._retries.begin(), alone=alone)
         return answer
 
-    async def _ask(self, location: _InRegistry, send: Send, budget: RetryBudget, *, alone: bool) -> tuple[Hop, Answer]:
-        """Send a request to the registry's API, after finding its URL if necessary."""
+    async def ask(self, location: _InRegistry, send: Send, budget: RetryBudget, *, alone: bool) -> tuple[Hop, Answer]:
+        """Send a request to the registry's API, after finding its URL if necessary. Raises as `exchange.ask`.
+
+        `alone`: use only the client's credential, or none if it sent none, to find out what upstream would give to it.
+        """
         roots = self._roots(location)
-        ask_at = self._ask_alone if alone else self._ask_for_client
+        ask_at = partial(self._ask_at, alone=alone)
         root = self._api_roots.known(roots)
         if root is None:
             # Only for blobs, which are large: Artifactory answers 400 to a request for a range of a manifest.
             headers = RANGE_OF_ONE_BYTE if isinstance(location, BlobInRegistry) else _ACCEPT_MANIFESTS
-
-            async def send_probe(hop: Hop) -> Answer:
-                return await self._client.send(
-                    "GET", hop, headers=headers, body_bytes_max=_PROBE_BYTES_MAX, needs_body=False
-                )
+            send_probe = partial(self._client.peek, headers=headers)
 
             async def probe(root: str) -> Evidence:
                 try:
@@ -194,43 +180,25 @@ class Registry:
             self._api_roots.recheck(roots)
         return hop, answer
 
-    async def _ask_for_client(
-        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget
+    async def _ask_at(
+        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, alone: bool
     ) -> tuple[Hop, Answer]:
-        """Use the client's credential first, if it sent one, and this node's if that is refused."""
+        """Use the client's credential first, if it sent one, and this node's if that is refused, unless `alone`."""
         repository = normal_repository(location.registry, location.repository)
-        node = LoginScope(location.registry, url, repository)
-        if location.authorization is None:
-            return await self._ask_without_client(location, node, send, budget)
+        scope = LoginScope(location.registry, url, repository, location.authorization, alone)
+        ask_as_client = partial(self._ask_as, scope, send, budget)
+        # Remember a 401 for the whole repository: containerd's first request for each layer has no credential. Lists are
+        # exempt, because a registry may refuse them to clients that may pull.
+        if location.authorization is None and not isinstance(location, ListInRegistry):
+            key = url.origin, url.target.rsplit("/", 2)[0], alone
+            return await self._retries.gates.unless_failed(key, UpstreamRefused, ask_as_client)
         try:
-            return await self._ask_as(replace(node, client_credential=location.authorization), send, budget)
-        except UpstreamRefused as error:
-            refusal = error
-        with contextlib.suppress(UpstreamRefused):
-            return await self._ask_as(node, send, budget)
-        raise refusal
-
-    async def _ask_alone(
-        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget
-    ) -> tuple[Hop, Answer]:
-        """Use only the client's credential, or none if it sent none, to find out what upstream would give to this client.
-
-        Tokens from earlier requests with this credential are not used, because they may remain valid for longer than the credential.
-        """
-        repository = normal_repository(location.registry, location.repository)
-        scope = LoginScope(location.registry, url, repository, location.authorization, alone=True)
-        if scope.client_credential is None:
-            return await self._ask_without_client(location, scope, send, budget)
-        return await self._ask_as(scope, send, budget)
-
-    async def _ask_without_client(
-        self, location: _InRegistry, scope: LoginScope, send: Send, budget: RetryBudget
-    ) -> tuple[Hop, Answer]:
-        """Remember a 401 for the whole repository: containerd's first request for each layer has no credential."""
-        if isinstance(location, ListInRegistry):  # A registry may refuse its lists to clients that may pull.
-            return await self._ask_as(scope, send, budget)
-        key = scope.url.origin, scope.url.target.rsplit("/", 2)[0], scope.alone
-        return await self._retries.gates.unless_failed(key, UpstreamRefused, lambda: self._ask_as(scope, send, budget))
+            return await ask_as_client()
+        except UpstreamRefused:
+            if location.authorization is not None and not alone:
+                with contextlib.suppress(UpstreamRefused):
+                    return await self._ask_as(replace(scope, client_credential=None), send, budget)
+            raise
 
     async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, Answer]:
         """Send a request with the credentials of `scope`.

@@ -6,11 +6,13 @@ This module connects the parts of the package. Bytes are trusted after the check
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from concurrent.futures import Executor
-from contextlib import asynccontextmanager
+from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from functools import partial
 from typing import Self
+
+import httpx
 
 from app.content.byte_range import ByteRange
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
@@ -24,15 +26,14 @@ from app.errors import (
     UpstreamDown,
     UpstreamUnavailable,
 )
-from app.http1 import Response
-from app.upstream.auth import CredentialFile, Seal, Tokens
-from app.upstream.blob_store import BlobStore
-from app.upstream.config import RegistryNames, UpstreamConfig, policy
+from app.http1 import Pool, Response
+from app.upstream.auth import CredentialFile, LogIns, Tokens
+from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure
-from app.upstream.policy import Guard, Resolve, UpstreamUrl, resolve
+from app.upstream.policy import Guard, Resolve, Trust, UpstreamUrl, resolve
 from app.upstream.probe import probe_file
-from app.upstream.redirects import Locations
+from app.upstream.redirects import Locations, request_hash
 from app.upstream.registry import Registry
 from app.upstream.replicas import Replicas
 from app.upstream.retry import RetryBudget, RetryPolicy
@@ -41,15 +42,15 @@ from app.upstream.transport import (
     Accepts,
     ByteConnections,
     ControlClient,
+    Dialler,
+    GuardedTransport,
+    ask,
     check_part,
     check_whole,
     copy_body,
-    open_clients,
 )
 
-# A server without ranges answers the first request with the whole file. Up to this size it is read, to keep the connection.
-_PROBE_BYTES_MAX = 64 * 1024
-_IDENTITY = {"Accept-Encoding": "identity", "User-Agent": "peerd"}
+_IDLE_CONNECTIONS_MAX = 64
 
 
 class UpstreamSource:
@@ -57,28 +58,26 @@ class UpstreamSource:
 
     def __init__(
         self,
-        *,
         registry: Registry,
-        blob_store: BlobStore,
-        hub_api: HubApi,
-        locations: Locations,
+        tokens: Tokens,
+        guard: Guard,
         client: ControlClient,
         connections: ByteConnections,
         retries: RetryPolicy,
     ) -> None:
-        self._registry = registry
         self.is_trusted = registry.is_trusted
         self.node_secret = registry.node_secret
         self.list_page = registry.list_page
-        self._blob_store = blob_store
-        self.hub_api = hub_api
-        self._locations = locations
+        self.hub_api = HubApi(guard, client, retries)
+        self._registry = registry
+        self._tokens = tokens
+        self._guard = guard
         self._client = client
         self._connections = connections
         self._retries = retries
         self._gates = retries.gates
+        self._locations = Locations(retries.clock)
         self._replicas = Replicas(time.monotonic)
-        self._seal = Seal()
 
     @classmethod
     @asynccontextmanager
@@ -109,32 +108,22 @@ class UpstreamSource:
         """
         retries = retries or RetryPolicy()
         names = RegistryNames(config)
-        guard = Guard(
-            policy(config, names),
-            config.proxies,
-            on_refused=on_refused,
-            resolve=resolve,
-        )
+        guard = Guard(names.policy, config.proxies, on_refused=on_refused, resolve=resolve)
         credentials = CredentialFile(config.auth_file)
         await asyncio.to_thread(credentials.check)
-        async with open_clients(
-            config,
-            guard,
-            executor,
-            connect_timeout_seconds=connect_timeout_seconds,
-            read_timeout_seconds=read_timeout_seconds,
-            answer_timeout_seconds=answer_timeout_seconds,
-        ) as (client, connections):
+        async with AsyncExitStack() as stack:
+            # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the reading.
+            tls_files = ThreadPoolExecutor(1, "tls-files")
+            stack.callback(tls_files.shutdown, wait=False, cancel_futures=True)
+            trust = await asyncio.to_thread(Trust, config.ca, config.registry_tls, tls_files)
+            dialler = Dialler(guard, trust, connect_timeout_seconds, acknowledged_seconds=read_timeout_seconds)
+            pool = stack.enter_context(closing(Pool(idle_max=_IDLE_CONNECTIONS_MAX)))
+            transport = GuardedTransport(dialler, pool, answer_timeout_seconds=answer_timeout_seconds)
+            http = await stack.enter_async_context(httpx.AsyncClient(transport=transport, trust_env=False))
+            client = ControlClient(dialler, http, answer_timeout_seconds=answer_timeout_seconds)
+            connections = ByteConnections(dialler, executor, pool, read_timeout_seconds=read_timeout_seconds)
             tokens = Tokens(client, guard, credentials, retries.clock)
-            yield cls(
-                registry=Registry(names, guard, tokens, client, retries),
-                blob_store=BlobStore(guard, tokens),
-                hub_api=HubApi(guard, client, retries),
-                locations=Locations(retries.clock),
-                client=client,
-                connections=connections,
-                retries=retries,
-            )
+            yield cls(Registry(names, guard, tokens, client, retries), tokens, guard, client, connections, retries)
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
@@ -149,16 +138,12 @@ class UpstreamSource:
         """
         if alone:
             return await self._stat(location, alone=True)
-        key = self._seal.of(location)
+        key = request_hash(location)
         return await self._gates.unless_failed(key, ContentUnknown, lambda: self._stat(location, alone=False))
 
     async def _stat(self, location: Location, *, alone: bool) -> Stat:
         async def ask_for(headers: Mapping[str, str]) -> Answer:
-            async def send(hop: Hop) -> Answer:
-                return await self._client.send(
-                    "GET", hop, headers=headers, body_bytes_max=_PROBE_BYTES_MAX, needs_body=False
-                )
-
+            send = partial(self._client.peek, headers=headers)
             return await self._ask(location, send, self._retries.begin(), alone=alone)
 
         asked_at = self._replicas.clock()
@@ -171,12 +156,12 @@ class UpstreamSource:
         """The current manifest of `location`; `alone` and errors as in `stat`."""
         if alone:
             return await self._registry.manifest_stat(location, alone=True)
-        key = ("HEAD", self._seal.of(location))
+        key = ("HEAD", request_hash(location))
         return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest_stat(location))
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
         """The bytes of a manifest, not checked against their digest, and its media type; errors as in `stat`."""
-        key = ("GET", self._seal.of(location))
+        key = ("GET", request_hash(location))
         return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest(location))
 
     async def is_down(self, location: Requested, seconds: float) -> bool:
@@ -209,9 +194,7 @@ class UpstreamSource:
         def check(answer: Answer) -> None:
             check_whole(answer, any_version, lambda _version: True)
 
-        await self._transfer(
-            location, _IDENTITY, check, lambda response: copy_body(response, sink, None), only_source=True
-        )
+        await self._transfer(location, {}, check, lambda response: copy_body(response, sink, None), only_source=True)
 
     async def fetch(self, content: Content, location: Location, span: ByteRange, sink: Sink) -> None:
         """Write `span` of `content` to `sink`, as an offer does, but without its pauses."""
@@ -248,7 +231,7 @@ class UpstreamSource:
         await self._transfer(
             location,
             # Without If-Range: some servers then send the whole file although nothing changed, and `check_part` compares versions anyway.
-            _IDENTITY if whole else {**_IDENTITY, "Range": f"bytes={span.start}-{span.stop - 1}"},
+            {} if whole else {"Range": f"bytes={span.start}-{span.stop - 1}"},
             check,
             lambda response: copy_body(response, sink, len(span), from_whole=whole and not span.covers(content.size)),
         )
@@ -306,11 +289,14 @@ class UpstreamSource:
         """Request a blob or file, and remember its location. `alone` as in `stat`."""
         first = self._url(location)
         if isinstance(location, FileAtUrl):
-            last, answer = await self._blob_store.ask_for_file(location, send, budget)
+            # The node's credentials are never used for a file. The client must answer a challenge of its origin itself.
+            log_in = LogIns(self._tokens, self._guard, budget, first=first.origin, scope=None)
+            hop = Hop(first, location.authorization)
+            last, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)
         else:
-            last, answer = await self._registry.ask_for_blob(location, send, budget, alone=alone)
+            last, answer = await self._registry.ask(location, send, budget, alone=alone)
         self._locations.remember(location, first, last, answer.status)
         return answer
 
     def _url(self, location: Requested) -> UpstreamUrl:
-        return self._blob_store.url(location) if isinstance(location, FileAtUrl) else self._registry.url(location)
+        return self._guard.url(location.url) if isinstance(location, FileAtUrl) else self._registry.url(location)

@@ -1,7 +1,7 @@
 import pytest
 
 from app.errors import BadRequest, UpstreamForbidden
-from app.upstream.config import RegistryNames, UpstreamConfig, normal_repository, policy
+from app.upstream.config import RegistryNames, UpstreamConfig, normal_repository
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_hosts_in_options_are_allowed() -> None:
         allow=("*.corp:80",),
         deny_unlisted=True,
     )
-    rules = policy(config, RegistryNames(config))
+    rules = RegistryNames(config).policy
     for host, port in [
         ("10.0.0.1", 5500),
         ("ghcr.io", 443),

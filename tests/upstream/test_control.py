@@ -3,8 +3,6 @@
 import asyncio
 import gzip
 import logging
-from collections.abc import AsyncIterator
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -12,12 +10,9 @@ from app.errors import UpstreamDown, UpstreamUnavailable
 from app.observability.logs import silence_http_libraries
 from app.upstream.config import UpstreamConfig
 from app.upstream.messages import Answer, Hop
-from app.upstream.policy.guard import Guard, HostPattern, Policy
-from app.upstream.policy.proxies import Proxies
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.transport import httpx_transport
 from app.upstream.transport.async_client import ControlClient
-from app.upstream.transport.clients import open_clients
 from tests.upstream.conversation import Asked, Script, Wire, response, upstream
 from tests.upstream.test_connecting import FakeDns
 
@@ -25,19 +20,13 @@ TIMEOUT_SECONDS = 1.0
 
 
 @pytest.fixture
-async def client(executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ControlClient]:
+async def client(open_source, monkeypatch: pytest.MonkeyPatch) -> ControlClient:
     monkeypatch.setenv("ALL_PROXY", "http://127.0.0.9:1")  # httpx must not read this.
     monkeypatch.setenv("NO_PROXY", "")
-    policy = Policy(allow=(HostPattern.parse("*"),))
-    async with open_clients(
-        UpstreamConfig(),
-        Guard(policy, Proxies(), on_refused=print, resolve=FakeDns(["127.0.0.1"])),
-        executor,
-        connect_timeout_seconds=5,
-        read_timeout_seconds=5,
-        answer_timeout_seconds=TIMEOUT_SECONDS,
-    ) as (client, _):
-        yield client
+    source = await open_source(
+        UpstreamConfig(allow=("*",)), resolve=FakeDns(["127.0.0.1"]), answer_timeout_seconds=TIMEOUT_SECONDS
+    )
+    return source._client
 
 
 def hop(url: str, authorization: str | None = None) -> Hop:

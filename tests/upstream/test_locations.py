@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from app.content.location import FileAtUrl
+from app.content.digest import Digest
+from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
 from app.upstream import redirects as locations
 from app.upstream.messages import Hop
 from app.upstream.policy.url import UpstreamUrl
-from app.upstream.redirects import Locations
+from app.upstream.redirects import Locations, request_hash
 from tests.upstream.reading import VirtualTime
 
 FILE = FileAtUrl("http://store.test/x", authorization="Bearer OWN")
@@ -52,3 +53,32 @@ def test_oldest_location_is_forgotten(time: VirtualTime, monkeypatch: pytest.Mon
     for one in files:
         remember(known_locations, one)
     assert [known_locations.remembered(one) for one in files] == [None, HOP, HOP]
+
+
+DIGEST = Digest.of(b"content")
+BLOB = BlobInRegistry("reg.test", "team/app", DIGEST, "Basic a")
+OTHERS = [
+    BlobInRegistry("reg.test", "team/app", DIGEST),
+    BlobInRegistry("reg.test", "team/app", DIGEST, ""),
+    BlobInRegistry("reg.test", "team/app", DIGEST, "Basic A"),
+    BlobInRegistry("reg.test", "team/other", DIGEST, "Basic a"),
+    BlobInRegistry("other.test", "team/app", DIGEST, "Basic a"),
+    BlobInRegistry("reg.test", "team/app", Digest.of(b"other"), "Basic a"),
+    ManifestInRegistry("reg.test", "team/app", DIGEST, "Basic a"),
+    FileAtUrl("http://reg.test/a", None, "Basic a"),
+    FileAtUrl("http://reg.test/a", None),
+    FileAtUrl("https://reg.test/a", None),
+    FileAtUrl("http://reg.test/a?sv=1&sig=1", None),
+    FileAtUrl("http://reg.test/a?sv=1&sig=2", None),
+]
+
+
+def test_hashes_differ_by_location_and_credential() -> None:
+    hashes = {request_hash(location) for location in (BLOB, *OTHERS)}
+    assert len(hashes) == 1 + len(OTHERS)
+
+
+def test_hashes_are_stable_within_one_process() -> None:
+    assert request_hash(BLOB) == request_hash(BlobInRegistry("reg.test", "team/app", DIGEST, "Basic a"))
+    hub = BlobInRegistry("docker.io", "library/alpine", DIGEST)
+    assert request_hash(hub) == request_hash(BlobInRegistry("index.docker.io", "alpine", DIGEST))

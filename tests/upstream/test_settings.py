@@ -5,7 +5,6 @@ import pytest
 from app.errors import UpstreamForbidden
 from app.settings import load_settings
 from app.upstream import RegistryNames, upstream_config
-from app.upstream.config import policy
 
 HUB = "huggingface.co"
 
@@ -13,9 +12,9 @@ HUB = "huggingface.co"
 def test_default_hub_is_forbidden_with_deny_unlisted() -> None:
     config = upstream_config(load_settings({"upstream_deny_unlisted": True}, {}), {})
     with pytest.raises(UpstreamForbidden, match="not listed"):
-        policy(config, RegistryNames(config)).host_rule(HUB, 443)
+        RegistryNames(config).policy.host_rule(HUB, 443)
 
 
 def test_hub_in_options_is_allowed() -> None:
     config = upstream_config(load_settings({"upstream_deny_unlisted": True}, {"PEERD_HUB": f"hf=https://{HUB}"}), {})
-    assert policy(config, RegistryNames(config)).is_listed(HUB, 443)
+    assert RegistryNames(config).policy.is_listed(HUB, 443)

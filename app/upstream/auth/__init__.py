@@ -3,7 +3,6 @@
 from app.upstream.auth.challenge import challenges
 from app.upstream.auth.credentials import CredentialFile
 from app.upstream.auth.login import LogIns
-from app.upstream.auth.request_hash import Seal
 from app.upstream.auth.token import LoginScope, Tokens
 
-__all__ = ["CredentialFile", "LogIns", "LoginScope", "Seal", "Tokens", "challenges"]
+__all__ = ["CredentialFile", "LogIns", "LoginScope", "Tokens", "challenges"]

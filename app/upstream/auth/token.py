@@ -13,16 +13,17 @@ import re
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from urllib.parse import quote, urlencode
 
 from cachetools import TLRUCache
 
 from app.concurrency.single_flight import SingleFlight
 from app.content.json_text import parsed
+from app.content.keyed_hash import KeyedHash
 from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.auth.challenge import Challenge
 from app.upstream.auth.credentials import Credential, CredentialFile
-from app.upstream.auth.request_hash import Seal
 from app.upstream.messages import Answer, Hop, failure
 from app.upstream.policy import Guard, UpstreamUrl
 from app.upstream.retry import RetryBudget
@@ -44,6 +45,7 @@ _TOKEN_BYTES_MAX = 256 * 1024
 # Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs threads of the same pool, which may
 # have only five.
 _LOOKUPS_MAX = 2
+_FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 _URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
 
 
@@ -91,13 +93,13 @@ class Tokens:
         self._credentials = credentials
         self._logins = TLRUCache[str, Login](_LOGINS_MAX, lambda _key, login, now: now + login.seconds, clock)
         self._in_flight: SingleFlight[str, Login | None] = SingleFlight()
-        self._seal = Seal()
+        self._hash = KeyedHash()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
 
     def _key(self, scope: LoginScope) -> str:
         """The key for remembered logins. Contains only a hash of the credential."""
         default = "anonymous" if scope.alone else "node"
-        own = self._seal.of_text(scope.client_credential).hex() if scope.client_credential else default
+        own = self._hash.of(scope.client_credential).hex() if scope.client_credential else default
         return f"{scope.url.origin} {scope.registry} {scope.repository} {own}"
 
     def remembered(self, scope: LoginScope) -> str | None:
@@ -195,13 +197,17 @@ class Tokens:
             "service": challenge.parameters.get("service", ""),
             "scope": challenge.parameters.get("scope") or f"repository:{scope.url.repository}:pull",
         }
+        send = partial(self._client.send, body_bytes_max=_TOKEN_BYTES_MAX)
         if credential is not None and credential.identity_token is not None:
-            answer = await self._exchange_identity_token(realm, wanted, credential.identity_token, budget)
+            form = {"grant_type": "refresh_token", "client_id": "peerd", "refresh_token": credential.identity_token}
+            # Not through `ask`, because a form with a credential must not follow redirects.
+            post = partial(send, "POST", headers=_FORM, content=urlencode(form | wanted).encode())
+            answer = await budget.send(Hop(realm), post)
         else:
             query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
             url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
             hop = Hop(url, credential.basic if credential else None)
-            _, answer = await ask(hop, self._get, guard=self._guard, budget=budget)
+            _, answer = await ask(hop, partial(send, "GET", headers={}), guard=self._guard, budget=budget)
         if answer.status in (400, 404):
             # An expired identity token is a 400 (RFC 6749, section 5.2). Neither status is about the image.
             raise UpstreamRefused(f"{realm.origin} answers {answer.status} to a request for a token", status=401)
@@ -218,19 +224,6 @@ class Tokens:
                     reason="redirect",
                 )
         return realm
-
-    async def _get(self, hop: Hop) -> Answer:
-        return await self._client.send("GET", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX)
-
-    async def _exchange_identity_token(
-        self, realm: UpstreamUrl, wanted: dict[str, str], identity_token: str, budget: RetryBudget
-    ) -> Answer:
-        form = {"grant_type": "refresh_token", "client_id": "peerd", "refresh_token": identity_token, **wanted}
-        # Not through `ask`, because a form with a credential must not follow redirects.
-        return await budget.send(
-            Hop(realm),
-            lambda hop: self._client.send("POST", hop, headers={}, body_bytes_max=_TOKEN_BYTES_MAX, form=form),
-        )
 
 
 def _usable(offered: Iterable[Challenge]) -> list[Challenge]:

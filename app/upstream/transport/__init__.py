@@ -13,15 +13,18 @@ from app.upstream.transport.body import (
     refuse_encoded,
     refuse_partial,
 )
-from app.upstream.transport.clients import open_clients
 from app.upstream.transport.connections import ByteConnections
+from app.upstream.transport.dialler import Dialler
 from app.upstream.transport.exchange import ask
+from app.upstream.transport.httpx_transport import GuardedTransport
 
 __all__ = [
     "REFUSES_RANGES",
     "Accepts",
     "ByteConnections",
     "ControlClient",
+    "Dialler",
+    "GuardedTransport",
     "StreamedAnswer",
     "ask",
     "check_part",
@@ -30,7 +33,6 @@ __all__ = [
     "content_length",
     "content_range",
     "copy_body",
-    "open_clients",
     "refuse_encoded",
     "refuse_partial",
 ]

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from urllib.parse import urlencode
 
 import httpx
 
@@ -13,7 +12,8 @@ from app.upstream.messages import Answer, Hop
 from app.upstream.transport.dialler import Dialler, Route, reason
 from app.upstream.transport.httpx_transport import HEADERS, ON_CONNECTED, ROUTE
 
-_UNNEEDED_BODY_SECONDS_MAX = 1.0
+# A server without ranges sends the whole file. Up to these limits it is read, to keep the connection.
+_UNNEEDED_BODY_SECONDS_MAX, _UNNEEDED_BODY_BYTES_MAX = 1.0, 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +29,12 @@ class StreamedAnswer:
     status: int
     headers: Mapping[str, str] = field(repr=False)
     body: AsyncIterator[bytes] = field(repr=False)
+
+    @property
+    def stated_size(self) -> int:
+        """The value of `Content-Length`; 0 if it is missing or invalid."""
+        length = self.headers.get("Content-Length", "")
+        return int(length) if length.isascii() and length.isdigit() else 0
 
 
 class ControlClient:
@@ -50,7 +56,6 @@ class ControlClient:
         headers: Mapping[str, str],
         body_bytes_max: int,
         needs_body: bool = True,
-        form: Mapping[str, str] | None = None,
         content: bytes | None = None,
         on_connected: Callable[[], None] | None = None,
     ) -> Answer:
@@ -59,9 +64,6 @@ class ControlClient:
         A body of more than `body_bytes_max` bytes is not read, and its connection is closed.
         `needs_body`: whether to wait for the body. If not, it is read for at most a second, to keep the connection.
         """
-        if form is not None:
-            content = urlencode(form).encode()
-            headers = {**headers, "Content-Type": "application/x-www-form-urlencoded"}
         deadline = asyncio.get_running_loop().time() + self._answer_timeout_seconds
         async with self.stream(method, hop, headers=headers, content=content, on_connected=on_connected) as answer:
             body = None
@@ -73,6 +75,10 @@ class ControlClient:
             except TimeoutError as error:
                 raise UpstreamUnavailable(_too_late(hop, self._answer_timeout_seconds)) from error
             return Answer(answer.status, answer.headers, body)
+
+    async def peek(self, hop: Hop, headers: Mapping[str, str]) -> Answer:
+        """Send a `GET` of which only the status and the headers are needed."""
+        return await self.send("GET", hop, headers=headers, body_bytes_max=_UNNEEDED_BODY_BYTES_MAX, needs_body=False)
 
     @asynccontextmanager
     async def stream(
@@ -139,8 +145,7 @@ def _too_late(hop: Hop, seconds: float) -> str:
 
 async def _short_body(method: str, answer: StreamedAnswer, bytes_max: int) -> bytes | None:
     """The body without decoding, or None if it is longer than `bytes_max`."""
-    length = answer.headers.get("Content-Length", "0")
-    if method != "HEAD" and length.isdigit() and int(length) > bytes_max:
+    if method != "HEAD" and answer.stated_size > bytes_max:
         return None
     body = bytearray()
     async for piece in answer.body:
