@@ -120,23 +120,35 @@ def _check_host(host: str) -> str:
     return host
 
 
-def _split_host_port(text: str) -> tuple[str, int | None]:
-    """Host without brackets, and port if given. IPv6 addresses need brackets (RFC 3986, section 3.2.2)."""
+_HOST_PORT: Final = re.compile(r"(?:\[([^\]]+)\]|(?!\[)([^:]*))(?::([^:]*))?")
+
+
+def split_host_port(text: str) -> tuple[str, str | None]:
+    """Split `host`, `host:port` or `[IPv6]:port` (RFC 3986, section 3.2.2); raises ValueError.
+
+    Returns the host without brackets, and what follows its colon. Neither is validated, so they may be patterns.
+    """
+    if match := _HOST_PORT.fullmatch(text):
+        return match[1] or match[2], match[3]
+    raise ValueError("is not host:port; an IPv6 address needs brackets")
+
+
+def _checked_host_port(text: str) -> tuple[str, int | None]:
+    """A valid host without brackets, and its port if there is one; raises ValueError."""
     if "://" in text:
         raise ValueError("is a URL; omit its scheme")
     if re.fullmatch(r"\d{1,5}", text):
         raise ValueError(f"has no host; for this machine, use 127.0.0.1:{text}")
-    match = re.fullmatch(r"(?:\[([^\]]+)\]|([^:\[\]]*))(?::(\d{1,5}))?", text)
-    if not match:
-        raise ValueError("is not host:port; an IPv6 address needs brackets")
-    port = None if match[3] is None else int(match[3])
-    if port is not None and port > 65535:
+    host, port = split_host_port(text)
+    if port is not None and not re.fullmatch(r"\d{1,5}", port):
+        raise ValueError("has a port that is not a number")
+    if port is not None and int(port) > 65535:
         raise ValueError("has a port above 65535")
-    if match[1] is not None and ":" not in match[1]:
+    if text.startswith("[") and ":" not in host:
         raise ValueError("has brackets around something other than an IPv6 address")
-    if not (host := match[1] or match[2]):
+    if not host:
         raise ValueError(f"has no host; for all addresses, use 0.0.0.0{text}")
-    return _check_host(host), port
+    return _check_host(host), None if port is None else int(port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +161,7 @@ class Address:
     @classmethod
     def parse(cls, text: str) -> Self:
         """`host:port` or `[IPv6]:port`; raises ValueError."""
-        host, port = _split_host_port(text.strip())
+        host, port = _checked_host_port(text.strip())
         if port is None:
             raise ValueError("has no port")
         return cls(host, port)
@@ -183,7 +195,7 @@ class JoinTarget:
     @classmethod
     def parse(cls, text: str) -> Self:
         """`host`, `host:port` or `[IPv6]:port`; raises ValueError."""
-        return cls(*_split_host_port(text.strip()))
+        return cls(*_checked_host_port(text.strip()))
 
     def at(self, default_port: int) -> Address:
         """The address, with `default_port` if the target has none."""
@@ -196,7 +208,7 @@ class JoinTarget:
 
 def parse_registry_name(text: str) -> str:
     """A registry's name as in image references and in `ns`: `host` or `host:port`, lower case."""
-    host, port = _split_host_port(text.strip())
+    host, port = _checked_host_port(text.strip())
     name = str(JoinTarget(host.lower().removesuffix("."), port))
     return docker_hub.NAME if name in docker_hub.IN_REFERENCES else name
 
@@ -210,7 +222,7 @@ def _checked_url(url: str, about_credentials: str) -> str:
         raise ValueError(f"has a user in its URL; {about_credentials}")
     if parts.query or parts.fragment:
         raise ValueError("has a query or a fragment in its URL")
-    _split_host_port(parts.netloc)
+    _checked_host_port(parts.netloc)
     return url.rstrip("/")
 
 

@@ -15,7 +15,7 @@ import asyncio
 import re
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import lru_cache
@@ -23,6 +23,7 @@ from ipaddress import ip_address
 from typing import Self
 
 from app.errors import BadRequest, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
+from app.settings.values import split_host_port
 from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
 from app.upstream.policy.proxies import Proxies, Proxy
 from app.upstream.policy.url import Address, Origin, UpstreamUrl, literal
@@ -59,19 +60,13 @@ class HostPattern:
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse a pattern; raises ValueError."""
-        if text.startswith("["):
-            host, bracket, rest = text[1:].partition("]")
-            port = rest[1:] if rest.startswith(":") else None if rest else "*"
-            if not bracket:
-                port = None
-        else:
-            host, colon, port = text.partition(":")
-            port = port if colon else "*"
-        if not host or port is None or not re.fullmatch(r"[0-9*?]+", port) or re.search(r"[/@\s]", host):
-            raise ValueError(
-                f"{text!r} is not a host pattern; expected host, host:port or [address]:port, with * and ? as wildcards"
-            )
-        return cls(host.lower().removesuffix("."), port)
+        with suppress(ValueError):
+            host, port = split_host_port(text)
+            if re.fullmatch(r"[^/@\s]+", host) and (port is None or re.fullmatch(r"[0-9*?]+", port)):
+                return cls(host.lower().removesuffix("."), port or "*")
+        raise ValueError(
+            f"{text!r} is not a host pattern; expected host, host:port or [address]:port, with * and ? as wildcards"
+        )
 
     def matches(self, host: str, port: int) -> bool:
         """Whether this pattern matches `host` (as in `Origin.host`) and `port`."""

@@ -13,6 +13,7 @@ from typing import Self
 from urllib.parse import unquote_to_bytes
 
 from app.errors import PeerdError
+from app.settings.values import split_host_port
 from app.upstream.policy.url import Origin, UpstreamUrl, literal
 
 # The schemes of Go's `http.Transport`. With both kinds of SOCKS5, it leaves names to the proxy.
@@ -39,7 +40,7 @@ class Proxy:
             server = UpstreamUrl.parse(f"http://{authority}").origin
         except PeerdError as error:
             raise ValueError(f"{unusable}: {error}") from error
-        port = server.port if re.search(r":[0-9]+$", authority) else _DEFAULT_PORT[scheme]
+        port = server.port if split_host_port(authority)[1] else _DEFAULT_PORT[scheme]
         user, _, password = userinfo.partition(":")
         login = unquote_to_bytes(user), unquote_to_bytes(password)
         proxy = cls(Origin(scheme, server.host, port), login if userinfo else None)
@@ -108,7 +109,10 @@ def _exempts(entry: str, origin: Origin) -> bool:
             return address is not None and address in ip_network(entry, strict=False)
         except ValueError:
             return False
-    host, port = _host_and_port(entry)
+    try:
+        host, port = split_host_port(entry)
+    except ValueError:  # An IPv6 address may come without brackets here.
+        host, port = entry, None
     if port and port != str(origin.port):
         return False
     if address is not None:
@@ -116,14 +120,3 @@ def _exempts(entry: str, origin: Origin) -> bool:
     if host.startswith(("*.", ".")):
         return origin.host.endswith(host.removeprefix("*"))
     return origin.host == host or origin.host.endswith(f".{host}")
-
-
-def _host_and_port(entry: str) -> tuple[str, str]:
-    """Split `example.com:80`, `[::1]:80`, `::1` or `example.com` into host and port."""
-    if entry.startswith("["):
-        host, _, rest = entry[1:].partition("]")
-        return host, rest.removeprefix(":")
-    if entry.count(":") > 1:
-        return entry, ""
-    host, _, port = entry.partition(":")
-    return host, port

@@ -12,6 +12,7 @@ from typing import Self
 import idna
 
 from app.errors import BadRequest, UpstreamForbidden
+from app.settings.values import split_host_port
 
 # Enough for a signed URL with a session token (about 2 KiB for S3). nginx refuses request lines beyond 8 KiB, IIS beyond 16 KiB, and Go's server beyond
 # 1 MiB.
@@ -177,14 +178,11 @@ def _origin(scheme: str, netloc: str) -> Origin:
             "the URL contains user information (user:password@); send an Authorization header instead",
             reason="userinfo",
         )
-    if netloc.startswith("["):
-        host, bracket, rest = netloc[1:].partition("]")
-        if not bracket or (rest and not rest.startswith(":")):
-            raise BadRequest("the URL's host begins with a bracket, but is not an IPv6 address")
-        host, port = _ipv6(host), rest[1:]
-    else:
-        host, _, port = netloc.partition(":")
-        host = _name_or_ipv4(host.lower().removesuffix("."))
+    try:
+        host, port = split_host_port(netloc)
+    except ValueError as error:
+        raise BadRequest(f"the URL's host {error}") from None
+    host = _ipv6(host) if netloc.startswith("[") else _name_or_ipv4(host.lower().removesuffix("."))
     if not port:
         return Origin(scheme, host, DEFAULT_PORT[scheme])
     if not _PORT.fullmatch(port) or not 0 < int(port) < 65536:
