@@ -237,7 +237,7 @@ class UpstreamOptions(Options):
         True, "Fetch missing content from the registry. If off, answer 404, and containerd does it."
     )
     upstream_allow: Annotated[tuple[HostPattern, ...], _SEVERAL] = _list(
-        "Hosts with private addresses that may be requested, as patterns with or without :port. "
+        "Hosts with private addresses that may be requested, as patterns with or without :port, or as networks. "
         "Hosts in --registry and --hosts are always allowed."
     )
     upstream_deny_unlisted: bool = _option(

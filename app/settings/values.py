@@ -295,9 +295,12 @@ _HOST_PATTERN: Final = re.compile(r"[A-Za-z0-9_.*?\[\]!:-]+")
 
 
 def parse_host_pattern(text: str) -> str:
-    """A glob for `host` or `host:port`, lower case. URLs are refused, because their paths would have no effect."""
+    """A network, or a glob for `host` or `host:port`, lower case. URLs are refused: a path would have no effect."""
     if re.fullmatch(r"[0-9A-Fa-f.:]+/\d{1,3}", text):
-        raise ValueError("is a network, but only patterns for hosts are supported")
+        try:
+            return str(ipaddress.ip_network(text))
+        except ValueError as error:
+            raise ValueError(f"is not a network: {error}") from None
     if not _HOST_PATTERN.fullmatch(text):
         raise ValueError("is not a pattern for hosts")
     return text.lower()
@@ -394,7 +397,9 @@ Mirrored = Annotated[
 HostPattern = Annotated[
     str,
     _text(parse_host_pattern),
-    Notation("GLOB", "a pattern for host or host:port, e.g. *.example.local or 10.0.0.7:9000"),
+    Notation(
+        "GLOB", "a pattern for host or host:port, or a network, e.g. *.example.local, 10.0.0.7:9000 or 10.0.0.0/8"
+    ),
 ]
 NodeName = Annotated[str, _text(parse_node_name), Notation("NAME", f"at most 100 {_NAME}")]
 ZoneName = Annotated[str, _text(_parse_label), Notation("NAME", f"at most 63 {_NAME}")]

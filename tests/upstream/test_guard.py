@@ -53,6 +53,12 @@ def guard(policy: Policy, dns: FakeDns | None = None, proxies: Proxies | None = 
         pytest.param("10.1.*", "10.1.2.3", 1, True, id="addresses"),
         pytest.param("10.1.*", "10.1.evil.example", 1, False, id="a pattern of addresses matches no name"),
         pytest.param("10*", "10.evil.example", 1, False, id="nor does a short one"),
+        pytest.param("10.0.0.0/8", "10.1.2.3", 9000, True, id="a network"),
+        pytest.param("10.0.0.0/8", "192.168.0.1", 1, False, id="outside a network"),
+        pytest.param("10.0.0.0/8", "10.evil.example", 1, False, id="a network matches no name"),
+        pytest.param("10.0.0.0/8", "fd00::1", 1, False, id="a network of the other family"),
+        pytest.param("fd00::/8", "fd00::1", 1, True, id="an IPv6 network"),
+        pytest.param("[fd*]", "fd00::1", 1, True, id="brackets without a colon"),
         pytest.param("*", "a.example", 1, True, id="everything"),
         pytest.param("*", "127.0.0.1", 1, True, id="everything, including addresses"),
         pytest.param("[::1]:5000", "::1", 5000, True, id="IPv6"),
@@ -142,6 +148,32 @@ async def test_listed_name_may_have_private_but_not_metadata_address() -> None:
 async def test_listed_metadata_address_is_allowed() -> None:
     guard_under_test, _ = guard(Policy(allow=patterns("169.254.169.254")))
     assert await guard_under_test.addresses("169.254.169.254", 80) == (ip_address("169.254.169.254"),)
+
+
+async def test_name_may_resolve_into_allowed_network() -> None:
+    guard_under_test, _ = guard(Policy(allow=patterns("10.0.0.0/8")), FakeDns(["192.168.0.1", "10.0.0.1", "127.0.0.1"]))
+    assert await guard_under_test.addresses("a.corp", 443) == (ip_address("10.0.0.1"),)
+
+
+async def test_network_lists_only_addresses_with_deny_unlisted() -> None:
+    guard_under_test, _ = guard(Policy(allow=patterns("10.0.0.0/8"), deny_unlisted=True), FakeDns(["10.0.0.1"]))
+    assert await guard_under_test.addresses("10.0.0.1", 443) == (ip_address("10.0.0.1"),)
+    with pytest.raises(UpstreamForbidden, match="not listed"):
+        await guard_under_test.addresses("a.corp", 443)
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        *("169.254.169.254", "100.100.100.200", "168.63.129.16", "192.0.0.192", "0.0.0.0"),
+        *("fd00:ec2::254", "fe80::1", "::ffff:a9fe:a9fe", "64:ff9b::a9fe:a9fe"),
+    ],
+)
+async def test_no_network_includes_metadata_address(address: str) -> None:
+    guard_under_test, _ = guard(Policy(allow=patterns("0.0.0.0/0", "169.254.0.0/16", "::/0")), FakeDns([address]))
+    for host in (address, "a.example"):
+        with pytest.raises(UpstreamForbidden):
+            await guard_under_test.addresses(host, 80)
 
 
 async def test_dns_rebinding_cannot_change_the_checked_address() -> None:

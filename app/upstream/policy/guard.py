@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import lru_cache
-from ipaddress import ip_address
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Self
 
 from app.errors import BadRequest, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
@@ -43,7 +43,7 @@ class HostRule(Enum):
     """The policy's decision on a host before its address is known."""
 
     LISTED = "an option names it"
-    PUBLIC_ONLY = "its address must be public"
+    PUBLIC_ONLY = "its address must be public, or in a network of --upstream-allow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,24 +52,37 @@ class HostPattern:
 
     Without a port it matches any port. A pattern that looks like an address matches only addresses: otherwise `10.1.*` would allow the name
     `10.1.evil.example`, with any address that its owner chooses.
+
+    Or a network, such as `10.0.0.0/8`, with any port. It never includes addresses that are forbidden for allowed names,
+    such as those of metadata services.
     """
 
     host: str
     port: str
+    network: IPv4Network | IPv6Network | None = None
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse a pattern; raises ValueError."""
         with suppress(ValueError):
+            if "/" in text:
+                return cls(text, "*", ip_network(text))
             host, port = split_host_port(text)
             if re.fullmatch(r"[^/@\s]+", host) and (port is None or re.fullmatch(r"[0-9*?]+", port)):
                 return cls(host.lower().removesuffix("."), port or "*")
         raise ValueError(
-            f"{text!r} is not a host pattern; expected host, host:port or [address]:port, with * and ? as wildcards"
+            f"{text!r} is not a host pattern; expected a network, or host, host:port or [address]:port, "
+            "with * and ? as wildcards"
         )
+
+    def includes(self, address: Address) -> bool:
+        """Whether this is a network that allows `address`, whichever name resolves to it."""
+        return self.network is not None and address in self.network and is_allowed_by_name(address)
 
     def matches(self, host: str, port: int) -> bool:
         """Whether this pattern matches `host` (as in `Origin.host`) and `port`."""
+        if self.network is not None:
+            return (address := literal(host)) is not None and self.includes(address)
         if re.fullmatch(r"[0-9.:*?]*[0-9:][0-9.:*?]*", self.host) and literal(host) is None:
             return False
         return _glob(self.host, host) and _glob(self.port, str(port))
@@ -136,7 +149,13 @@ class Policy:
         `may_be_private`: whether a listed registry with a private address refers to `host`.
         """
         if self.host_rule(host, port, is_referred=may_be_private) is HostRule.PUBLIC_ONLY:
-            allowed = tuple(one for one in addresses if is_public(one) or (may_be_private and is_private(one)))
+            allowed = tuple(
+                one
+                for one in addresses
+                if is_public(one)
+                or (may_be_private and is_private(one))
+                or any(pattern.includes(one) for pattern in self.allow)
+            )
         elif literal(host) is not None:
             return tuple(addresses)
         else:
