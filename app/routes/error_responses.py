@@ -56,10 +56,7 @@ _TABLE: tuple[tuple[type[PeerdError], _Row], ...] = (
         UpstreamRefused,
         _Row(404, "DENIED", 403, "send a credential that upstream accepts, or give the node one with --registry-auth"),
     ),
-    (
-        UpstreamForbidden,
-        _Row(404, "DENIED", 403, "to allow this host, use --upstream-allow or --registry"),
-    ),
+    (UpstreamForbidden, _Row(404, "DENIED", 403)),  # Its message names the option that helps, if there is one.
     (
         UpstreamUnavailable,
         _Row(404, "UNAVAILABLE", 502, "try again; if the error persists, check that this node can reach upstream"),

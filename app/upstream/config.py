@@ -91,7 +91,10 @@ class RegistryNames:
         """
         name = normal_registry(registry)
         if self._allowed_registries is not None and name not in self._allowed_registries:
-            raise UpstreamForbidden(f"{name[:128]} is not one of the registries that --hosts names", reason="host")
+            raise UpstreamForbidden(
+                f"{name[:128]} is not one of the registries that --hosts names; to allow it, add it there",
+                reason="host",
+            )
         if name in self._bases:
             return self._bases[name]
         if name == docker_hub.NAME:
