@@ -281,8 +281,12 @@ class Access:
 
         async def last_known(identity: Identity) -> Version[Found] | None:
             known = await library.resolver.last_known(Name.of_url(location.url))
-            asked = replace(location, authorization=identity.authorization)
-            return None if known is None else await version_of(asked, known)
+            if known is None:
+                return None
+            if identity.authorization is not None:
+                # `key_of` would compute this in the queue of accepted credentials, which made-up ones must not delay.
+                await library.fingerprints.of(identity.authorization, location.host, is_accepted=False)
+            return await version_of(replace(location, authorization=identity.authorization), known)
 
         return Subject(
             location=replace(location, authorization=None),

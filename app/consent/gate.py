@@ -397,8 +397,8 @@ class Gate:
         seal = self._seal(subject, identity)
         earlier = subject.fixed or self._memory.get(seal)
         self._memory.put(seal, anew(error), requested_at=self._clock())
-        if earlier is None and subject.stale_kind == "model" and subject.last_known is not None:
-            # It may have been granted under another name of the commit.
+        if earlier is None and subject.last_known is not None:
+            # It may have been granted before a restart, or under another name, such as that of a model's commit.
             earlier = await subject.last_known(identity)
         if isinstance(earlier, Version | Granted) and earlier.key is not None:
             # A 404 is about one blob, not about the repository.

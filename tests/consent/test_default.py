@@ -105,6 +105,17 @@ def test_revoked_credential_stays_refused_in_an_outage(world: World, tmp_path: P
             assert [gets(node, *request) for request in private] == [None] * len(private)
 
 
+def test_refusal_after_a_restart_ends_the_stored_grant(world: World, tmp_path: Path) -> None:
+    private = {request: data for request, data in private_content(world).items() if request[1] != TOKEN}
+    with running_alone(tmp_path, *world.options, *NOW) as node:
+        assert {request: gets(node, *request) for request in private} == private
+        world.revoked |= {ALICE, "right"}
+        for trouble in (None, "500"):
+            restart(node)
+            world.cause(trouble)
+            assert [request for request in private if gets(node, *request) is not None] == []
+
+
 @pytest.mark.parametrize(
     "answer",
     [response(400), response(412), response(200, b"<html>log in</html>", Content_Type="text/html")],
