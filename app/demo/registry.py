@@ -15,15 +15,16 @@ from typing import Final
 from app.demo.image import Document, Image
 
 _PIECE_BYTES: Final = 256 * 1024
+_NOT_FOUND: Final = b'{"errors":[{"code":"MANIFEST_UNKNOWN","message":"not found in the demo registry","detail":null}]}'
 _RANGE: Final = re.compile(r"bytes=(\d+)-(\d*)")
 _TARGET: Final = re.compile(r"/v2/(?P<name>[a-z0-9/._-]+)/(?P<kind>manifests|blobs)/(?P<version>[^/?]+)(?:\?.*)?")
 
 
 class Registry:
-    """The images and counters of the registry. It is thread-safe."""
+    """The images and counters of the registry. Only counting needs a lock: all other steps are atomic."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._counting = threading.Lock()
         self._manifests: dict[tuple[str, str], Document] = {}
         self._blobs: dict[str, Document] = {}
         self._requests: Counter[str] = Counter()
@@ -32,53 +33,39 @@ class Registry:
 
     def push(self, repository: str, tag: str, image: Image) -> None:
         """Add an image with a tag."""
-        with self._lock:
-            for version in (tag, str(image.index.digest)):
-                self._manifests[repository, version] = image.index
-            self._manifests[repository, str(image.manifest.digest)] = image.manifest
         for blob in image.blobs:
             self.push_blob(blob)
+        self._manifests[repository, str(image.manifest.digest)] = image.manifest
+        for version in (str(image.index.digest), tag):
+            self._manifests[repository, version] = image.index
 
     def push_blob(self, blob: Document) -> None:
         """Add a blob to all repositories."""
-        with self._lock:
-            self._blobs[str(blob.digest)] = blob
+        self._blobs[str(blob.digest)] = blob
 
     def find(self, repository: str, kind: str, version: str) -> Document | None:
         """Return a manifest or blob, or None if it does not exist."""
-        with self._lock:
-            return self._manifests.get((repository, version)) if kind == "manifests" else self._blobs.get(version)
+        return self._manifests.get((repository, version)) if kind == "manifests" else self._blobs.get(version)
 
-    def requested(self, document: Document) -> None:
-        """Count a GET request."""
-        with self._lock:
-            self._requests[str(document.digest)] += 1
-
-    def sent(self, document: Document, count: int) -> None:
-        """Count bytes sent."""
-        with self._lock:
-            self._sent[str(document.digest)] += count
+    def count(self, document: Document, *, requests: int = 0, sent_bytes: int = 0) -> None:
+        """Count GET requests for a document, and bytes sent of it."""
+        with self._counting:
+            self._requests[str(document.digest)] += requests
+            self._sent[str(document.digest)] += sent_bytes
 
     def requests_for(self, document: Document) -> int:
         """Return the number of GET requests for a document or a range of it."""
-        with self._lock:
-            return self._requests[str(document.digest)]
+        return self._requests[str(document.digest)]
 
     def bytes_sent_of(self, document: Document) -> int:
         """Return the number of bytes sent of a document, in all responses."""
-        with self._lock:
-            return self._sent[str(document.digest)]
+        return self._sent[str(document.digest)]
 
 
 @contextmanager
 def serving(registry: Registry, port: int = 0) -> Iterator[None]:
     """Serve the registry on 127.0.0.1 during this block, at `port` or a free port. Raises OSError."""
-
-    class Handler(_Handler):
-        pass
-
-    Handler.registry = registry
-    server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
+    server = ThreadingHTTPServer(("127.0.0.1", port), type("Handler", (_Handler,), {"registry": registry}))
     registry.port = server.server_address[1]
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05}, name="registry", daemon=True)
     thread.start()
@@ -99,27 +86,22 @@ class _Handler(BaseHTTPRequestHandler):
     wbufsize = -1
     timeout = 60
 
-    def do_HEAD(self) -> None:
-        self._answer(body=False)
-
     def do_GET(self) -> None:
-        self._answer(body=True)
+        match = _TARGET.fullmatch(self.path)
+        if self.path in {"/v2", "/v2/"}:
+            self._send_headers(HTTPStatus.OK, {"Docker-Distribution-Api-Version": "registry/2.0"}, 0)
+        elif match and (document := self.registry.find(match["name"], match["kind"], match["version"])):
+            self._send(document, body=self.command == "GET")
+        else:
+            self._send_headers(HTTPStatus.NOT_FOUND, {"Content-Type": "application/json"}, len(_NOT_FOUND))
+            if self.command == "GET":
+                self.wfile.write(_NOT_FOUND)
+
+    def do_HEAD(self) -> None:
+        self.do_GET()
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - http.server's name
         """Log nothing."""
-
-    def _answer(self, *, body: bool) -> None:
-        if self.path in {"/v2", "/v2/"}:
-            self._send_headers(
-                HTTPStatus.OK, {"Docker-Distribution-Api-Version": "registry/2.0", "Content-Length": "0"}
-            )
-            return
-        match = _TARGET.fullmatch(self.path)
-        document = self.registry.find(match["name"], match["kind"], match["version"]) if match else None
-        if document is None:
-            self._send_error(HTTPStatus.NOT_FOUND, "MANIFEST_UNKNOWN", body=body)
-            return
-        self._send(document, body=body)
 
     def _send(self, document: Document, *, body: bool) -> None:
         size = len(document.data)
@@ -134,35 +116,29 @@ class _Handler(BaseHTTPRequestHandler):
         if range_:
             start, stop = int(range_[1]), min(size, int(range_[2]) + 1 if range_[2] else size)
             if start >= stop:
-                headers = {"Content-Range": f"bytes */{size}", "Content-Length": "0"}
-                self._send_headers(HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE, headers)
+                self._send_headers(HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE, {"Content-Range": f"bytes */{size}"}, 0)
                 return
             status = HTTPStatus.PARTIAL_CONTENT
             headers["Content-Range"] = f"bytes {start}-{stop - 1}/{size}"
-        self._send_headers(status, {**headers, "Content-Length": str(stop - start)})
+        self._send_headers(status, headers, stop - start)
         if body:
             self._send_body(document, start, stop)
 
     def _send_body(self, document: Document, start: int, stop: int) -> None:
-        self.registry.requested(document)
+        self.registry.count(document, requests=1)
         view = memoryview(document.data)
         try:
             for offset in range(start, stop, _PIECE_BYTES):
                 piece = view[offset : min(stop, offset + _PIECE_BYTES)]
                 # Count before sending, so that the counter is correct as soon as a client has the bytes.
-                self.registry.sent(document, len(piece))
+                self.registry.count(document, sent_bytes=len(piece))
                 self.wfile.write(piece)
         except ConnectionError:
             self.close_connection = True
 
-    def _send_headers(self, status: HTTPStatus, headers: dict[str, str]) -> None:
+    def _send_headers(self, status: HTTPStatus, headers: dict[str, str], length: int) -> None:
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)
+        self.send_header("Content-Length", str(length))
         self.end_headers()
-
-    def _send_error(self, status: HTTPStatus, code: str, *, body: bool) -> None:
-        text = f'{{"errors":[{{"code":"{code}","message":"not found in the demo registry","detail":null}}]}}'.encode()
-        self._send_headers(status, {"Content-Type": "application/json", "Content-Length": str(len(text))})
-        if body:
-            self.wfile.write(text)
