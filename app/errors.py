@@ -109,7 +109,7 @@ class UpstreamRejected(UpstreamUnavailable):
 
 
 class UpstreamUntrusted(UpstreamUnavailable):
-    """Upstream's certificate is not trusted. `app.upstream.retry.backoff` logs this once for all requests that fail because of it."""
+    """Upstream's certificate is not trusted. This is logged once for all requests that fail because of it."""
 
 
 class UpstreamForbidden(UpstreamError):

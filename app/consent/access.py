@@ -113,7 +113,7 @@ class Access:
         return await self._upstream.list_page(location, alone=alone)
 
     def reading(self, found: Found, wanted: Sequence[ByteRange]) -> AbstractAsyncContextManager[Readable]:
-        """As `Library.reading`."""
+        """Read ranges of content that `find` has admitted."""
         return self._library.reading(found, wanted)
 
     async def at_rest(self, found: Found) -> None:

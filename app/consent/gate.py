@@ -48,7 +48,7 @@ REFUSED_SECONDS = 2.0
 effect soon."""
 
 STRICT_REFUSED_SECONDS, STRICT_PUBLIC_SECONDS = 30.0, 3600.0
-"""With `--consent upstream`: the same; and how long public content is served while upstream does not answer."""
+"""With `--consent upstream`: how long a refusal is repeated, and how long public content is served in an outage."""
 
 ANONYMOUS_SECONDS = 2.0
 """How long to wait for an anonymous request if a credential can be tried next. It may be waiting after a 429."""
@@ -90,7 +90,7 @@ class Subject(Generic[T]):
 
     Attributes:
         location: at upstream, without `Authorization`.
-        scope: see `Name.of_scope`.
+        scope: the repository or URL within which it is requested (`Name.of_scope`).
         client: what the client has presented.
         identities: with which to ask upstream, in order; `client` is among them.
         node: returns the identity of this node's own credentials, if they count and there are any. It comes last.
@@ -98,7 +98,7 @@ class Subject(Generic[T]):
         fixed: the content, if it was requested by digest. The gate then remembers consent; otherwise `ask` does.
         last_known: for other content, the version that an identity may have got before.
         stale_kind: the label for such a version in the metric.
-        is_trusted: whether the host's word is enough to make the content public under all names.
+        is_trusted: whether the host's consent is enough to make the content public under all names.
         is_open_in_outage: whether all clients get it during an outage.
         silent_seconds: how long to wait for upstream before `last_known` is served.
         patience_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
@@ -145,14 +145,14 @@ class ConsentMemory:
         self._clock = clock
         self._decisions: FIFOCache[bytes, tuple[float, Decision]] = FIFOCache(limit)
 
-    def get(self, seal: bytes, seconds: float = float("inf")) -> Decision | None:
+    def get(self, request: bytes, seconds: float = float("inf")) -> Decision | None:
         """Upstream's last answer, if it was requested less than `seconds` ago."""
-        requested_at, decision = self._decisions.get(seal, (0.0, None))
+        requested_at, decision = self._decisions.get(request, (0.0, None))
         return decision if self._clock() - requested_at < seconds else None
 
-    def put(self, seal: bytes, decision: Decision, *, requested_at: float) -> None:
+    def put(self, request: bytes, decision: Decision, *, requested_at: float) -> None:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
-        self._decisions[seal] = requested_at, decision
+        self._decisions[request] = requested_at, decision
 
 
 class Gate:
@@ -200,7 +200,7 @@ class Gate:
             subject = replace(subject, identities=[*subject.identities, node])
         if (opened := await self._open_remembered(subject, set(subject.identities) - {ANONYMOUS})) is not None:
             return opened
-        request = self._seal(subject, subject.client)
+        request = self._request_hash(subject, subject.client)
         return await self._outages.answer(
             request, subject.location, partial(self._ask_all, subject), partial(self._substitute, subject)
         )
@@ -216,7 +216,7 @@ class Gate:
         return version.size
 
     async def is_shared_with_host(self, subject: Subject[T], key: ContentKey, size: int | None) -> bool:
-        """See `Report.is_shared_with_host`. Other nodes are only asked if this one does not know."""
+        """Whether the host's consent counts for the cluster's copy. Other nodes are asked if this one cannot tell."""
         if self._records.report(key, subject.scope, subject.location.host).is_shared_with_host(size):
             return True
         return (await self._report(subject, key)).is_shared_with_host(size)
@@ -262,7 +262,7 @@ class Gate:
             return None
         if identity == ANONYMOUS and not self._is_strict:
             return _public(subject, fixed, self._records.get(fixed.key))
-        granted = self._memory.get(self._seal(subject, identity), self.ttl_seconds)
+        granted = self._memory.get(self._request_hash(subject, identity), self.ttl_seconds)
         return replace(fixed, size=granted.size) if isinstance(granted, Granted) else None
 
     async def _open_remembered(self, subject: Subject[T], identities: Iterable[Identity]) -> T | None:
@@ -281,13 +281,13 @@ class Gate:
             identities = sorted(identities, key=lambda one: one == ANONYMOUS)
         errors: dict[Identity, PeerdError] = {}
         for identity in identities:
-            is_hurried = identity == ANONYMOUS != identities[-1]
+            is_time_limited = identity == ANONYMOUS != identities[-1]
             try:
-                return await self._ask(subject, identity, ANONYMOUS_SECONDS if is_hurried else None)
+                return await self._ask(subject, identity, ANONYMOUS_SECONDS if is_time_limited else None)
             except _NoConsent as failed:
                 errors[identity] = failed.error
                 if isinstance(failed.error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
-                    identities.append(ANONYMOUS)  # Once more, and this time without a hurry.
+                    identities.append(ANONYMOUS)  # Once more, and this time without a time limit.
         if any(isinstance(error, UpstreamUnavailable | SourceLied) for error in errors.values()):
             raise NoAnswer(errors[subject.client], is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
         raise errors[subject.client]
@@ -327,18 +327,18 @@ class Gate:
                 return public.size
             return None if report.scope.is_refused else await delegate.public_size(subject.location)
 
-        if (size := await self._asking_nodes.ask((self._seal(subject, ANONYMOUS), delegate), ask)) is None:
+        if (size := await self._asking_nodes.ask((self._request_hash(subject, ANONYMOUS), delegate), ask)) is None:
             return None
         self._metrics.consent("given", "peer")
         return replace(fixed, size=size)
 
     def _recent_refusal(self, subject: Subject[T], identity: Identity) -> PeerdError | None:
         """A refusal that is repeated without a request."""
-        seal = self._seal(subject, identity)
+        request = self._request_hash(subject, identity)
         if self._is_strict:  # Not a 404, because the content may be pushed at any moment.
-            decision = self._memory.get(seal, min(self.ttl_seconds, STRICT_REFUSED_SECONDS))
+            decision = self._memory.get(request, min(self.ttl_seconds, STRICT_REFUSED_SECONDS))
             return decision if isinstance(decision, UpstreamRefused) else None
-        decision = self._memory.get(seal, min(self.ttl_seconds, REFUSED_SECONDS))
+        decision = self._memory.get(request, min(self.ttl_seconds, REFUSED_SECONDS))
         return decision if subject.fixed is not None and isinstance(decision, PeerdError) else None
 
     async def _ask_upstream(self, subject: Subject[T], identity: Identity) -> Version[T]:
@@ -347,13 +347,13 @@ class Gate:
             self._metrics.consent("refused", "memory")
             raise anew(refusal)
         # The time before the request: upstream may revoke the credential while it answers.
-        seal, began = self._seal(subject, identity), self._clock()
+        request, began = self._request_hash(subject, identity), self._clock()
         try:
             version = await subject.ask(identity)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
             self._metrics.consent("refused", "upstream")
             await self._withdraw(subject, identity, error)
-            self._memory.put(seal, anew(error), requested_at=began)
+            self._memory.put(request, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
                 self.record_refusal(subject.scope, subject.fixed.key if subject.fixed else None, error)
             raise
@@ -366,7 +366,7 @@ class Gate:
             raise
         answered_at = self._clock() - version.age_seconds
         self._metrics.consent("given", "upstream" if answered_at >= began else "memory")
-        self._memory.put(seal, Granted(version.key, version.size), requested_at=min(began, answered_at))
+        self._memory.put(request, Granted(version.key, version.size), requested_at=min(began, answered_at))
         return version
 
     async def _accept(self, subject: Subject[T], identity: Identity, version: Version[T]) -> T:
@@ -394,9 +394,9 @@ class Gate:
         """Forget what a credential was granted, because upstream has answered it with something else."""
         if identity == ANONYMOUS:
             return
-        seal = self._seal(subject, identity)
-        earlier = subject.fixed or self._memory.get(seal)
-        self._memory.put(seal, anew(error), requested_at=self._clock())
+        request = self._request_hash(subject, identity)
+        earlier = subject.fixed or self._memory.get(request)
+        self._memory.put(request, anew(error), requested_at=self._clock())
         if earlier is None and subject.last_known is not None:
             # It may have been granted before a restart, or under another name, such as that of a model's commit.
             earlier = await subject.last_known(identity)
@@ -417,14 +417,14 @@ class Gate:
         reports: dict[ContentKey, Report] = {}
         silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
-            seal = self._seal(subject, identity)
-            if isinstance(self._memory.get(seal), PeerdError):
+            request = self._request_hash(subject, identity)
+            if isinstance(self._memory.get(request), PeerdError):
                 continue
             version = await subject.last_known(identity) if subject.last_known else subject.fixed
             if version is None or (key := version.key) is None:
                 continue
             if self._is_strict:
-                verdict = self._strict_verdict(seal, identity, key)
+                verdict = self._strict_verdict(request, identity, key)
             else:
                 reports[key] = reports.get(key) or await self._report(subject, key)
                 verdict = await self._verdict(subject, identity, version, reports[key])
@@ -450,9 +450,9 @@ class Gate:
         others = await self._witnesses.reports(key, scope, host, thorough=thorough) if self._witnesses else ()
         return reduce(Report.__or__, others, self._records.report(key, scope, host))
 
-    def _strict_verdict(self, seal: bytes, identity: Identity, key: ContentKey) -> Verdict | None:
+    def _strict_verdict(self, request: bytes, identity: Identity, key: ContentKey) -> Verdict | None:
         seconds = max(self.ttl_seconds, STRICT_PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
-        granted = self._memory.get(seal, seconds)
+        granted = self._memory.get(request, seconds)
         return Verdict(granted.size) if isinstance(granted, Granted) and granted.key == key else None
 
     async def _verdict(
@@ -472,7 +472,7 @@ class Gate:
 
     # Identities
 
-    def _seal(self, subject: Subject[T], identity: Identity) -> bytes:
+    def _request_hash(self, subject: Subject[T], identity: Identity) -> bytes:
         """A keyed hash of what is requested and with which identity."""
         location = subject.location
         what = (

@@ -21,7 +21,7 @@ from app.errors import PeerdError, UpstreamUnavailable
 T = TypeVar("T")
 
 SUSPICION_SECONDS, PROBE_SECONDS = 1.0, 2.0
-"""After the first time without an answer, a connection must succeed within the second. Together they are less than
+"""How long to wait for an answer before the host is probed, and then for the probe. Together they are less than
 `--mirror-timeout`, so that pulls work if packets to the registry are dropped."""
 
 KNOWN_SUSPICION_SECONDS, KNOWN_PROBE_SECONDS = 0.05, 0.5

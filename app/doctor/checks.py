@@ -27,7 +27,7 @@ class EndpointFacts:
 class ListenerFacts:
     """Whether a member's listener can be reached from here. `listener` is `peer` or `gossip`.
 
-    `distrust` says what is wrong between the member's certificate and this node's, as a clause about the member.
+    `tls_fault` says what is wrong between the member's certificate and this node's, as a clause about the member.
     """
 
     member: str
@@ -35,7 +35,7 @@ class ListenerFacts:
     listener: str
     address: str
     error: str | None = None
-    distrust: str | None = None
+    tls_fault: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,18 +181,18 @@ def check_listeners(listeners: tuple[ListenerFacts, ...]) -> Iterator[Finding]:
                 else f"open TCP port {one.address.rpartition(':')[2]} between nodes",
             )
         # One wrong CA can be the cause for many members.
-        for distrust in dict.fromkeys(one.distrust for one in facts if one.distrust is not None):
+        for tls_fault in dict.fromkeys(one.tls_fault for one in facts if one.tls_fault is not None):
             members = [
                 f"{'this node' if one.is_this_node else one.member} at {one.address}"
                 for one in facts
-                if one.distrust == distrust
+                if one.tls_fault == tls_fault
             ]
             yield failed(
                 subject,
-                f"{', '.join(members)}: {distrust}",
+                f"{', '.join(members)}: {tls_fault}",
                 "issue new certificates with `peerd certs issue`, from the CA that all members have in --tls-ca",
             )
-        if facts and all(one.error is None and one.distrust is None for one in facts):
+        if facts and all(one.error is None and one.tls_fault is None for one in facts):
             yield ok(subject, f"{len(facts)} of {len(facts)} members answer")
 
 

@@ -46,7 +46,7 @@ _ANSWER_SECONDS = 5.0
 _MEMBERS_MAX = 32
 # adjtimex(2): what it returns when the clock is not synchronised.
 _TIME_ERROR = 5
-_GOSSIP = "h2"
+_GOSSIP_ALPN = "h2"
 
 
 def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFIG) -> Facts:
@@ -128,8 +128,8 @@ def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> List
     address = Address.parse(listener.address)
     try:
         with socket.create_connection((address.host, address.port), timeout=_ANSWER_SECONDS) as connection:
-            found = _distrust(connection, tls, listener.member, _ANSWER_SECONDS) if tls is not None else None
-            return replace(listener, distrust=found)
+            found = _tls_fault(connection, tls, listener.member, _ANSWER_SECONDS) if tls is not None else None
+            return replace(listener, tls_fault=found)
     except OSError as error:
         return replace(listener, error=fault_text(error))
 
@@ -145,11 +145,11 @@ def _client_context(files: TlsFiles | None) -> ssl.SSLContext | None:
         context = Certificates(files).client()
     except (OSError, ValueError):
         return None
-    context.set_alpn_protocols([_GOSSIP])  # The peer listener ignores this.
+    context.set_alpn_protocols([_GOSSIP_ALPN])  # The peer listener ignores this.
     return context
 
 
-def _distrust(connected: socket.socket, tls: ssl.SSLContext, member: str, seconds: float) -> str | None:
+def _tls_fault(connected: socket.socket, tls: ssl.SSLContext, member: str, seconds: float) -> str | None:
     """Why the two nodes do not trust each other, as a clause about the member; None if they do.
 
     Raises OSError if the member does not answer within `seconds`.
@@ -165,7 +165,7 @@ def _distrust(connected: socket.socket, tls: ssl.SSLContext, member: str, second
         # With TLS 1.3, the handshake ends here before the member has checked this node's certificate. Only a response
         # shows that it was accepted.
         try:
-            if connection.tls is not None and connection.tls.selected_alpn_protocol() == _GOSSIP:
+            if connection.tls is not None and connection.tls.selected_alpn_protocol() == _GOSSIP_ALPN:
                 # An HTTP/2 server sends the first frame.
                 is_accepted = bool(connection.in_thread(lambda: connection.receive(1), seconds))
             else:

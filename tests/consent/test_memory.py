@@ -9,10 +9,10 @@ def test_validity_starts_with_request() -> None:
     """Upstream took eight seconds to answer. The credential may have been revoked in the first of them."""
     now = 1000.0
     memory = ConsentMemory(lambda: now)
-    memory.put(b"seal", YES, requested_at=now - 8)
-    assert (memory.get(b"seal", 10), memory.get(b"another", 10)) == (YES, None)
+    memory.put(b"request", YES, requested_at=now - 8)
+    assert (memory.get(b"request", 10), memory.get(b"another", 10)) == (YES, None)
     now += 2
-    assert (memory.get(b"seal", 10), memory.get(b"seal")) == (None, YES)
+    assert (memory.get(b"request", 10), memory.get(b"request")) == (None, YES)
 
 
 def test_oldest_answers_are_forgotten() -> None:

@@ -9,7 +9,7 @@ import tomlkit
 
 from app.containerd.config.version import Release
 from app.containerd.mirrors.hosts_dir import Outcome
-from app.containerd.mirrors.install import Done, install_mirrors, keep_mirrors, restore_mirrors
+from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, restore_mirrors
 from app.doctor.observe_mirroring import observe_mirrors
 from app.settings import Settings, load_settings
 
@@ -43,10 +43,10 @@ def test_files_have_header_with_registry_name(name: str, folder: Path) -> None:
 
 def test_removed_registries_are_restored(folder: Path) -> None:
     assert keep_mirrors(settings_for(folder, "docker.io", "ghcr.io")) == [
-        Done("docker.io", Outcome.UNCHANGED),
-        Done("ghcr.io", Outcome.INSTALLED),
-        Done("example.local_5000_", Outcome.RESTORED),
-        Done("quay.io", Outcome.RESTORED),
+        MirrorResult("docker.io", Outcome.UNCHANGED),
+        MirrorResult("ghcr.io", Outcome.INSTALLED),
+        MirrorResult("example.local_5000_", Outcome.RESTORED),
+        MirrorResult("quay.io", Outcome.RESTORED),
     ]
     assert mirrored(folder) == {"docker.io", "ghcr.io"}
     assert (folder / "quay.io" / "hosts.toml").read_text() == ADMINISTRATORS
@@ -84,7 +84,7 @@ def test_unreadable_file_without_peerd_is_ignored(folder: Path) -> None:
 def test_mirror_in_symlinked_folder_is_kept(tmp_path: Path) -> None:
     (tmp_path / "shared").mkdir()
     (tmp_path / "docker.io").symlink_to("shared")
-    assert keep_mirrors(settings_for(tmp_path, "docker.io")) == [Done("docker.io", Outcome.INSTALLED)]
+    assert keep_mirrors(settings_for(tmp_path, "docker.io")) == [MirrorResult("docker.io", Outcome.INSTALLED)]
     assert mirrored(tmp_path) == {"docker.io", "shared"}
 
 

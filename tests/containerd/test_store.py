@@ -302,7 +302,7 @@ async def test_corrupt_layer_stays_withdrawn(environment: Environment) -> None:
     async with environment.store(timing=Timing(list_interval_seconds=0.1)).running() as store:
         await environment.until_shared(image.digests)
         corrupt(blob_file(environment, image.layers[0]))
-        with pytest.raises(SourceUnavailable, match="not what its digest says"):
+        with pytest.raises(SourceUnavailable, match="does not match its digest"):
             await store.checksums(image.layers[0], 4096)
         rest = image.digests - {image.layers[0]}
         assert set(environment.advertised.blobs) == rest
@@ -325,7 +325,7 @@ async def test_containerd_starts_later(absent_containerd: Containerd, executor: 
     environment = Environment(absent_containerd, executor, tmp_path)
     image = build_image()
     async with environment.store(timing=Timing(retry_seconds_max=0.2)).running() as store:
-        assert "away" in repr(store)
+        assert "disconnected" in repr(store)
         await asyncio.to_thread(absent_containerd.start)
         await asyncio.to_thread(environment.add, image, NAME)
         await environment.until_shared(image.digests)
@@ -339,9 +339,9 @@ async def test_restart_of_containerd_withdraws_nothing(environment: Environment)
         await environment.until_shared(first.digests)
         changes = environment.advertised.changes
         await asyncio.to_thread(environment.containerd.stop, signal.SIGKILL)
-        await eventually(lambda: "away" in repr(store), "away")
+        await eventually(lambda: "disconnected" in repr(store), "disconnected")
         assert not store.can_serve(content_of(first.config, len(first.blobs[first.config])))
-        with pytest.raises(SourceUnavailable, match="away"):
+        with pytest.raises(SourceUnavailable, match="disconnected"):
             await store.fetch(first.config, ByteRange(0, 1), BytesSink())
         await asyncio.to_thread(environment.containerd.start)
         await asyncio.to_thread(environment.add, second, "example.local/test/other:v1")
@@ -359,7 +359,7 @@ async def test_files_are_served_without_containerd(environment: Environment) -> 
     async with environment.store(content_dir=environment.containerd.content_dir, timing=timing).running() as store:
         await environment.until_shared(image.digests)
         await asyncio.to_thread(environment.containerd.stop)
-        await eventually(lambda: "away" in repr(store), "away")
+        await eventually(lambda: "disconnected" in repr(store), "disconnected")
         data = image.blobs[image.layers[0]]
         assert store.can_serve(content_of(image.layers[0], len(data)))
         sink = BytesSink()

@@ -12,7 +12,7 @@ import pytest
 
 from app.containerd.mirrors import install, watcher
 from app.containerd.mirrors.hosts_dir import Outcome
-from app.containerd.mirrors.install import Done, install_mirrors, restore_mirrors
+from app.containerd.mirrors.install import MirrorResult, install_mirrors, restore_mirrors
 from app.containerd.mirrors.watcher import MirrorKeeper, kept_mirrors
 from tests.containerd.test_hosts_dir import snapshot
 from tests.containerd.test_mirrors import mirrored, settings_for, two_folders
@@ -38,7 +38,7 @@ def start_k3s(folder: Path) -> None:
     (folder / "docker.io" / "hosts.toml").write_text(K3S)
 
 
-def check_until_done(keeper: MirrorKeeper) -> list[Done]:
+def check_until_done(keeper: MirrorKeeper) -> list[MirrorResult]:
     """Call `check` until nothing is left to do. Returns everything that was done."""
     return [done for _ in range(6) for done in keeper.check()]
 
@@ -63,7 +63,7 @@ def keeper(folder: Path) -> Iterator[MirrorKeeper]:
 def test_rewritten_file_gets_mirror_and_becomes_original(keeper: MirrorKeeper, folder: Path) -> None:
     start_k3s(folder)
     (folder / "docker.io" / "hosts.toml").write_text(K3S + "# new\n")
-    assert check_until_done(keeper) == [Done("docker.io", Outcome.INSTALLED)]
+    assert check_until_done(keeper) == [MirrorResult("docker.io", Outcome.INSTALLED)]
     assert mirrored(folder) == set(BOTH)
     restore_mirrors(settings_for(folder))
     assert set(snapshot(folder)) == {"docker.io", "docker.io/hosts.toml"}
@@ -169,7 +169,7 @@ def test_new_certificate_in_later_folder_is_used(tmp_path: Path) -> None:
     assert check_until_done(keeper) == []
     (second / "registry.example:5000").mkdir(parents=True)
     (second / "registry.example:5000" / "ca.crt").write_text("a certificate")
-    assert check_until_done(keeper) == [Done("registry.example:5000", Outcome.INSTALLED)]
+    assert check_until_done(keeper) == [MirrorResult("registry.example:5000", Outcome.INSTALLED)]
     text = (first / "registry.example_5000_" / "hosts.toml").read_text()
     assert str(second / "registry.example:5000" / "ca.crt") in text
     keeper.close()

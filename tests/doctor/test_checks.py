@@ -89,7 +89,7 @@ def with_unreachable(member: int, error: str) -> tuple[ListenerFacts, ...]:
 
 def with_distrusted_members(reason: str) -> tuple[ListenerFacts, ...]:
     others = [
-        ListenerFacts(f"node-{name}", False, "peer", f"10.0.0.{number}:5001", distrust=reason)
+        ListenerFacts(f"node-{name}", False, "peer", f"10.0.0.{number}:5001", tls_fault=reason)
         for number, name in ((3, "c"), (4, "d"))
     ]
     return (*GOOD.listeners, *others)

@@ -7,7 +7,14 @@ import click
 
 from app.cli.help import ExampleCommand
 from app.cli.settings_options import settings_options
-from app.containerd.mirrors import Done, HostsDir, former_folders, install_mirrors, mirror_folder, restore_mirrors
+from app.containerd.mirrors import (
+    HostsDir,
+    MirrorResult,
+    former_folders,
+    install_mirrors,
+    mirror_folder,
+    restore_mirrors,
+)
 from app.doctor import Verdict
 from app.doctor.mirroring import check_config, examine_mirroring
 from app.doctor.observe_mirroring import observe_config, observe_containerd, observe_mirroring
@@ -110,7 +117,7 @@ def _check_configuration(settings: Settings, *, must_be_valid: bool = True) -> N
             click.echo(fault, err=True)
 
 
-def _report(results: Iterable[tuple[HostsDir, Done]]) -> None:
+def _report(results: Iterable[tuple[HostsDir, MirrorResult]]) -> None:
     has_failed = False
     for folder, one in results:
         if one.outcome is not None:

@@ -3,7 +3,7 @@
 from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, node_url
 from app.containerd.mirrors.install import (
-    Done,
+    MirrorResult,
     former_folders,
     install_mirrors,
     mirror_folder,
@@ -19,9 +19,9 @@ from app.containerd.mirrors.registry_tls import registry_tls
 from app.containerd.mirrors.watcher import kept_mirrors
 
 __all__ = [
-    "Done",
     "HostsDir",
     "HostsTomlRefused",
+    "MirrorResult",
     "RegistryName",
     "entry_of",
     "former_folders",

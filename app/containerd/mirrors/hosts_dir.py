@@ -31,8 +31,9 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
-from app.containerd.mirrors import hosts_toml, joined_path, managed_list
+from app.containerd.mirrors import hosts_toml, managed_list
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, Mirror
+from app.containerd.mirrors.joined_path import link_joined_path, unlink_joined_paths
 from app.containerd.mirrors.lookup import FILE, HostSettings, certificates_in, entries, entry_of, settings_in
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.errors import PeerdError
@@ -47,7 +48,7 @@ _FILE_MODE = 0o644
 
 
 class Record(StrEnum):
-    """What was there before peerd. The value is the name of the record."""
+    """Whether a file, only a folder, or neither existed before peerd. The value is the name of the record's file."""
 
     FILE = "hosts.toml.before-peerd"
     NO_FILE = "hosts.toml.none-before-peerd"
@@ -60,8 +61,8 @@ class Outcome(StrEnum):
     INSTALLED = "installed"
     UNCHANGED = "unchanged"
     RESTORED = "restored"
-    BLOCK_REMOVED = "edited since: only peerd's block taken out"
-    LEFT = "edited since, and nothing in it is marked as peerd's: left as it is"
+    BLOCK_REMOVED = "peerd's entries were removed, and later edits were kept"
+    LEFT = "not restored, because the file was edited and has no entries marked as peerd's"
     NOT_INSTALLED = "not installed"
 
 
@@ -109,7 +110,7 @@ class HostsDir:
         Args:
             registry: the registry of the file.
             mirror_url: URL at which containerd reaches this node.
-            server: URL of the registry itself; None for the usual one.
+            server: URL of the registry itself; None for `RegistryName.server`.
             only: returns whether to install; called while no other process changes the folder. None: always.
 
         Raises:
@@ -124,7 +125,7 @@ class HostsDir:
                 mirror = Mirror(mirror_url, server or registry.server, registry=name)
                 outcome = self._install(registry, mirror)
                 with contextlib.suppress(OSError):  # It may be on a read-only disk. `peerd doctor` looks for it.
-                    joined_path.link(self.path, self.later)
+                    link_joined_path(self.path, self.later)
                 return outcome
 
     def restore(self, registry: RegistryName) -> Outcome:
@@ -219,7 +220,7 @@ class HostsDir:
             self._remove_leftovers(folder)
             outcome = self._restore(folder) if folder is not None else Outcome.NOT_INSTALLED
             if not self.installed_folders():
-                joined_path.unlink(self.path)
+                unlink_joined_paths(self.path)
             self._remove_root()
             return outcome
 
@@ -240,7 +241,7 @@ class HostsDir:
             _sync(folder)
             return Outcome.BLOCK_REMOVED if is_marked else Outcome.LEFT
         if record is Record.NO_FOLDER and {entry.name for entry in folder.iterdir()} <= {FILE, record}:
-            # The folder itself, not an administrator's link to it. A folder to which they have added files stays.
+            # The folder itself, not an administrator's link to it. A folder with additional files stays.
             folder.resolve().rename(self.path / _OLD_FOLDER)
             _sync(self.path)
             self._remove_leftovers(None)
@@ -317,7 +318,7 @@ def _is_edited(file: Path, before: Path) -> bool:
 def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> Outcome:
     """Add peerd to the file of an existing folder. The file may be missing.
 
-    `hidden`: if peerd made the folder, the settings that containerd would use from elsewhere without it.
+    If peerd made the folder, `hidden` has the settings that containerd would read from other folders without it.
     """
     file = folder / FILE
     if file.is_symlink() and not file.exists():
@@ -326,7 +327,7 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
     base = hosts_toml.remove(current or "")
     record = _record_of(folder)
     if record is Record.FILE and current is None:
-        (folder / record).unlink()  # Deleted since, so there is nothing to put back.
+        (folder / record).unlink()  # Another program has deleted the file, so there is nothing to restore.
         record = None
     if record is not None and current is not None:
         if _is_edited(file, folder / record):

@@ -16,13 +16,13 @@ from app.settings.values import MirroredRegistry, RegistryLocation
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class MirrorResult:
     """The result for one registry.
 
     Attributes:
-        name: of the registry, or of its folder.
-        outcome: None if it was refused.
-        refusal: the reason, if it was refused.
+        name: the name of the registry, or of its folder.
+        outcome: None if the file could not be changed.
+        refusal: why the file could not be changed.
     """
 
     name: str
@@ -31,10 +31,11 @@ class Done:
 
 
 def search_path(settings: Settings) -> tuple[Path, ...]:
-    """The folders that containerd searches, in its order; only `--hosts-dir` if containerd's configuration lacks it.
+    """The folders that containerd searches, in its order.
 
-    If the configuration cannot be read, containerd may still run with the previous one. Mirror files then keep the
-    settings that registries have in the usual folders.
+    If `--hosts-dir` is not among those in containerd's configuration, it is the only folder returned. If the
+    configuration cannot be read, containerd may still run with the previous one. The default folders are assumed then,
+    so that mirror files keep the settings that registries have there.
     """
     try:
         folders = read_config(settings.containerd_config, release_at(settings.containerd_socket)).config_path
@@ -46,14 +47,21 @@ def search_path(settings: Settings) -> tuple[Path, ...]:
 
 
 def mirror_folder(settings: Settings) -> HostsDir:
-    """`--hosts-dir`, by the name that containerd's configuration has for it, or the first folder that containerd searches."""
+    """The folder to which peerd writes: `--hosts-dir`, or else the first one that containerd searches.
+
+    If containerd's configuration reaches `--hosts-dir` through a symbolic link, the result has the path of that link.
+    """
     folders = search_path(settings)
     index = [*map(realpath, folders)].index(realpath(settings.hosts_dir)) if settings.hosts_dir is not None else 0
     return HostsDir(folders[index], folders[index + 1 :])
 
 
 def former_folders(settings: Settings, folder: HostsDir) -> tuple[HostsDir, ...]:
-    """Other folders in which there may be mirrors, because containerd or peerd used them earlier: the usual one."""
+    """The folders in which peerd may have left mirror files before `config_path` named another one.
+
+    That can only be /etc/containerd/certs.d, which peerd uses while `config_path` is not set. With `--hosts-dir`, peerd
+    changes no other folder.
+    """
     is_only = settings.hosts_dir is not None or folder.path.resolve() == USUAL_MIRROR_FOLDER.resolve()
     return () if is_only else (HostsDir(USUAL_MIRROR_FOLDER),)
 
@@ -81,7 +89,7 @@ def mirror_url(settings: Settings) -> str:
 
 def install_mirrors(
     settings: Settings, folder: HostsDir | None = None, *, only: Callable[[RegistryName], bool] | None = None
-) -> list[Done]:
+) -> list[MirrorResult]:
     """Make this node the first host of every registry of `--hosts`, even if some of them are refused. Blocks.
 
     `folder` is the `mirror_folder`, if the caller has it already: finding it requires containerd's version. `only`
@@ -96,26 +104,25 @@ def install_mirrors(
     return [_result_of(one.name, partial(install, one)) for one in mirrored_registries(settings, folder)]
 
 
-def keep_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[Done]:
+def keep_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[MirrorResult]:
     """Install the mirrors, and restore files that peerd wrote earlier for other registries or in another folder. Blocks.
 
     A node with `--hosts` serves only these registries, so a file for another one would only delay each pull by a
     request.
     """
     folder = folder or mirror_folder(settings)
-    done = install_mirrors(settings, folder)
+    results = install_mirrors(settings, folder)
     names = [name for one in mirrored_registries(settings, folder) for name in RegistryName(one.name).folders]
     named = {(folder.path / name).resolve() for name in names}  # Folders may be symbolic links to each other.
-    done += _restore_if(folder, lambda path: path.resolve() not in named)
+    results += _restore_if(folder, lambda path: path.resolve() not in named)
     for former in former_folders(settings, folder):
-        if not managed_list.registries(
-            former.path
-        ):  # Otherwise another node with another containerd keeps its mirrors there.
-            done += _restore_if(former, lambda path: _has_host(path, mirror_url(settings)))
-    return done
+        # If the folder has a list, a node with another containerd keeps its mirror files there.
+        if not managed_list.registries(former.path):
+            results += _restore_if(former, lambda path: _has_host(path, mirror_url(settings)))
+    return results
 
 
-def restore_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[Done]:
+def restore_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[MirrorResult]:
     """Restore the files of `--hosts`, or all files if it names none. Blocks. Raises HostsDirRefused.
 
     `folder` is one of the `former_folders`; None for the one in use.
@@ -127,12 +134,12 @@ def restore_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[
     return [_result_of(name, partial(folder.restore_folder, name)) for name in folder.installed_folders()]
 
 
-def _restore_if(folder: HostsDir, is_selected: Callable[[Path], bool]) -> list[Done]:
+def _restore_if(folder: HostsDir, is_selected: Callable[[Path], bool]) -> list[MirrorResult]:
     """Restore the files in those folders for which `is_selected` is true."""
     try:
         selected = [name for name in folder.installed_folders() if is_selected(folder.path / name)]
     except HostsDirRefused as error:
-        return [Done("others", None, str(error))]
+        return [MirrorResult("others", None, str(error))]
     return [_result_of(name, partial(folder.restore_folder, name)) for name in selected]
 
 
@@ -141,15 +148,15 @@ def _has_host(folder: Path, url: str) -> bool:
     return file.exists() and f'"{url}"' in file.read_text(errors="replace")
 
 
-def _result_of(name: str, change: Callable[[], Outcome]) -> Done:
+def _result_of(name: str, change: Callable[[], Outcome]) -> MirrorResult:
     try:
-        return Done(name, change())
+        return MirrorResult(name, change())
     except HostsDirRefused as error:
-        return Done(name, None, str(error))
+        return MirrorResult(name, None, str(error))
 
 
 def _server(mirrored: MirroredRegistry, registries: tuple[RegistryLocation, ...]) -> str | None:
-    """The URL of the registry itself, if the options name another than the usual one."""
+    """The registry's URL from `--registry`, or its `http://` URL from `--hosts`. None if the default URL applies."""
     for location in registries:
         if location.name == mirrored.name:
             return location.url

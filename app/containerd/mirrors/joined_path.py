@@ -17,7 +17,7 @@ def joined_path(folders: Sequence[Path]) -> Path:
     return Path(":".join(map(str, folders)))
 
 
-def link(folder: Path, later: Sequence[Path]) -> None:
+def link_joined_path(folder: Path, later: Sequence[Path]) -> None:
     """Make the path for `folder` and the `later` folders a link to `folder`, unless it exists. Raises OSError."""
     path = joined_path([folder, *later])
     if later and not os.path.lexists(path):
@@ -25,7 +25,7 @@ def link(folder: Path, later: Sequence[Path]) -> None:
         path.symlink_to(_target(folder, path))
 
 
-def unlink(folder: Path) -> None:
+def unlink_joined_paths(folder: Path) -> None:
     """Remove all such links to `folder`, and the folders that were made for them. Raises OSError.
 
     The links are removed whatever followed `folder` in `config_path`. Links that administrators made usually have an

@@ -18,7 +18,7 @@ _TEMPORARY = ".kept-by-peerd.new"
 _BYTES_MAX = 1 << 20
 
 
-class KeptList:
+class ManagedList:
     """A node's own list, from its creation to `close`."""
 
     def __init__(self, folder: Path, registries: Iterable[RegistryName]) -> None:

@@ -15,15 +15,15 @@ from app.concurrency.tasks import Tasks
 from app.containerd.config import ConfigUnreadable, read_config, release_at
 from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.hosts_dir import HostsDir, Outcome
-from app.containerd.mirrors.install import Done, install_mirrors, keep_mirrors, mirror_folder, mirror_url
-from app.containerd.mirrors.managed_list import KeptList
+from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, mirror_folder, mirror_url
+from app.containerd.mirrors.managed_list import ManagedList
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
 
 _CHECK_SECONDS = 10.0
-"""A change is handled after two checks have found it, when its author has finished: within 20 seconds."""
+"""A change is handled once two checks have found the same files, so that the other program has finished writing."""
 
 _Disk = Callable[[Callable[[], Any]], Awaitable[Any]]
 _Stamps = frozenset[tuple[Path, int, int, int]]
@@ -39,11 +39,11 @@ async def kept_mirrors(settings: Settings, disk: _Disk) -> AsyncIterator[None]:
         yield
         return
     keeper = MirrorKeeper(settings)
-    for done in await disk(keeper.start):
-        if done.refusal is not None:
-            log.warning("the mirror file of %s is left as it was: %s", done.name, done.refusal)
-        elif done.outcome is not Outcome.UNCHANGED:
-            log.info("the mirror file of %s: %s", done.name, done.outcome)
+    for result in await disk(keeper.start):
+        if result.refusal is not None:
+            log.warning("the mirror file of %s is left as it was: %s", result.name, result.refusal)
+        elif result.outcome is not Outcome.UNCHANGED:
+            log.info("the mirror file of %s: %s", result.name, result.outcome)
     try:
         async with Tasks() as tasks:
             tasks.create_task(_check(keeper, disk), name="keeping mirror files")
@@ -55,13 +55,15 @@ async def kept_mirrors(settings: Settings, disk: _Disk) -> AsyncIterator[None]:
 async def _check(keeper: "MirrorKeeper", disk: _Disk) -> None:
     while True:
         await asyncio.sleep(_CHECK_SECONDS)
-        for done in await disk(keeper.check):
-            if done.refusal is not None:
+        for result in await disk(keeper.check):
+            if result.refusal is not None:
                 log.warning(
-                    "another program changed the mirror file of %s, and it is left so: %s", done.name, done.refusal
+                    "another program changed the mirror file of %s, and peerd cannot be added again: %s",
+                    result.name,
+                    result.refusal,
                 )
             else:
-                log.warning("another program changed the mirror file of %s: peerd is its first host again", done.name)
+                log.warning("another program changed the mirror file of %s: peerd is its first host again", result.name)
 
 
 class MirrorKeeper:
@@ -70,18 +72,18 @@ class MirrorKeeper:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._folder: HostsDir
-        self._kept: KeptList | None = None
+        self._kept: ManagedList | None = None
         self._handled_stamps: _Stamps | None = None
         self._last_stamps: _Stamps | None = None
 
-    def start(self) -> list[Done]:
+    def start(self) -> list[MirrorResult]:
         """Write the files."""
         self._folder = mirror_folder(self._settings)
-        done = keep_mirrors(self._settings, self._folder)
+        results = keep_mirrors(self._settings, self._folder)
         self._write_list(RegistryName(one.name) for one in self._settings.hosts)
-        return done
+        return results
 
-    def check(self) -> list[Done]:
+    def check(self) -> list[MirrorResult]:
         """Install peerd again where another program removed it and has finished. Returns what was done, if anything."""
         if self._kept is not None and self._kept.is_replaced:
             self.close()  # Permanently: `peerd hosts restore` can only notify the node that started last.
@@ -94,16 +96,16 @@ class MirrorKeeper:
             self._last_stamps = stamps
             return []
         before, self._folder = self._folder, self._current_folder()
-        done = install_mirrors(self._settings, self._folder, only=self._is_kept)
+        results = install_mirrors(self._settings, self._folder, only=self._is_kept)
         is_lost = self._kept.is_deleted or self._folder.path != before.path
         if is_lost and (remaining := self._kept.registries()):
             self._write_list(remaining)
-        if all(one.outcome is not Outcome.INSTALLED for one in done):
+        if all(one.outcome is not Outcome.INSTALLED for one in results):
             self._handled_stamps = stamps  # Otherwise, check again: more may have changed meanwhile.
-        return [one for one in done if one.outcome not in (Outcome.UNCHANGED, Outcome.NOT_INSTALLED)]
+        return [one for one in results if one.outcome not in (Outcome.UNCHANGED, Outcome.NOT_INSTALLED)]
 
     def close(self) -> None:
-        """Leave the files as they are."""
+        """Stop watching the mirror files. They stay as they are."""
         kept, self._kept = self._kept, None
         if kept is not None:
             kept.close()
@@ -120,11 +122,11 @@ class MirrorKeeper:
     def _write_list(self, registries: Iterable[RegistryName]) -> None:
         """Write the list of kept registries.
 
-        If that fails, keep none, because `peerd hosts restore` could not stop it.
+        If that fails, no file is watched, because `peerd hosts restore` could not tell this node to stop.
         """
         self.close()
         try:
-            self._kept = KeptList(self._folder.path, registries)
+            self._kept = ManagedList(self._folder.path, registries)
         except OSError as error:
             log.warning(
                 "mirror files in %s are not restored if another program changes them: %s", self._folder.path, error

@@ -5,7 +5,7 @@ Owns the connection, as containerd may restart at any time or be missing, and th
 - A listing is cheap (see `inventory`), so an event only causes a new one. Garbage collection of containerd 1.6
   publishes no events. So there is also a listing every few minutes, and a blob that a read finds missing is withdrawn
   immediately.
-- While containerd is away, its content stays shared for a while, so that a restart does not withdraw and advertise a
+- While containerd is down, its content stays shared for a while, so that a restart does not withdraw and advertise a
   thousand blobs. With a readable content folder, reading does not need containerd's process at all.
 - peerd never writes to containerd, and never deletes anything from it.
 """
@@ -49,7 +49,7 @@ class Timing:
         first_interval_seconds: between the first two listings: containerd does not report when a new subscription is active.
         quiet_seconds, max_seconds: of a burst of events, see `Coalescer`.
         retry_seconds_min, retry_seconds_max: between attempts to connect, doubling.
-        grace_seconds: how long blobs that only containerd's process can read stay shared while it is away.
+        grace_seconds: how long blobs that only containerd's process can read stay shared while it is down.
     """
 
     list_interval_seconds: float = 300.0
@@ -106,7 +106,7 @@ class ContainerdStore:
         self._hashed_bytes: dict[Digest, int] = {}
 
     def __repr__(self) -> str:
-        state = f"version {self._version}" if self._version else "away"
+        state = f"version {self._version}" if self._version else "disconnected"
         return f"<ContainerdStore {self._socket} {self._namespace}: {state}, {len(self._shared.blobs)} blobs shared>"
 
     @asynccontextmanager
@@ -134,11 +134,11 @@ class ContainerdStore:
         return self._names.get(name)
 
     async def resolve(self, name: Name) -> Resolution | None:
-        """See `Catalogue.resolve`."""
+        """What a tag resolves to in containerd."""
         return self.remembered(name)
 
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
-        """See `Catalogue.find`. Only keys that consist of a digest can be found here."""
+        """Size and media type of the first shared blob among `keys`. Only keys that consist of a digest are found."""
         for key in keys:
             with suppress(BadRequest):
                 blob = self.shared(Digest.parse(key.text))
@@ -172,7 +172,7 @@ class ContainerdStore:
         """Write the bytes of `span` of a shared blob to `sink`, in order.
 
         Raises:
-            SourceUnavailable: the blob is not shared, or containerd is away. A missing blob is withdrawn.
+            SourceUnavailable: the blob is not shared, or containerd does not answer. A missing blob is withdrawn.
         """
         loop = asyncio.get_running_loop()
         async with aclosing(self._pieces(self._shared_blob(digest), span)) as pieces:
@@ -255,7 +255,7 @@ class ContainerdStore:
         elif self._api is not None:
             source = self._api.read(blob.digest, span.start, len(span))
         else:
-            raise ContainerdUnavailable(f"containerd is away, and there is no file of {blob.digest} to read")
+            raise ContainerdUnavailable(f"containerd is disconnected, and there is no file of {blob.digest} to read")
         position = span.start
         try:
             async with aclosing(source):
@@ -293,7 +293,7 @@ class ContainerdStore:
 
     def _rejected(self, digest: Digest) -> SourceUnavailable:
         self.reject(digest)
-        return SourceUnavailable(f"containerd's {digest} is not what its digest says; not shared any more")
+        return SourceUnavailable(f"containerd's {digest} does not match its digest, and is no longer shared")
 
     # Watching.
 
@@ -301,7 +301,7 @@ class ContainerdStore:
         """Connect, stay connected for as long as possible, and connect again, forever."""
         loop = asyncio.get_running_loop()
         retry_seconds = self._timing.retry_seconds_min
-        away_since = loop.time()
+        disconnected_at = loop.time()
         is_logged = False
         while True:
             try:
@@ -309,13 +309,13 @@ class ContainerdStore:
                     await self._session(api)
             except* ContainerdUnavailable as errors:
                 if self._version is not None:
-                    away_since, retry_seconds, is_logged = loop.time(), self._timing.retry_seconds_min, False
+                    disconnected_at, retry_seconds, is_logged = loop.time(), self._timing.retry_seconds_min, False
                 if not is_logged:
                     # Once for each absence, which may last for as long as the node runs.
                     _log.info("%s; peerd keeps looking for it", errors.exceptions[0])
                     is_logged = True
             self._api = self._version = None
-            if self._content_dir is None and loop.time() - away_since > self._timing.grace_seconds:
+            if self._content_dir is None and loop.time() - disconnected_at > self._timing.grace_seconds:
                 self._set_shared(Inventory())
             await asyncio.sleep(retry_seconds)
             retry_seconds = min(2 * retry_seconds, self._timing.retry_seconds_max)
@@ -327,7 +327,7 @@ class ContainerdStore:
         self._api, self._version = api, version
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._listen(api.events()), name="containerd events")
-            tasks.create_task(self._list_repeatedly(api), name="containerd looks")
+            tasks.create_task(self._list_repeatedly(api), name="containerd listings")
 
     async def _listen(self, topics: AsyncGenerator[str, None]) -> None:
         async with aclosing(topics):
@@ -366,7 +366,7 @@ class ContainerdStore:
             try:
                 references = children(await self._read_checked(blob), descriptor.media_type)
             except SourceUnavailable as error:
-                _log.info("what image content %s refers to is not known: %s", descriptor.digest, error)
+                _log.info("cannot read the references in manifest %s: %s", descriptor.digest, error)
                 return ()
             self._children[descriptor.digest] = references
         return references

@@ -170,7 +170,7 @@ class SharedBlobs:
         return 0 if blob is None else self._store.hashed_bytes(blob.digest)
 
     async def vouched(self, key: str) -> None:
-        """Return when chunks of a blob can be lent. The first call reads the whole blob, even if it is cancelled."""
+        """Wait until a blob is verified, so that `lend` is fast. The first call reads all of it, even if cancelled."""
         blob = self._blob_of(key)
         if blob is not None:
             with suppress(SourceError):  # `lend` reports it.
@@ -228,7 +228,7 @@ class SharedBlobs:
         result = self._verifications.get(digest)
         if result is None:
             result = self._verifications[digest] = asyncio.get_running_loop().create_future()
-            self._tasks.create_task(self._verify(digest, chunk_size, result), name=f"vouch for {digest}")
+            self._tasks.create_task(self._verify(digest, chunk_size, result), name=f"verify {digest}")
         return await asyncio.shield(result)
 
     async def _verify(self, digest: Digest, chunk_size: int, result: "asyncio.Future[tuple[bytes, ...]]") -> None:
