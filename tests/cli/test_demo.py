@@ -162,6 +162,7 @@ def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None
         wait_until_running(demo, log)
         nodes = children(demo.pid)
         assert len(nodes) == 2
+        assert [str(path) in log.read_text() for path in tmp_path.glob("*/node-*.log")] == [True, True]
     finally:
         demo.send_signal(number)
     assert demo.wait(60) == (-number if number == signal.SIGKILL else 0)

@@ -68,7 +68,7 @@ def command(*, count: int, keep: bool, image_size: int) -> None:
                 cluster.add_node()
             problems = _run_steps(cluster, registry, image_size, platform, console)
             if keep:
-                _wait_for_interrupt(cluster.nodes, registry, Path(directory), console)
+                _wait_for_interrupt(cluster.nodes, registry, Path(directory))
     if problems:
         raise NodeFailed("\n".join(problems))
     console.print(
@@ -124,13 +124,14 @@ def _table(title: str, first: str, *numbers: str) -> Table:
     return table
 
 
-def _wait_for_interrupt(nodes: list[RunningNode], registry: Registry, directory: Path, console: Console) -> None:
-    table = Table("node", "web page and API", "pid", "log", title="Running nodes", box=rich.box.SIMPLE_HEAD)
+def _wait_for_interrupt(nodes: list[RunningNode], registry: Registry, directory: Path) -> None:
+    # Plain lines, because a table would cut or wrap the paths and commands that people copy.
     for node in nodes:
-        table.add_row(node.name, f"http://{node.http_address}/", str(node.process.pid), str(node.log))
-    console.print(table)
-    console.print(f"registry: http://127.0.0.1:{registry.port}, as {_REGISTRY}; caches in {directory}")
-    console.print(
+        click.echo(
+            f"{node.name}: web page and API at http://{node.http_address}/, pid {node.process.pid}, log {node.log}"
+        )
+    click.echo(
+        f"registry: http://127.0.0.1:{registry.port}, as {_REGISTRY}; caches in {directory}\n"
         f"Try: peerd status --node http://{nodes[0].http_address}\n"
         f"     peerd pull --node http://{nodes[0].http_address} {_REGISTRY}/{_REPOSITORY}:v1\n"
         f"Stop: Ctrl-C here, or kill {os.getpid()}"
@@ -138,4 +139,4 @@ def _wait_for_interrupt(nodes: list[RunningNode], registry: Registry, directory:
     try:
         signal.pause()
     except KeyboardInterrupt:
-        console.print("Stopping …")
+        click.echo("Stopping …")
