@@ -21,6 +21,8 @@ from tests.support.wire import Reply, Wire
 INSECURE = ("--insecure-peers",)
 NO_HUB = ("--hub", "hf=http://127.0.0.1:9")
 """An unreachable model hub, so that tests send no requests to the real one."""
+NO_CONTAINERD = ("--containerd-socket", "/nonexistent/containerd.sock")
+"""So that nodes do not share the images of this machine's own containerd."""
 SETTLED_SECONDS = 1.0
 """Several times the interval at which a node announces changes of its cache to the others."""
 
@@ -154,6 +156,7 @@ def start_node(folder: Path, name: str, host: str, options: Sequence[str], *, ar
         *("--log-format", "text"),
         *("--upstream-allow", "127.0.0.1:*"),
         *(() if "--hub" in options else NO_HUB),
+        *(() if "--containerd-socket" in options else NO_CONTAINERD),
         *options,
     ]
     program = Program(name, command, folder / f"{name}.log", ready=lambda: is_ready(host, http))
