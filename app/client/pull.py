@@ -168,11 +168,9 @@ class _Repository:
             sink,
             self._watcher,
         )
-        match parsed(sink.bytes()):
-            case {"os": str(system), "architecture": str(architecture), **rest} if system and architecture:
-                found = Platform(system, architecture, str(rest.get("variant") or ""))
-                if not platform.runs(found):
-                    raise NotAnImage(f"{self._reference} is for {found}, not for {platform}")
+        found = Platform.of_json(parsed(sink.bytes()))
+        if found and found.os and found.architecture and not platform.runs(found):
+            raise NotAnImage(f"{self._reference} is for {found}, not for {platform}")
 
     def blobs(self, parts: list[BlobDescriptor], parallel: int) -> list[Fetched | str]:
         """Download blobs, `parallel` at a time; results are as from `_blob`."""

@@ -1,7 +1,34 @@
-"""Parses JSON from other nodes, from upstream, and from a disk that may have errors."""
+"""Parses and validates JSON from other nodes, from upstream, and from a disk that may have errors.
+
+The types are plain dataclasses whose annotations pydantic reads. So only input is validated, not values of this node.
+"""
 
 import json
-from typing import Any
+from collections.abc import Callable
+from functools import cache
+from typing import Annotated, Any, TypeVar
+
+from pydantic import AfterValidator, Field, PlainSerializer, PlainValidator, TypeAdapter, ValidationError
+
+from app.content.digest import Digest
+from app.errors import BadRequest
+
+Value = TypeVar("Value")
+
+
+def _printable(text: str) -> str:
+    if not text.isprintable():
+        raise ValueError("expected printable text")
+    return text
+
+
+Printable = Annotated[str, AfterValidator(_printable)]
+"""Text that is safe in a header or on a terminal."""
+
+Count = Annotated[int, Field(strict=True, ge=0)]
+DigestText = Annotated[Digest, PlainValidator(lambda text: Digest.parse(str(text))), PlainSerializer(str)]
+
+_adapter: Callable[[type], TypeAdapter[Any]] = cache(TypeAdapter)
 
 
 def parsed(text: str | bytes) -> Any:
@@ -10,3 +37,25 @@ def parsed(text: str | bytes) -> Any:
         return json.loads(text)
     except RecursionError:  # Otherwise deeply nested input would look like a bug in peerd.
         raise ValueError("JSON that is nested too deeply") from None
+
+
+def validated(kind: type[Value], fields: object) -> Value:
+    """Convert parsed JSON to `kind`. Raises ValueError with one line about the first fault.
+
+    Unlike pydantic's own message, it does not quote the input, which may have a signed URL.
+    """
+    try:
+        value: Value = _adapter(kind).validate_python(fields)
+    except ValidationError as error:
+        first = error.errors()[0]
+        place = ".".join(map(str, first["loc"])) or "the top level"
+        raise ValueError(f"invalid {kind.__name__} at {place!r:.100}: {first['msg']}") from None
+    except BadRequest as error:
+        raise ValueError(f"invalid {kind.__name__}: {error}") from None
+    return value
+
+
+def json_fields(value: object) -> dict[str, Any]:
+    """The JSON object from which `validated` makes this dataclass again."""
+    fields: dict[str, Any] = _adapter(type(value)).dump_python(value, mode="json", by_alias=True)
+    return fields

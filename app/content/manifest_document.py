@@ -9,12 +9,14 @@ import codecs
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Self
+from typing import Annotated, Any, Final
+
+from pydantic import Field, PlainValidator
 
 from app.content.digest import Digest
-from app.content.json_text import parsed
+from app.content.json_text import Count, DigestText, parsed, validated
 from app.content.platform import Platform
-from app.errors import BadRequest, ContentError
+from app.errors import ContentError
 
 INDEX_TYPES: Final = (
     "application/vnd.oci.image.index.v1+json",
@@ -48,6 +50,10 @@ class OtherManifest(NotAnImage):
         self.media_type = media_type if _MEDIA_TYPE.fullmatch(media_type) else "application/json"
 
 
+def _web_urls(urls: object) -> tuple[str, ...]:
+    return tuple(url for url in urls if isinstance(url, str) and _URL.fullmatch(url)) if isinstance(urls, list) else ()
+
+
 @dataclass(frozen=True, slots=True)
 class BlobDescriptor:
     """The description of a blob or another document (image-spec, "Content Descriptors"). `size` in bytes.
@@ -55,24 +61,12 @@ class BlobDescriptor:
     `urls` are other locations of the blob: registries do not store the "foreign" layers of older Windows images.
     """
 
-    media_type: str
-    digest: Digest
-    size: int
-    platform: Platform | None = None
-    urls: tuple[str, ...] = ()
-
-    @classmethod
-    def of(cls, fields: Any) -> Self:
-        """Parse the JSON fields; raises NotAnImage."""
-        match fields:
-            case {"size": bool()}:
-                pass
-            case {"mediaType": str(media_type), "digest": str(digest), "size": int(size)} if size >= 0:
-                try:
-                    return cls(media_type, Digest.parse(digest), size, _platform(fields), _urls(fields))
-                except BadRequest as error:
-                    raise NotAnImage(f"a descriptor cannot be read: {error}") from error
-        raise NotAnImage(f"not a descriptor: {str(fields)[:200]}")
+    media_type: Annotated[str, Field(alias="mediaType")]
+    digest: DigestText
+    size: Count
+    # An invalid platform or URL is ignored, because the blob can be downloaded without it.
+    platform: Annotated[Platform | None, PlainValidator(Platform.of_json)] = None
+    urls: Annotated[tuple[str, ...], PlainValidator(_web_urls)] = ()
 
     @property
     def is_document(self) -> bool:
@@ -80,7 +74,7 @@ class BlobDescriptor:
         return is_document_type(self.media_type) and self.size <= DOCUMENT_SIZE_MAX
 
     def to_json(self) -> dict[str, object]:
-        """The JSON fields that `of` parses."""
+        """The descriptor as an index lists it."""
         fields: dict[str, object] = {"mediaType": self.media_type, "digest": str(self.digest), "size": self.size}
         if self.platform:
             fields["platform"] = {"architecture": self.platform.architecture, "os": self.platform.os} | (
@@ -222,19 +216,7 @@ def _fits(document: Mapping[str, Any], media_type: str) -> bool:
 def _descriptors(entries: Iterable[Any], *, lenient: bool) -> Iterator[BlobDescriptor]:
     for entry in entries:
         try:
-            yield BlobDescriptor.of(entry)
-        except NotAnImage:
+            yield validated(BlobDescriptor, entry)
+        except ValueError as error:
             if not lenient:
-                raise
-
-
-def _platform(fields: Mapping[str, Any]) -> Platform | None:
-    match fields.get("platform"):
-        case {"os": str(system), "architecture": str(architecture), **more}:
-            return Platform(system, architecture, str(more.get("variant") or ""))
-    return None
-
-
-def _urls(fields: Mapping[str, Any]) -> tuple[str, ...]:
-    urls = fields.get("urls")
-    return tuple(url for url in urls if isinstance(url, str) and _URL.fullmatch(url)) if isinstance(urls, list) else ()
+                raise NotAnImage(str(error)) from error

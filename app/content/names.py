@@ -2,14 +2,14 @@
 
 import hashlib
 import json
-from dataclasses import asdict, dataclass, field
-from typing import Any, Self
+from dataclasses import dataclass, field
+from typing import Self
 
-from app.content.digest import Digest
-from app.content.json_text import parsed
+from pydantic import ConfigDict, StrictBool, StrictFloat
+
+from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.signatures import named_url
 from app.content.validator import Validator
-from app.errors import BadRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,18 +52,21 @@ class Resolution:
         size: in bytes; None if upstream does not report it.
         validator: identifies the version of a URL; None for a tag, or if upstream gives none.
         ranged: whether upstream supports `Range`.
-        encoding: see `Stat`.
+        encoding: the `Content-Encoding`, if upstream sends the file only in this form.
         seen_at: when upstream sent it, or containerd stored it, in seconds since the epoch; 0 if that is unknown.
     """
 
-    size: int | None
-    digest: Digest | None = None
-    media_type: str | None = None
+    # A field that this version does not know may change the meaning of the others, as `encoding` did.
+    __pydantic_config__ = ConfigDict(extra="forbid")
+
+    size: Count | None
+    digest: DigestText | None = None
+    media_type: Printable | None = None
     validator: Validator | None = None
-    last_modified: str | None = None
-    ranged: bool = True
-    encoding: str | None = None
-    seen_at: float = field(default=0.0, compare=False)
+    last_modified: Printable | None = None
+    ranged: StrictBool = True
+    encoding: Printable | None = None
+    seen_at: StrictFloat = field(default=0.0, compare=False)
 
     def agrees_with(self, other: "Resolution") -> bool:
         """Whether both refer to the same manifest or the same version of a file."""
@@ -71,7 +74,7 @@ class Resolution:
 
     def to_json(self) -> str:
         """The format on disk and between nodes."""
-        fields = {**asdict(self), "digest": str(self.digest) if self.digest else None}
+        fields = json_fields(self)
         if self.encoding is None:  # Older nodes reject resolutions with unknown fields.
             del fields["encoding"]
         return json.dumps(fields)
@@ -79,24 +82,4 @@ class Resolution:
     @classmethod
     def from_json(cls, text: str) -> Self:
         """Parse a resolution; raises ValueError."""
-        try:
-            fields: dict[str, Any] = parsed(text)
-            fields["digest"] = Digest.parse(fields["digest"]) if fields["digest"] else None
-            fields["validator"] = Validator(**fields["validator"]) if fields["validator"] else None
-            found = cls(**fields)
-        except (TypeError, KeyError, AttributeError, BadRequest) as error:
-            raise ValueError(f"not a resolution: {error}") from error
-        if not found._is_sensible():
-            raise ValueError(f"not a resolution: {text[:200]!r}")
-        return found
-
-    def _is_sensible(self) -> bool:
-        """Check the types of all fields, because another node may have sent anything."""
-        validator = self.validator or Validator(None, None, None)
-        texts = (self.media_type, self.last_modified, self.encoding, validator.etag, validator.last_modified)
-        return (
-            all(text is None or (isinstance(text, str) and text.isprintable()) for text in texts)
-            and all(size is None or (type(size) is int and size >= 0) for size in (self.size, validator.size))
-            and isinstance(self.ranged, bool)
-            and isinstance(self.seen_at, int | float)
-        )
+        return validated(cls, parsed(text))

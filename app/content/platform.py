@@ -2,8 +2,11 @@
 
 import platform
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Annotated, Final, Self
 
+from pydantic import BeforeValidator
+
+from app.content.json_text import validated
 from app.errors import BadRequest
 
 # Other names that people and `uname -m` use (containerd, platforms/database.go, normalizeArch).
@@ -30,7 +33,7 @@ class Platform:
 
     os: str
     architecture: str
-    variant: str = ""
+    variant: Annotated[str, BeforeValidator(lambda variant: str(variant or ""))] = ""  # In JSON, it may be null.
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -56,6 +59,14 @@ class Platform:
     def spelled_out(self) -> tuple[str, str, str]:
         """Operating system, architecture, and the variant or the usual one if none is named."""
         return self.os, self.architecture, self.variant or _USUAL_VARIANT.get(self.architecture, "")
+
+    @classmethod
+    def of_json(cls, fields: object) -> Self | None:
+        """The platform in a descriptor or in an image's configuration; None if it is missing or invalid."""
+        try:
+            return validated(cls, fields)
+        except ValueError:
+            return None
 
     def __str__(self) -> str:
         return "/".join(part for part in (self.os, self.architecture, self.variant) if part)

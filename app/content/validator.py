@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Self
 
+from app.content.json_text import Count, Printable
+
 # MD5 at S3 and Google Cloud Storage, SHA-1 at Artifactory and Nexus, SHA-256 at registries; and
 # Azure Storage's time of the write, in units of 100 ns.
 _UNIQUE = re.compile(r'[0-9a-fA-F]{32}|^"?0x[0-9A-F]{15}"?$')
@@ -17,9 +19,9 @@ class Validator:
     A weak ETag promises the same meaning, not the same bytes (RFC 9110, section 8.8.1), so it is not used.
     """
 
-    etag: str | None
-    last_modified: str | None
-    size: int | None
+    etag: Printable | None
+    last_modified: Printable | None
+    size: Count | None
 
     @classmethod
     def of_headers(cls, headers: Mapping[str, str], size: int | None) -> Self | None:

@@ -1,19 +1,18 @@
 """The JSON documents that nodes exchange about operations: orders and their results.
 
-Everything in another node's document is checked here. All `from_json` methods raise ValueError for invalid documents.
+The annotations are the rules that `from_json` checks. Unknown fields are ignored, because newer nodes may send more.
 """
 
 import json
-import re
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, field, fields
-from typing import Any, Literal, Self, cast, get_args
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Annotated, Literal, NamedTuple, Self
+
+from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, StrictBool
 
 from app.content.byte_range import chunk_count
-from app.content.digest import Digest
-from app.content.json_text import parsed
+from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.reference import ALL_FILES, Selection
-from app.errors import BadRequest
 from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received, piece_size
 
 REFERENCES_MAX = 100
@@ -25,42 +24,35 @@ PARTS_MAX = 800
 COUNT_MAX = 1 << 60
 """Maximum number of bytes in a counter: more than any node transfers, and small enough to add up over all nodes."""
 
-_CONTENT = re.compile(r"[0-9a-f]{32}")
-_PIECES = re.compile(r"[0-9a-f]{1,256}")
-
 PullState = Literal["waiting", "running", "finished", "failed"]
 
-
-def _fields(text: bytes) -> dict[str, Any]:
-    fields = parsed(text)
-    if not isinstance(fields, dict):
-        raise ValueError("expected a JSON object")  # noqa: TRY004 -- one error type for all invalid documents
-    return fields
-
-
-def _count(fields: dict[str, Any], name: str) -> int:
-    value = fields.get(name)
-    if not isinstance(value, int) or value < 0:
-        raise ValueError(f"{name} must be a number of at least 0, not {value!r}")
-    return value
+_Digests = Annotated[
+    frozenset[DigestText],
+    Field(max_length=PARTS_MAX),
+    PlainSerializer(lambda digests: sorted(map(str, digests))[:PARTS_MAX]),
+]
+_References = Annotated[tuple[str, ...], Field(min_length=1, max_length=REFERENCES_MAX)]
+_Positions = Annotated[frozenset[Annotated[Count, Field(lt=REFERENCES_MAX)]], PlainSerializer(sorted)]
+_Positive = Annotated[int, Field(strict=True, gt=0, lt=COUNT_MAX)]
 
 
-def _digests(fields: dict[str, Any], name: str) -> frozenset[Digest]:
-    texts = fields.get(name)
-    if not isinstance(texts, list) or len(texts) > PARTS_MAX or not all(isinstance(text, str) for text in texts):
-        raise ValueError(f"{name} must be a list of up to {PARTS_MAX} digests")
-    try:
-        return frozenset(map(Digest.parse, texts))
-    except BadRequest as error:
-        raise ValueError(f"{name}: {error}") from error
+class _Document:
+    """Base class of the documents."""
 
+    __slots__ = ()
 
-def _texts(digests: Iterable[Digest]) -> list[str]:
-    return sorted(map(str, digests))[:PARTS_MAX]
+    def to_json(self) -> bytes:
+        """Encode the document."""
+        return json.dumps(json_fields(self)).encode()
+
+    @classmethod
+    def from_json(cls, text: bytes) -> Self:
+        """Decode a document; raises ValueError if it is invalid."""
+        return validated(cls, parsed(text))
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeOrder:
+class PurgeOrder(_Document):
     """Purge `target`, a string for `targets.parse_target`.
 
     Attributes:
@@ -69,26 +61,12 @@ class PurgeOrder:
     """
 
     target: str
-    roots: frozenset[Digest] = frozenset()
-    parts: frozenset[Digest] = frozenset()
-
-    def to_json(self) -> bytes:
-        """Encode the order."""
-        fields = {"target": self.target, "roots": _texts(self.roots), "parts": _texts(self.parts)}
-        return json.dumps(fields).encode()
-
-    @classmethod
-    def from_json(cls, text: bytes) -> Self:
-        """Decode an order; raises ValueError if it is invalid."""
-        fields = _fields(text)
-        target = fields.get("target")
-        if not isinstance(target, str):
-            raise ValueError("not a purge order")  # noqa: TRY004
-        return cls(target, _digests(fields, "roots"), _digests(fields, "parts"))
+    roots: _Digests = frozenset()
+    parts: _Digests = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeResult:
+class PurgeResult(_Document):
     """What one node has purged.
 
     Attributes:
@@ -99,11 +77,11 @@ class PurgeResult:
         parts: parts that belong only to this image.
     """
 
-    freed: int = 0
-    contents: int = 0
-    names: int = 0
-    roots: frozenset[Digest] = frozenset()
-    parts: frozenset[Digest] = frozenset()
+    freed: Count = 0
+    contents: Count = 0
+    names: Count = 0
+    roots: _Digests = frozenset()
+    parts: _Digests = frozenset()
 
     def __bool__(self) -> bool:
         return bool(self.contents or self.names)
@@ -118,22 +96,10 @@ class PurgeResult:
             self.parts | later.parts,
         )
 
-    def to_json(self) -> bytes:
-        """Encode the result."""
-        fields = {"freed": self.freed, "contents": self.contents, "names": self.names}
-        return json.dumps({**fields, "roots": _texts(self.roots), "parts": _texts(self.parts)}).encode()
-
-    @classmethod
-    def from_json(cls, text: bytes) -> Self:
-        """Decode a result; raises ValueError if it is invalid."""
-        fields = _fields(text)
-        freed, contents, names = (_count(fields, name) for name in ("freed", "contents", "names"))
-        return cls(freed, contents, names, _digests(fields, "roots"), _digests(fields, "parts"))
-
 
 @dataclass(frozen=True, slots=True)
-class PullOrder:
-    """Download `references`, strings for `targets.parse_reference`, to the node that receives this order.
+class PullOrder(_Document):
+    """Download `references`, strings for `parse_reference`, to the node that receives this order.
 
     Attributes:
         id: identifies the order in requests for its progress.
@@ -144,51 +110,22 @@ class PullOrder:
     """
 
     id: str
-    references: tuple[str, ...]
-    from_members: bool = False
+    references: Annotated[_References, Field(validation_alias=AliasChoices("selected_references", "references"))]
+    from_members: StrictBool = False
     selection: Selection = ALL_FILES
     private_commits: Mapping[str, str] = field(default_factory=dict)
     grantees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def to_json(self) -> bytes:
         """Encode the order. Older nodes would ignore a selection and download all files, so they find no references."""
-        fields = asdict(self)
+        fields = json_fields(self)
         if self.selection != ALL_FILES:
             fields["selected_references"] = fields.pop("references")
         return json.dumps(fields).encode()
 
-    @classmethod
-    def from_json(cls, text: bytes) -> Self:
-        """Decode an order; raises ValueError if it is invalid."""
-        fields = _fields(text)
-        identity, from_members = fields.get("id"), fields.get("from_members")
-        references = fields.get("selected_references", fields.get("references"))
-        if (
-            not isinstance(identity, str)
-            or not isinstance(from_members, bool)
-            or not isinstance(references, list)
-            or not 0 < len(references) <= REFERENCES_MAX
-            or not all(isinstance(one, str) for one in references)
-        ):
-            raise ValueError("not a valid order to download content")
-        # Older nodes send none of these.
-        listed = fields.get("grantees", {})
-        if not isinstance(listed, dict) or not all(
-            isinstance(some, list) and all(isinstance(one, str) for one in some) for some in listed.values()
-        ):
-            raise ValueError("not a valid list of grantees")
-        grantees = {reference: tuple(some) for reference, some in listed.items()}
-        match fields.get("selection", {"include": [], "exclude": []}), fields.get("private_commits", {}):
-            case {"include": list(include), "exclude": list(exclude)}, dict(commits) if all(
-                isinstance(one, str) for one in (*include, *exclude, *commits.values())
-            ):
-                selection = Selection((*include,), (*exclude,))
-                return cls(identity, tuple(references), from_members, selection, commits, grantees)
-        raise ValueError("not a valid selection of files")
-
 
 @dataclass(frozen=True, slots=True)
-class PullProgress:
+class PullProgress(_Document):
     """Progress of an order on one node. Sizes are in bytes.
 
     Attributes:
@@ -199,10 +136,10 @@ class PullProgress:
     """
 
     state: PullState = "waiting"
-    done: int = 0
-    total: int | None = None
+    done: Count = 0
+    total: Count | None = None
     error: str | None = None
-    brought: frozenset[int] = frozenset()
+    brought: _Positions = frozenset()
     left_out: str | None = None
 
     @property
@@ -210,77 +147,47 @@ class PullProgress:
         """Whether the order has finished or failed."""
         return self.state in ("finished", "failed")
 
-    def to_json(self) -> bytes:
-        """Encode the progress."""
-        return json.dumps({**asdict(self), "brought": sorted(self.brought)}).encode()
 
-    @classmethod
-    def from_json(cls, text: bytes) -> Self:
-        """Decode a progress; raises ValueError if it is invalid."""
-        fields = _fields(text)
-        state, error, brought, left_out = (fields.get(name) for name in ("state", "error", "brought", "left_out"))
-        if (
-            state not in get_args(PullState)
-            or not isinstance(error, str | None)
-            or not isinstance(left_out, str | None)
-            or not isinstance(brought, list)
-            or not all(isinstance(one, int) and 0 <= one < REFERENCES_MAX for one in brought)
-        ):
-            raise ValueError("not a valid progress")
-        total = None if fields.get("total") is None else _count(fields, "total")
-        return cls(cast("PullState", state), _count(fields, "done"), total, error, frozenset(brought), left_out)
+class _Row(NamedTuple):
+    """`Received` on the wire: an array, so that many fit into a document."""
+
+    name: Annotated[Printable, Field(min_length=1, max_length=NAME_LENGTH_MAX)]
+    content: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
+    pieces: Annotated[str, Field(pattern=r"^[0-9a-f]{1,256}$")]
+    size: _Positive
+    received: _Positive
+    at: _Positive
 
 
-def _received(row: object) -> Received:
-    """Decode one row of `Load.from_upstream`."""
-    if not isinstance(row, list) or len(row) != 6:
-        raise ValueError(f"invalid record of received bytes: {row!r}")
-    name, content, pieces, *counts = row
-    if (
-        not all(isinstance(one, str) for one in (name, content, pieces))
-        or not 0 < len(name) <= NAME_LENGTH_MAX
-        or not name.isprintable()
-        or not _CONTENT.fullmatch(content)
-        or not _PIECES.fullmatch(pieces)
-        or not all(isinstance(one, int) and 0 < one < COUNT_MAX for one in counts)
-    ):
-        raise ValueError(f"invalid record of received bytes: {row!r}")
-    size, count, at = counts
-    bits = int(pieces, 16)
-    if not 0 < bits < 1 << chunk_count(size, piece_size(size)):
-        raise ValueError(f"invalid pieces for a blob of {size} bytes: {pieces}")
-    return Received(name, content, size, count, bits, at)
+def _from_row(fields: object) -> Received:
+    row = validated(_Row, fields)
+    pieces = int(row.pieces, 16)
+    if not 0 < pieces < 1 << chunk_count(row.size, piece_size(row.size)):
+        raise ValueError(f"invalid pieces for a blob of {row.size} bytes: {row.pieces}")
+    return Received(row.name, row.content, row.size, row.received, pieces, row.at)
+
+
+def _to_row(one: Received) -> list[object]:
+    return [one.name, one.content, f"{one.pieces:x}", one.size, one.count, one.at]
+
+
+_Received = Annotated[Received, PlainValidator(_from_row), PlainSerializer(_to_row)]
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class Load(_Document):
     """Cache size and traffic of a node since its start, in bytes.
 
     `from_upstream` lists what upstream has sent to the node recently, newest first.
     """
 
-    cache_used: int
-    cache_quota: int
-    served_cache: int
-    served_containerd: int
-    served_peer: int
-    served_upstream: int
-    received_peer: int
-    received_upstream: int
-    uploaded: int
-    from_upstream: tuple[Received, ...] = ()
-
-    def to_json(self) -> bytes:
-        """Encode the document."""
-        rows = [[one.name, one.content, f"{one.pieces:x}", one.size, one.count, one.at] for one in self.from_upstream]
-        return json.dumps({**asdict(self), "from_upstream": rows}).encode()
-
-    @classmethod
-    def from_json(cls, text: bytes) -> Self:
-        """Decode the document; raises ValueError if it is invalid."""
-        values = _fields(text)
-        rows = values.get("from_upstream", [])
-        if not isinstance(rows, list) or len(rows) > CONTENTS_REPORTED_MAX:
-            raise ValueError(f"invalid list of received bytes: {rows!r:.100}")
-        counts = {one.name: _count(values, one.name) for one in fields(cls) if one.name != "from_upstream"}
-        return cls(**counts, from_upstream=tuple(map(_received, rows)))
+    cache_used: Count
+    cache_quota: Count
+    served_cache: Count
+    served_containerd: Count
+    served_peer: Count
+    served_upstream: Count
+    received_peer: Count
+    received_upstream: Count
+    uploaded: Count
+    from_upstream: Annotated[tuple[_Received, ...], Field(max_length=CONTENTS_REPORTED_MAX)] = ()

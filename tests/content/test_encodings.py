@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from app.content.key import ContentKey
 from app.content.names import Resolution
 from app.content.validator import Validator
@@ -26,3 +28,22 @@ def test_encoding_survives_saving_a_resolution() -> None:
 def test_released_nodes_can_read_the_resolution_of_a_plain_file() -> None:
     fields = json.loads(Resolution(3, validator=TAG).to_json())
     assert fields.keys() == {"size", "digest", "media_type", "validator", "last_modified", "ranged", "seen_at"}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"size": True},
+        {"size": -1},
+        {"digest": "sha256:short"},
+        {"media_type": "a\r\nSet-Cookie: b"},
+        {"validator": {"etag": "a\nb", "last_modified": None, "size": None}},
+        {"ranged": 1},
+        {"seen_at": "1"},
+        {"from_a_newer_node": 1},
+    ],
+)
+def test_invalid_resolution_is_refused(fields: dict[str, object]) -> None:
+    valid = json.loads(Resolution(3, validator=TAG).to_json())
+    with pytest.raises(ValueError, match=f"invalid Resolution.*({next(iter(fields))})"):
+        Resolution.from_json(json.dumps(valid | fields))

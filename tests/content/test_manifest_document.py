@@ -189,3 +189,21 @@ def test_invalid_descriptor_is_skipped_by_the_mirror_and_fails_a_pull(layer: obj
 )
 def test_only_small_manifests_and_indexes_are_documents(media_type: str, size: int, want: bool) -> None:
     assert BlobDescriptor(media_type, Digest.of(b"x"), size).is_document is want
+
+
+@pytest.mark.parametrize(
+    ("fields", "platform", "urls"),
+    [
+        ({"platform": None, "urls": None, "annotations": None}, None, ()),
+        ({"platform": {}, "urls": "https://a/b"}, None, ()),
+        ({"platform": "linux", "urls": [1, "file:///a", "https://a/b"]}, None, ("https://a/b",)),
+        ({"platform": {"os": "linux", "architecture": "arm", "variant": None}}, Platform("linux", "arm"), ()),
+        ({"platform": {"os": "windows", "architecture": "386", "os.version": "10"}}, Platform("windows", "386"), ()),
+    ],
+)
+def test_invalid_optional_fields_of_a_descriptor_are_ignored(
+    fields: dict[str, object], platform: Platform | None, urls: tuple[str, ...]
+) -> None:
+    index = read_document(text({"manifests": [descriptor("a") | fields]}))
+    assert isinstance(index, Index)
+    assert [(one.platform, one.urls) for one in index.manifests] == [(platform, urls)]

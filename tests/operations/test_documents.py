@@ -8,7 +8,7 @@ import pytest
 
 from app.content.digest import Digest
 from app.content.reference import Selection
-from app.operations.documents import REFERENCES_MAX, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.documents import PARTS_MAX, REFERENCES_MAX, PullOrder, PullProgress, PurgeOrder, PurgeResult
 
 
 @pytest.mark.parametrize(
@@ -53,3 +53,41 @@ def test_round_trip(document: Any) -> None:
 def test_invalid_documents_are_rejected(read: Callable[[bytes], object], fields: object) -> None:
     with pytest.raises(ValueError):
         read(json.dumps(fields).encode())
+
+
+EMPTY = str(Digest.of(b""))
+
+
+@pytest.mark.parametrize(
+    ("document", "fields"),
+    [
+        (PurgeOrder("a", frozenset([Digest.of(b"")])), {"target": "a", "roots": [EMPTY], "parts": []}),
+        (
+            PurgeResult(3, 2, 1, parts=frozenset([Digest.of(b"")])),
+            {"freed": 3, "contents": 2, "names": 1, "roots": [], "parts": [EMPTY]},
+        ),
+        (PullOrder("1", ("a",)), {"id": "1", "references": ["a"], "from_members": False}),
+        (
+            PullProgress("failed", 1, None, "gone", frozenset({9, 1})),
+            {"state": "failed", "done": 1, "total": None, "error": "gone", "brought": [1, 9], "left_out": None},
+        ),
+    ],
+)
+def test_documents_have_the_fields_of_released_nodes(document: Any, fields: dict[str, object]) -> None:
+    assert json.loads(document.to_json()).items() >= fields.items()
+    assert type(document).from_json(json.dumps(fields | {"from_a_newer_node": 1}).encode()) == document
+
+
+def test_a_result_with_too_many_parts_is_truncated() -> None:
+    result = PurgeResult(parts=frozenset(Digest.of(b"%d" % number) for number in range(PARTS_MAX + 1)))
+    assert len(PurgeResult.from_json(result.to_json()).parts) == PARTS_MAX
+
+
+def test_an_error_that_is_not_unicode_reaches_the_other_node() -> None:
+    progress = PullProgress("failed", error="upstream says \udce9")
+    assert PullProgress.from_json(progress.to_json()) == progress
+
+
+def test_the_error_for_an_invalid_order_does_not_quote_its_urls() -> None:
+    with pytest.raises(ValueError, match=r"^invalid PullOrder at 'id': Field required$"):
+        PullOrder.from_json(b'{"references": ["https://host/a?sig=secret"]}')
