@@ -96,7 +96,9 @@ class Index:
             if one.platform and wanted.runs(one.platform):
                 return one
         there = sorted({str(one.platform) for one in self.manifests if one.platform})
-        raise NotAnImage(f"has no manifest for {wanted}; it has {', '.join(there) or 'none that names a platform'}")
+        raise NotAnImage(
+            f"the index has no manifest for {wanted}; it has {', '.join(there) or 'none that names a platform'}"
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Downloads images and files to this node before clients request them, through the same reader that serves clients.
 
 First it reads all manifests and sizes, so that the total is known; then it downloads the blobs, a few in parallel. For an image, it
-downloads the manifest for this node's platform with its configuration and layers, and the index that lists the manifest. Everything is
+downloads the manifest for this node's platform with its configuration and layers, and the indexes that lead to the manifest. Everything is
 downloaded completely, and verified if it has a digest.
 """
 
@@ -17,9 +17,9 @@ from app.cache.chunk_cache import ChunkCache
 from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
+from app.content.image_walk import ImageWalk, skipped_layer
 from app.content.key import ContentKey
-from app.content.location import BlobInRegistry, FileAtUrl, Location
-from app.content.manifest_document import Index, Manifest, read_document
+from app.content.location import FileAtUrl, Location
 from app.content.platform import Platform
 from app.content.reference import FileReference, ImageReference, ModelReference, parse_reference
 from app.content.source import Content
@@ -58,7 +58,7 @@ class _Download:
 
     location: Location
     size: int
-    urls: tuple[str, ...] = ()
+    urls: tuple[FileAtUrl, ...] = ()
     model: tuple[HubFiles, HubFile] | None = None
     positions: set[int] = field(default_factory=set)
     cached: list[Content] = field(default_factory=list)
@@ -132,11 +132,7 @@ class Puller:
             return [await self._plan_file(job, reference)]
         if isinstance(reference, ModelReference):
             return await self._plan_model(job, text, reference)
-        registry, repository = reference.registry, reference.repository
-        return [
-            _Download(BlobInRegistry(registry, repository, part.digest), part.size, part.urls)
-            for part in (await self._manifest(job, reference)).blobs
-        ]
+        return await self._plan_image(job, reference)
 
     async def _plan_file(self, job: PullJob, file: FileReference) -> _Download:
         location = FileAtUrl(file.url, digest_in_url(file.url, registry_hosts=self._registry_hosts))
@@ -168,22 +164,16 @@ class Puller:
             for file in files
         ]
 
-    async def _manifest(self, job: PullJob, image: ImageReference) -> Manifest:
-        document = await self._document(job, image, image.digest)
-        if isinstance(document, Index):
-            document = await self._document(job, image, document.for_platform(Platform.here()).digest)
-        if isinstance(document, Index):
-            raise ContentError(f"{image} is an index of indexes; select one of them by its digest")
-        return document
-
-    async def _document(self, job: PullJob, image: ImageReference, digest: Digest | None) -> Index | Manifest:
-        location = image.location if digest is None else replace(image, digest=digest).location
-        if job.order.from_members and digest is not None:
-            await self._wait_until_announced(ContentKey.of_digest(digest))
-        found = await self._access.find_manifest(location)
-        found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
-        job.add_cached(len(found.data))
-        return read_document(found.data, found.media_type)
+    async def _plan_image(self, job: PullJob, image: ImageReference) -> list[_Download]:
+        walk = ImageWalk(image, Platform.here())
+        for location, _ in walk:
+            if job.order.from_members and isinstance(location.reference, Digest):
+                await self._wait_until_announced(ContentKey.of_digest(location.reference))
+            found = await self._access.find_manifest(location)
+            found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
+            job.add_cached(len(found.data))
+            walk.read(found.data, found.media_type)
+        return [_Download(blob.location, blob.size, blob.urls) for blob in walk.blobs.values()]
 
     # Downloading
 
@@ -216,20 +206,20 @@ class Puller:
         await self._check_cached(planned, found)
 
     async def _fetch_foreign(self, job: PullJob, planned: _Download) -> None:
-        """Download a foreign layer, which the registry may not have (older Windows images). The image is still useful without it."""
-        problems: list[str] = []
-        digest = planned.location.digest
-        for location in (planned.location, *(FileAtUrl(url, digest) for url in planned.urls)):
+        """Download a foreign layer from the first location that has it, or skip it."""
+        errors: list[Exception] = []
+        for location in (planned.location, *planned.urls):
             try:
                 found = await self._access.find(location)
                 await self._read_through(job, found)
             except PeerdError as error:
-                problems.append(str(error))
+                errors.append(error)
             else:
                 await self._check_cached(planned, found)
                 return
-        log.warning("skipping the foreign layer %s: %s", planned.location, "; ".join(problems))
-        job.skip(planned.size, f"foreign layer {digest}: {'; '.join(problems)}")
+        reason = skipped_layer(planned.location.digest, errors)
+        log.warning("skipping the %s", reason)
+        job.skip(planned.size, reason)
 
     async def _fetch_from_nodes(self, job: PullJob, planned: _Download) -> bool:
         """Download a blob from other nodes; returns False if they repeatedly fail to send it.

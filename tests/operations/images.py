@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 
 from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES
 from app.content.platform import Platform
@@ -78,6 +79,17 @@ def image(seed: str, layers: Sequence[Document], other_platform: Sequence[Docume
         parts, blobs = [manifest.part(other), *parts], [*blobs, *more]
     index = Document.of_json(INDEX_TYPES[0], {"schemaVersion": 2, "mediaType": INDEX_TYPES[0], "manifests": parts})
     return Image(index, own_manifest, tuple(blobs))
+
+
+def push_nested(registry: Registry, repository: str, built: Image, depth: int, platform: Platform | None) -> int:
+    """Push an image as tag 1, with `depth` more indexes above its own, whose entries name `platform`. Returns its size."""
+    size = built.size
+    registry.push(repository, "1", built)
+    for _ in range(depth):
+        index = Document.of_json(INDEX_TYPES[0], {"schemaVersion": 2, "manifests": [built.index.part(platform)]})
+        built, size = replace(built, index=index), size + len(index.data)
+        registry.push(repository, "1", built)
+    return size
 
 
 def _manifest(seed: str, platform: Platform, layers: Sequence[Document]) -> tuple[Document, tuple[Document, ...]]:

@@ -11,8 +11,13 @@ from app.api.models import Preheat
 from app.client import api
 from app.client.node import Node as NodeClient
 from app.client.node import NodeRefused
+from app.client.pull import pull_image
+from app.client.tally import Tally
+from app.content.image_walk import INDEX_DEPTH_MAX
+from app.content.platform import Platform
+from app.content.reference import ImageReference
 from tests.conftest import Cluster
-from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.operations.images import MIB, NAME, GatedRegistry, image, layer, push_nested
 from tests.support.blob_store import BlobStore
 from tests.support.made import content
 from tests.support.nodes import Node
@@ -41,6 +46,28 @@ def wait_until_ended(node: Node, client: Client, preheat: Preheat) -> Preheat:
 
 def contents(node: Node) -> dict[str, dict[str, object]]:
     return {one["key"]: one for one in json.loads(node.ask("/api/v1/contents?limit=1000").body)["contents"]}
+
+
+@pytest.mark.parametrize("platform", [Platform.here()], ids=["with a platform"])
+def test_preheat_follows_nested_indexes_as_pull_does(
+    platform: Platform | None, nodes: list[Node], client: Client, preheat: Callable[..., Preheat], images: GatedRegistry
+) -> None:
+    repository = "nested" if platform else "nested-plainly"
+    built = image(repository, [layer(repository)], other_platform=[layer("unused")])
+    size = push_nested(images, repository, built, INDEX_DEPTH_MAX - 1, platform)
+    reference = f"{NAME}/{repository}:1"
+    assert {(node.state, node.done_bytes, node.error) for node in preheat(reference).nodes} == {
+        ("finished", size - sum(len(blob.data) for blob in built.blobs[2:]), None)
+    }
+    pulled = pull_image(client(nodes[2]), ImageReference.parse(reference), Tally(), platform=Platform.here())
+    assert [part.digest for part in pulled.parts[-3:]] == [one.digest for one in (built.manifest, *built.blobs[:2])]
+    assert images.bytes_sent_of(built.blobs[-1]) == 0
+
+
+def test_indexes_that_are_nested_too_deeply_fail(preheat: Callable[..., Preheat], images: GatedRegistry) -> None:
+    push_nested(images, "deep", image("deep", [layer("deep")]), INDEX_DEPTH_MAX, Platform.here())
+    (node,) = preheat(f"{NAME}/deep:1", onto=1).nodes
+    assert "more than 3 levels of nested indexes" in (node.error or "")
 
 
 def test_an_image_is_preheated_on_all_nodes_from_one_copy(

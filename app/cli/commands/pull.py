@@ -14,11 +14,11 @@ from app.cli.help import ExampleCommand
 from app.cli.model_options import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.progress import summary_line, tracked_sources, watcher
+from app.cli.pull_model import pull_model
 from app.client.identity import recognise
 from app.client.layout import OciLayout
 from app.client.node import Node
 from app.client.pull import Pulled, pull_file, pull_image
-from app.client.pull_model import pull_model
 from app.client.sinks import STANDARD_OUTPUT
 from app.client.tally import Tally
 from app.content.platform import Platform
