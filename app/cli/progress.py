@@ -3,18 +3,18 @@
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from typing import Final, Self
+from typing import Final
 
 import rich.progress
 from rich.console import Console
 from rich.table import Column
 from rich.text import Text
 
+from app.api.models import Transfer
 from app.cli.units import bytes_text, seconds_text, share_text
 from app.client import api
-from app.client.fetch import Fetched, Item
 from app.client.node import Node
 from app.client.tally import Tally
 from app.errors import PeerdError
@@ -25,7 +25,7 @@ _LINE_EVERY_SECONDS: Final = 10.0
 
 
 @contextmanager
-def tracked_sources(node: Node, tally: Tally) -> Iterator[None]:
+def _tracked_sources(node: Node, tally: Tally) -> Iterator[None]:
     """Regularly get the bytes by source from the node during this block, and once more at the end. Errors of the node are ignored."""
     stopped = threading.Event()
     quick = replace(node, silence_seconds=_UPDATE_TIMEOUT_SECONDS)
@@ -64,51 +64,54 @@ class _Rate(rich.progress.ProgressColumn):
         return Text("" if rate is None else f"{bytes_text(rate)}/s")
 
 
+def progress_bars(console: Console, *, transient: bool = False) -> rich.progress.Progress:
+    """Bars for downloads, which are shown within a `with` block. If `transient`, they disappear afterwards."""
+    return rich.progress.Progress(
+        rich.progress.TextColumn("{task.description}"),
+        rich.progress.BarColumn(bar_width=None),
+        _Amount(table_column=Column(justify="right", no_wrap=True)),
+        _Rate(table_column=Column(justify="right", no_wrap=True)),
+        rich.progress.TimeRemainingColumn(compact=True),
+        console=console,
+        expand=True,
+        transient=transient,
+    )
+
+
 class Bar(Tally):
     """A progress bar for each download, and one for the total."""
 
-    def __init__(self, console: Console) -> None:
+    def __init__(self, bar: rich.progress.Progress) -> None:
         super().__init__()
-        self._bar = rich.progress.Progress(
-            rich.progress.TextColumn("{task.description}"),
-            rich.progress.BarColumn(bar_width=None),
-            _Amount(table_column=Column(justify="right", no_wrap=True)),
-            _Rate(table_column=Column(justify="right", no_wrap=True)),
-            rich.progress.TimeRemainingColumn(compact=True),
-            console=console,
-            expand=True,
-        )
+        self._bar = bar
         self._tasks: dict[str, rich.progress.TaskID] = {}
         self._sizes: dict[str, int] = {}
         self._total = self._bar.add_task("total", total=None)
 
-    def __enter__(self) -> Self:
-        self._bar.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._show_share()
-        self._bar.stop()
-
-    def began(self, item: Item, correlation_id: str, size: int | None, source: str) -> None:
+    def began(self, name: str, correlation_id: str, size: int | None, source: str) -> None:
         """Add a bar for the download."""
-        super().began(item, correlation_id, size, source)
-        if item.name not in self._tasks:
-            self._tasks[item.name] = self._bar.add_task(short(item.name), total=size)
-            self._sizes[item.name] = size or 0
+        super().began(name, correlation_id, size, source)
+        if name not in self._tasks:
+            self._tasks[name] = self._bar.add_task(short(name), total=size)
+            self._sizes[name] = size or 0
             self._bar.update(self._total, total=sum(self._sizes.values()) or None)
 
-    def received(self, item: Item, correlation_id: str, count: int) -> None:
+    def received(self, name: str, correlation_id: str, count: int) -> None:
         """Update the bar."""
-        super().received(item, correlation_id, count)
-        self._bar.advance(self._tasks[item.name], count)
+        super().received(name, correlation_id, count)
+        self._bar.advance(self._tasks[name], count)
         self._bar.advance(self._total, count)
         self._show_share()
 
-    def resumed(self, item: Item, offset: int, reason: str) -> None:
+    def resumed(self, name: str, offset: int, reason: str) -> None:
         """Print a line above the bars."""
-        super().resumed(item, offset, reason)
-        self._bar.console.print(f"{short(item.name)} resumes at byte {offset}: {reason}", markup=False)
+        super().resumed(name, offset, reason)
+        self._bar.console.print(f"{short(name)} resumes at byte {offset}: {reason}", markup=False)
+
+    def add_transfers(self, transfers: list[Transfer]) -> None:
+        """Correct the share from peers."""
+        super().add_transfers(transfers)
+        self._show_share()
 
     def _show_share(self) -> None:
         by_source = self.by_source()
@@ -125,37 +128,38 @@ class Lines(Tally):
         self._began = time.monotonic()
         self._next_line = self._began + _LINE_EVERY_SECONDS
 
-    def received(self, item: Item, correlation_id: str, count: int) -> None:
+    def received(self, name: str, correlation_id: str, count: int) -> None:
         """Print the progress if there was no output for a while."""
-        super().received(item, correlation_id, count)
+        super().received(name, correlation_id, count)
         now = time.monotonic()
         if now >= self._next_line:
             self._next_line = now + _LINE_EVERY_SECONDS
             rate = self.size / (now - self._began)
-            self._print(f"{short(item.name)}: {bytes_text(self.size)} in total, {bytes_text(rate)}/s")
+            self._print(f"{short(name)}: {bytes_text(self.size)} in total, {bytes_text(rate)}/s")
 
-    def resumed(self, item: Item, offset: int, reason: str) -> None:
+    def resumed(self, name: str, offset: int, reason: str) -> None:
         """Print a line."""
-        super().resumed(item, offset, reason)
-        self._print(f"{short(item.name)} resumes at byte {offset}: {reason}")
+        super().resumed(name, offset, reason)
+        self._print(f"{short(name)} resumes at byte {offset}: {reason}")
 
-    def ended(self, fetched: Fetched) -> None:
+    def ended(self, name: str, size: int, *, is_verified: bool) -> None:
         """Print a line."""
-        self._print(
-            f"{short(fetched.item.name)}: {bytes_text(fetched.size)}, verified"
-            if fetched.item.digest
-            else f"{short(fetched.item.name)}: {bytes_text(fetched.size)}"
-        )
+        self._print(f"{short(name)}: {bytes_text(size)}{', verified' if is_verified else ''}")
 
     def _print(self, text: str) -> None:
         self._console.print(text, markup=False, highlight=False, soft_wrap=True)
 
 
-def watcher(console: Console, *, silent: bool) -> Tally:
-    """Return the progress display for this console."""
-    if silent:
-        return Tally()
-    return Bar(console) if console.is_terminal else Lines(console)
+@contextmanager
+def shown_progress(node: Node, console: Console, *, silent: bool) -> Iterator[Tally]:
+    """Count the downloads of this block, and show their progress in the form that suits the console."""
+    with ExitStack() as stack:
+        if silent:
+            tally = Tally()
+        else:
+            tally = Bar(stack.enter_context(progress_bars(console))) if console.is_terminal else Lines(console)
+        with _tracked_sources(node, tally):
+            yield tally
 
 
 def short(name: str) -> str:

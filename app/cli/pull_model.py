@@ -4,10 +4,11 @@ import re
 from dataclasses import replace
 from typing import Any, Final
 
-from app.client.fetch import Fetched, Item, Watcher, fetch
+from app.client.fetch import Fetched, Item, fetch
 from app.client.node import Node, NodeRefused
 from app.client.pull import Pulled, in_parallel
 from app.client.sinks import Discard, MemorySink
+from app.client.tally import Tally
 from app.content.json_text import parsed
 from app.content.reference import ModelReference, Selection
 from app.errors import SourceLied, Unobtainable
@@ -23,7 +24,7 @@ _NEXT: Final = re.compile(r'<[a-z]+://[^/>]+(/[^>]+)>; rel="next"')
 def pull_model(
     node: Node,
     reference: ModelReference,
-    watcher: Watcher,
+    tally: Tally,
     *,
     parallel: int,
     selection: Selection,
@@ -34,9 +35,7 @@ def pull_model(
 
     def read(target: str) -> tuple[Fetched, Any]:
         sink = MemorySink(_LIST_BYTES_MAX)
-        return fetch(node, Item(str(reference), target, authorization=authorization), sink, watcher), parsed(
-            sink.bytes()
-        )
+        return fetch(node, Item(str(reference), target, authorization=authorization), sink, tally), parsed(sink.bytes())
 
     files: list[Item] = []
     try:
@@ -57,7 +56,7 @@ def pull_model(
     selection.check(reference, len(files))
 
     def download(node: Node, item: Item) -> Fetched:
-        return fetch(node, item, Discard(), watcher, pause=node.requests.pause)
+        return fetch(node, item, Discard(), tally, pause=node.requests.pause)
 
     return Pulled(str(reference), root, tuple(in_parallel(node, download, files, parallel)))
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import httpx
 
 from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
+from app.client.tally import Tally
 from app.content.content_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
@@ -68,25 +69,7 @@ class Sink(Protocol):
         """Discard all bytes written so far, because the download starts again."""
 
 
-class Watcher(Protocol):
-    """Receives the progress of downloads, on the thread of the download."""
-
-    def began(self, item: Item, correlation_id: str, size: int | None, source: str) -> None:
-        """The headers of a response have arrived; `source` is from its `Cache-Status`."""
-
-    def received(self, item: Item, correlation_id: str, count: int) -> None:
-        """`count` more bytes have arrived."""
-
-    def resumed(self, item: Item, offset: int, reason: str) -> None:
-        """The response was aborted for `reason`; the download resumes at `offset`."""
-
-    def ended(self, fetched: "Fetched") -> None:
-        """The download is complete and verified."""
-
-
-def fetch(
-    node: Node, item: Item, sink: Sink, watcher: Watcher, *, pause: Callable[[float], None] = time.sleep
-) -> Fetched:
+def fetch(node: Node, item: Item, sink: Sink, tally: Tally, *, pause: Callable[[float], None] = time.sleep) -> Fetched:
     """Download `item` and write its bytes to `sink` in order.
 
     Raises:
@@ -96,7 +79,7 @@ def fetch(
         DigestMismatch: the download is complete, but its digest is wrong; the sink has the wrong bytes.
         WriteFailed: the sink could not write.
     """
-    body = _Download(node, item, sink, watcher)
+    body = _Download(node, item, sink, tally)
     idle_attempts = 0
     while True:
         before = body.offset
@@ -120,12 +103,12 @@ def fetch(
             failure = error
         else:
             fetched = body.verified()
-            watcher.ended(fetched)
+            tally.ended(item.name, fetched.size, is_verified=item.digest is not None)
             return fetched
         idle_attempts = 0 if body.offset > before else idle_attempts + 1
         if idle_attempts == _IDLE_ATTEMPTS_MAX:
             raise failure
-        watcher.resumed(item, body.offset, str(failure))
+        tally.resumed(item.name, body.offset, str(failure))
         retry_after = failure.retry_after_seconds if isinstance(failure, NodeRefused) else None
         pause(min(_PAUSE_SECONDS_MAX, retry_after if retry_after is not None else 0.1 * 2**idle_attempts))
 
@@ -133,12 +116,12 @@ def fetch(
 class _Download:
     """The state of a download over several responses."""
 
-    def __init__(self, node: Node, item: Item, sink: Sink, watcher: Watcher) -> None:
+    def __init__(self, node: Node, item: Item, sink: Sink, tally: Tally) -> None:
         self.offset = 0
         self._node = node
         self._item = item
         self._sink = sink
-        self._watcher = watcher
+        self._tally = tally
         self._size = item.size
         self._validator: str | None = None
         self._restarts = 0
@@ -151,10 +134,10 @@ class _Download:
         with self._node.request("GET", self._item.target, headers=self._request_headers(correlation_id)) as answer:
             self._check_start(answer)
             self._headers = answer.headers
-            self._watcher.began(self._item, correlation_id, self._size, source_of(answer.headers))
+            self._tally.began(self._item.name, correlation_id, self._size, source_of(answer.headers))
             for piece in _pieces(answer):
                 self._write(piece)
-                self._watcher.received(self._item, correlation_id, len(piece))
+                self._tally.received(self._item.name, correlation_id, len(piece))
         if self._size is not None and self.offset < self._size:
             raise _Interrupted(f"the response ended {self._size - self.offset} bytes early")
         self._size = self.offset

@@ -3,7 +3,6 @@
 An image is downloaded in this order: index, manifest, then configuration and layers, several in parallel.
 """
 
-import contextlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass, replace
@@ -12,11 +11,12 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote
 
-from app.client.fetch import Fetched, Item, Watcher, fetch
+from app.client.fetch import Fetched, Item, fetch
 from app.client.layout import OciLayout
 from app.client.node import Node, NodeRefused
 from app.client.requests import RequestGroup
-from app.client.sinks import Discard, MemorySink, sink_for
+from app.client.sinks import MemorySink, sink_for
+from app.client.tally import Tally
 from app.content.digest import Digest
 from app.content.image_walk import ImageBlob, ImageWalk, skipped_layer
 from app.content.json_text import parsed
@@ -45,17 +45,17 @@ class Pulled:
         return self.root.size + sum(part.size for part in self.parts)
 
 
-def pull_file(node: Node, file: FileReference, watcher: Watcher, *, output: Path | None = None) -> Pulled:
+def pull_file(node: Node, file: FileReference, tally: Tally, *, output: Path | None = None) -> Pulled:
     """Download a file through /blobs; raises as `fetch` does."""
     item = _item(FileAtUrl(file.url))
-    with sink_for(output) if output else contextlib.nullcontext(Discard()) as sink:
-        return Pulled(item.name, fetch(node, item, sink, watcher), ())
+    with sink_for(output) as sink:
+        return Pulled(item.name, fetch(node, item, sink, tally), ())
 
 
 def pull_image(
     node: Node,
     reference: ImageReference,
-    watcher: Watcher,
+    tally: Tally,
     *,
     platform: Platform | None,
     is_platform_required: bool = False,
@@ -67,7 +67,7 @@ def pull_image(
     Args:
         node: the node to use.
         reference: the image.
-        watcher: receives the progress.
+        tally: receives the progress.
         platform: selects a manifest of an index; None selects all of them.
         is_platform_required: whether an image without an index must be for this platform, too.
         layout: where to save the image; if None, the bytes are verified and discarded.
@@ -81,10 +81,10 @@ def pull_image(
     documents: list[Fetched] = []
     try:
         for location, size in walk:
-            fetched, data = _document(node, _item(location, size), watcher)
+            fetched, data = _document(node, _item(location, size), tally)
             documents.append(fetched)
             if layout:
-                layout.write_blob(fetched.digest, data)
+                layout.blob(fetched.digest).write_bytes(data)
             walk.read(data, fetched.headers.get("Content-Type", ""))
     except NodeRefused as error:
         if documents or error.status != 404:
@@ -95,10 +95,10 @@ def pull_image(
     root, *manifests = documents
     blobs = list(walk.blobs.values())
     if platform and is_platform_required and not manifests and blobs[0].size <= DOCUMENT_SIZE_MAX:
-        found = Platform.of_json(parsed(_document(node, _item(blobs[0].location, blobs[0].size), watcher)[1]))
+        found = Platform.of_json(parsed(_document(node, _item(blobs[0].location, blobs[0].size), tally)[1]))
         if found and found.os and found.architecture and not platform.runs(found):
             raise NotAnImage(f"{reference} is for {found}, not for {platform}")
-    results = in_parallel(node, partial(_blob, watcher=watcher, layout=layout), blobs, parallel)
+    results = in_parallel(node, partial(_blob, tally=tally, layout=layout), blobs, parallel)
     if layout:
         entry = documents[-1] if platform else root
         media_type = plain_type(entry.headers.get("Content-Type", ""))
@@ -119,10 +119,10 @@ def _item(location: Requested, size: int | None = None) -> Item:
     return Item(str(location), f"{repository}/manifests/{location.reference}?{query}", digest, size, accept=ACCEPT)
 
 
-def _document(node: Node, item: Item, watcher: Watcher) -> tuple[Fetched, bytes]:
+def _document(node: Node, item: Item, tally: Tally) -> tuple[Fetched, bytes]:
     """Download an index, a manifest or a configuration. For a tag, the node's header names the expected digest."""
     sink = MemorySink(DOCUMENT_SIZE_MAX)
-    fetched = fetch(node, item, sink, watcher)
+    fetched = fetch(node, item, sink, tally)
     declared = fetched.headers.get("Docker-Content-Digest")
     if declared and item.digest is None and declared != str(fetched.digest):
         raise DigestMismatch(
@@ -131,13 +131,13 @@ def _document(node: Node, item: Item, watcher: Watcher) -> tuple[Fetched, bytes]
     return fetched, sink.bytes()
 
 
-def _blob(node: Node, blob: ImageBlob, *, watcher: Watcher, layout: OciLayout | None) -> Fetched | str:
+def _blob(node: Node, blob: ImageBlob, *, tally: Tally, layout: OciLayout | None) -> Fetched | str:
     """Download a blob. Returns the reason if it is a foreign layer that none of its locations provides."""
     errors: list[Exception] = []
     for item in (_item(blob.location, blob.size), *(_item(url, blob.size) for url in blob.urls)):
         try:
-            with layout.blob_sink(blob.location.digest) if layout else contextlib.nullcontext(Discard()) as sink:
-                return fetch(node, item, sink, watcher, pause=node.requests.pause)
+            with sink_for(layout.blob(blob.location.digest) if layout else None) as sink:
+                return fetch(node, item, sink, tally, pause=node.requests.pause)
         except (NodeRefused, Unobtainable, ContentChanged, DigestMismatch) as error:
             if not blob.urls:
                 raise

@@ -2,12 +2,13 @@
 
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from io import FileIO
 from pathlib import Path
-from types import TracebackType
-from typing import Self
+from typing import BinaryIO
 
-from app.client.fetch import WriteFailed
+from app.client.fetch import Sink, WriteFailed
 from app.errors import ContentChanged, Unobtainable
 
 STANDARD_OUTPUT = Path("/dev/stdout")
@@ -46,16 +47,10 @@ class MemorySink:
 
 
 class FileSink:
-    """Writes to `NAME.partial` and renames it to `NAME` if the block ends without an error."""
+    """Writes to a regular file."""
 
-    def __init__(self, path: Path) -> None:
-        """Create the file. Raises WriteFailed."""
-        self._path = path.resolve()  # replaces the target of a symbolic link, not the link
-        self._partial = self._path.with_name(f"{self._path.name}.partial")
-        try:
-            self._file = self._partial.open("wb")
-        except OSError as error:
-            raise WriteFailed(f"cannot create a file in {self._path.parent}: {error.strerror}") from error
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
 
     def write(self, data: memoryview, /) -> None:
         """Append the bytes."""
@@ -66,33 +61,13 @@ class FileSink:
         self._file.seek(0)
         self._file.truncate()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            self._file.close()  # also writes buffered bytes
-            if kind is None:
-                os.replace(self._partial, self._path)  # noqa: PTH105 - os.replace is atomic
-        except OSError as failure:
-            if kind is None:
-                raise WriteFailed(f"cannot write {self._path}: {failure.strerror}") from failure
-        finally:
-            self._partial.unlink(missing_ok=True)
-
 
 class StreamSink:
     """Writes to a device, a pipe or standard output as the bytes arrive."""
 
-    def __init__(self, path: Path) -> None:
-        """Open the stream. Raises WriteFailed if standard output is closed, because its file descriptor may belong to another file by now."""
-        if path == STANDARD_OUTPUT and sys.__stdout__ is None:
-            raise WriteFailed("standard output is closed")
+    def __init__(self, file: FileIO, path: Path) -> None:
+        self._file = file
         self._path = path
-        # Opening /dev/stdout by name would truncate a file to which the shell appends.
-        self._file = FileIO(os.dup(1) if path == STANDARD_OUTPUT else path, "wb")
 
     def write(self, data: memoryview, /) -> None:
         """Write the bytes."""
@@ -102,19 +77,37 @@ class StreamSink:
     def restart(self) -> None:
         """Raises ContentChanged, because written bytes cannot be taken back."""
         raise ContentChanged(
-            f"the content changed during the download, and {self._path} has the beginning of the old version; pull it again"
+            f"the content changed during the download, and {self._path} has the beginning of the old version; "
+            "pull it again"
         )
 
-    def __enter__(self) -> Self:
-        return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._file.close()
+@contextmanager
+def sink_for(path: Path | None) -> Iterator[Sink]:
+    """Open the sink for `path`; None discards the bytes. Raises WriteFailed.
 
-
-def sink_for(path: Path) -> FileSink | StreamSink:
-    """Return the sink for `path`: a stream for pipes, devices and standard output, otherwise a file."""
-    is_stream = path == STANDARD_OUTPUT or (path.exists() and not path.is_file())
-    return StreamSink(path) if is_stream else FileSink(path)
+    A regular file is written to `NAME.partial`, and renamed to `NAME` if the block ends without an error.
+    """
+    if path is None:
+        yield Discard()
+    elif path == STANDARD_OUTPUT or (path.exists() and not path.is_file()):
+        if path == STANDARD_OUTPUT and sys.__stdout__ is None:  # Its descriptor may belong to another file by now.
+            raise WriteFailed("standard output is closed")
+        # Opening /dev/stdout by name would truncate a file to which the shell appends.
+        with FileIO(os.dup(1) if path == STANDARD_OUTPUT else path, "wb") as stream:
+            yield StreamSink(stream, path)
+    else:
+        path = path.resolve()  # Replace the target of a symbolic link, not the link.
+        partial = path.with_name(f"{path.name}.partial")
+        try:
+            file = partial.open("wb")
+        except OSError as error:
+            raise WriteFailed(f"cannot create a file in {path.parent}: {error.strerror}") from error
+        try:
+            with file:  # Closing writes the buffered bytes, so it can fail too.
+                yield FileSink(file)
+            partial.replace(path)
+        except OSError as error:
+            raise WriteFailed(f"cannot write {path}: {error.strerror}") from error
+        finally:
+            partial.unlink(missing_ok=True)

@@ -7,10 +7,8 @@ id that this client has sent; they are used while the node still has them.
 import threading
 from collections import Counter
 from dataclasses import dataclass
-from typing import Self
 
 from app.api.models import Transfer
-from app.client.fetch import Fetched, Item
 
 
 @dataclass(slots=True)
@@ -23,36 +21,30 @@ class _Response:
 
 
 class Tally:
-    """A Watcher that counts bytes. It is thread-safe. Subclasses show progress while their block runs."""
+    """Counts the bytes of downloads, which call it on their threads. Subclasses show progress by a download's `name`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._responses: dict[str, _Response] = {}
-        self._resumed = 0
+        self.resumptions = 0
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
-
-    def began(self, item: Item, correlation_id: str, size: int | None, source: str) -> None:  # noqa: ARG002 - Watcher
-        """See Watcher."""
+    def began(self, name: str, correlation_id: str, size: int | None, source: str) -> None:  # noqa: ARG002
+        """The headers of a response have arrived; `source` is from its `Cache-Status`."""
         with self._lock:
             self._responses[correlation_id] = _Response(source)
 
-    def received(self, item: Item, correlation_id: str, count: int) -> None:  # noqa: ARG002 - Watcher
-        """See Watcher."""
+    def received(self, name: str, correlation_id: str, count: int) -> None:  # noqa: ARG002
+        """`count` more bytes have arrived."""
         with self._lock:
             self._responses[correlation_id].received += count
 
-    def resumed(self, item: Item, offset: int, reason: str) -> None:  # noqa: ARG002 - Watcher
-        """See Watcher."""
+    def resumed(self, name: str, offset: int, reason: str) -> None:  # noqa: ARG002
+        """A response was aborted for `reason`; the download resumes at `offset`."""
         with self._lock:
-            self._resumed += 1
+            self.resumptions += 1
 
-    def ended(self, fetched: Fetched) -> None:
-        """Does nothing, because `received` has counted all bytes."""
+    def ended(self, name: str, size: int, *, is_verified: bool) -> None:
+        """A download is complete; `received` has already counted its bytes."""
 
     def add_transfers(self, transfers: list[Transfer]) -> None:
         """Add the node's own numbers for our requests."""
@@ -66,11 +58,6 @@ class Tally:
         """Total number of bytes received."""
         with self._lock:
             return sum(response.received for response in self._responses.values())
-
-    @property
-    def resumptions(self) -> int:
-        """How often a download was resumed."""
-        return self._resumed
 
     def by_source(self) -> dict[str, int]:
         """Return the number of bytes by source. Bytes without numbers from the node count for the source of the first byte."""

@@ -278,10 +278,9 @@ def test_changed_content_is_not_appended_to_a_pipe(scripted_node, peerd: Peerd, 
 def test_full_disk_on_close_leaves_no_file(tmp_path: Path) -> None:
     """The last few kilobytes are written only when the file is closed."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    file = sink_for(tmp_path / "file")
     resource.setrlimit(resource.RLIMIT_FSIZE, (1000, hard))
     try:
-        with pytest.raises(WriteFailed, match=r"cannot write .*file"), file:
+        with pytest.raises(WriteFailed, match=r"cannot write .*file"), sink_for(tmp_path / "file") as file:
             file.write(memoryview(bytes(3000)))
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))

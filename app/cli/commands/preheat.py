@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Callable
-from typing import Any
 
 import click
 import rich.progress
@@ -12,6 +11,7 @@ from app.api.models import Preheat, PreheatNode
 from app.cli.help import ExampleCommand
 from app.cli.model_options import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
+from app.cli.progress import progress_bars
 from app.cli.units import bytes_text
 from app.client import api
 from app.client.identity import recognise
@@ -84,13 +84,7 @@ def wait_for(node: Node, preheat: Preheat, show: Callable[[Preheat], None] = lam
 
 
 def _watch(node: Node, preheat: Preheat, console: Console) -> Preheat:
-    columns: tuple[Any, ...] = (
-        rich.progress.TextColumn("{task.description}"),
-        rich.progress.BarColumn(),
-        rich.progress.DownloadColumn(binary_units=True),
-        rich.progress.TransferSpeedColumn(),
-    )
-    with rich.progress.Progress(*columns, console=console, transient=True) as bar:
+    with progress_bars(console, transient=True) as bar:
         tasks: dict[str, rich.progress.TaskID] = {}
 
         def show(current: Preheat) -> None:

@@ -13,7 +13,7 @@ from rich.console import Console
 from app.cli.help import ExampleCommand
 from app.cli.model_options import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
-from app.cli.progress import summary_line, tracked_sources, watcher
+from app.cli.progress import shown_progress, summary_line
 from app.cli.pull_model import pull_model
 from app.client.identity import recognise
 from app.client.layout import OciLayout
@@ -115,7 +115,7 @@ def command(
         recognise(node)
         for reference in parsed:
             began = time.monotonic()
-            with watcher(console, silent=as_json) as tally, tracked_sources(node, tally):
+            with shown_progress(node, console, silent=as_json) as tally:
                 pulled = downloads[type(reference)](node, reference, tally)
             seconds = time.monotonic() - began
             summaries.append(_summary(pulled, tally, seconds))
