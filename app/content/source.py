@@ -84,7 +84,7 @@ class Sink(Protocol):
         """Set the checksum (`hashing`, 32 bytes) of the whole chunk that contains the range; call it before `write`."""
 
 
-class RunSink(ABC):
+class RunSink(Sink, ABC):
     """A sink for a chunk that can also take the chunks after it, as one *run* (`app.fetching.runs`).
 
     An offer that wants to send them calls `extend` on the event loop, just before its request. It may end at any chunk
@@ -103,14 +103,6 @@ class RunSink(ABC):
     @abstractmethod
     def span(self) -> ByteRange:
         """The bytes that were missing at the start, to the end of the last chunk."""
-
-    @abstractmethod
-    def write(self, data: bytes | memoryview) -> None:
-        """See `Sink`."""
-
-    @abstractmethod
-    def expect_checksum(self, checksum: bytes) -> None:
-        """See `Sink`."""
 
 
 class Abandoned(Exception):

@@ -1,7 +1,9 @@
 """A list of jobs by id, with a limit for running jobs. Jobs that have ended stay in the list for a while."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
+
+from cachetools import TTLCache
 
 RUNNING_MAX = 8
 ENDED_MAX = 100
@@ -22,35 +24,24 @@ class TooManyJobs(Exception):
 
 
 class JobList(Generic[Job]):
-    """Jobs, oldest first. `clock` returns seconds."""
+    """Jobs by id. `clock` returns seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
-        self._jobs: dict[str, Job] = {}
-        self._ended_at: dict[str, float] = {}
+        self._running: dict[str, Job] = {}
+        self._ended: TTLCache[str, Job] = TTLCache(ENDED_MAX, KEPT_SECONDS, timer=clock)
 
     def put(self, identity: str, job: Job) -> None:
         """Add a job; raises TooManyJobs if too many are running."""
-        self._tidy()
-        if len(self._jobs) - len(self._ended_at) >= RUNNING_MAX:
+        self._move_ended()
+        if len(self._running) >= RUNNING_MAX:
             raise TooManyJobs(f"{RUNNING_MAX} preheats are already running")
-        self._jobs[identity] = job
+        self._running[identity] = job
 
     def get(self, identity: str) -> Job | None:
         """Return a job that is running or has ended recently."""
-        self._tidy()
-        return self._jobs.get(identity)
+        self._move_ended()
+        return self._running.get(identity) or self._ended.get(identity)
 
-    def _tidy(self) -> None:
-        now = self._clock()
-        for identity, job in self._jobs.items():
-            if job.ended:
-                self._ended_at.setdefault(identity, now)
-        for identity in list(self._expired(now)):
-            del self._jobs[identity], self._ended_at[identity]
-
-    def _expired(self, now: float) -> Iterator[str]:
-        excess = len(self._ended_at) - ENDED_MAX
-        for position, (identity, ended_at) in enumerate(self._ended_at.items()):
-            if position < excess or now - ended_at > KEPT_SECONDS:
-                yield identity
+    def _move_ended(self) -> None:
+        for identity in [identity for identity, job in self._running.items() if job.ended]:
+            self._ended[identity] = self._running.pop(identity)

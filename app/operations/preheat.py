@@ -21,8 +21,7 @@ from app.errors import SourceError
 from app.operations.documents import PullOrder, PullProgress
 from app.operations.jobs import JobList
 from app.operations.other_nodes import OtherNode, OtherNodes
-from app.operations.pull_job import PullJob, shown
-from app.operations.puller import Puller
+from app.operations.puller import Puller, PullJob
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +75,7 @@ class Preheat:
     @property
     def shown(self) -> list[str]:
         """The references without secrets."""
-        return [shown(reference) for reference in self.references]
+        return [str(parse_reference(reference)) for reference in self.references]
 
 
 class Preheats:

@@ -7,8 +7,8 @@ downloaded completely, and verified if it has a digest.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -29,8 +29,8 @@ from app.hub.files import HubFile, HubFiles
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import parse_target
-from app.operations.pull_job import PullJob
-from app.reading.library import Found
+from app.operations.documents import PullOrder, PullProgress, PullState
+from app.reading.library import Found, Readable
 
 log = logging.getLogger(__name__)
 
@@ -74,6 +74,77 @@ class _Download:
         return ContentKey.of_digest(location.digest)
 
 
+class PullJob:
+    """An order in progress. `progress` can be read at any time.
+
+    Attributes:
+        authorization: for model hubs. It is not part of the order, which other nodes receive.
+        private_commits, grantees: what this job has found out about private models, for the `PullOrder` of others.
+        done: number of bytes in complete manifests and blobs.
+        total: number of bytes of the whole order, as soon as it is known.
+    """
+
+    def __init__(self, order: PullOrder, authorization: str | None = None) -> None:
+        self.order = order
+        self.authorization = authorization
+        self.private_commits: dict[str, str] = {}
+        self.grantees: dict[str, tuple[str, ...]] = {}
+        self.state: PullState = "waiting"
+        self.total: int | None = None
+        self.done = 0
+        self._readings: set[Readable] = set()
+        self._errors: dict[int, str] = {}
+        self._left_out: list[str] = []
+
+    @property
+    def progress(self) -> PullProgress:
+        """The current progress."""
+        done = self.done + sum(readable.progress() for readable in self._readings)
+        errors = [
+            f"{parse_reference(self.order.references[position])}: {error}"
+            for position, error in sorted(self._errors.items())
+        ]
+        return PullProgress(
+            self.state,
+            done,
+            self.total,
+            "; ".join(errors) or None,
+            frozenset(range(len(self.order.references)) if self.ended else ()).difference(self._errors),
+            "; ".join(self._left_out) or None,
+        )
+
+    @property
+    def ended(self) -> bool:
+        """Whether the order has finished or failed."""
+        return self.state in ("finished", "failed")
+
+    @asynccontextmanager
+    async def reading(self, readable: Readable, size: int) -> AsyncIterator[None]:
+        """Track a download of `size` bytes within this block; it counts as complete if the block ends without an error."""
+        self._readings.add(readable)
+        try:
+            yield
+            self.done += size
+        finally:
+            self._readings.discard(readable)
+
+    def skip(self, size: int, reason: str) -> None:
+        """Skip a foreign layer of `size` bytes that is not available; the image is still useful without it."""
+        if self.total is not None:
+            self.total -= size
+        self._left_out.append(reason)
+
+    def fail(self, positions: Iterable[int], reason: str) -> None:
+        """Record an error for these references."""
+        for position in positions:
+            self._errors.setdefault(position, reason)
+
+    def end(self) -> None:
+        """Mark the order as finished or failed."""
+        self.authorization = None  # The job is kept for its progress.
+        self.state = "failed" if self._errors else "finished"
+
+
 class Puller:
     """Downloads content to this node."""
 
@@ -95,21 +166,22 @@ class Puller:
 
     async def pull(self, job: PullJob) -> None:
         """Carry out an order. Errors are recorded in its progress, and other references continue."""
-        job.begin()
+        job.state = "running"
+        positions = range(len(job.order.references))
         try:
             planned = await self._plan(job)
-            job.expect(job.progress.done + sum(one.size for one in planned))
+            job.total = job.done + sum(one.size for one in planned)
             slots = asyncio.Semaphore(PARALLEL_DOWNLOADS)
             async with asyncio.TaskGroup() as tasks:
                 for one in planned:
                     tasks.create_task(self._fetch(job, one, slots), name=f"pull {one.location}")
             self._check_again(job, planned)
         except asyncio.CancelledError:
-            job.fail_all("the node was stopped")
+            job.fail(positions, "the node was stopped")
             raise
         except Exception:
             log.exception("pull %s failed", job.order.id)
-            job.fail_all("internal error; see the log of this node")
+            job.fail(positions, "internal error; see the log of this node")
         finally:
             job.end()
 
@@ -171,7 +243,7 @@ class Puller:
                 await self._wait_until_announced(ContentKey.of_digest(location.reference))
             found = await self._access.find_manifest(location)
             found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
-            job.add_cached(len(found.data))
+            job.done += len(found.data)
             walk.read(found.data, found.media_type)
         return [_Download(blob.location, blob.size, blob.urls) for blob in walk.blobs.values()]
 

@@ -21,41 +21,41 @@ class Clock:
 
 
 def test_the_number_of_running_jobs_is_limited() -> None:
-    shelf: JobList[Job] = JobList(Clock())
+    kept: JobList[Job] = JobList(Clock())
     jobs = [Job() for _ in range(RUNNING_MAX)]
     for number, job in enumerate(jobs):
-        shelf.put(str(number), job)
+        kept.put(str(number), job)
     with pytest.raises(TooManyJobs):
-        shelf.put("more", Job())
+        kept.put("more", Job())
     jobs[0].ended = True
-    shelf.put("more", Job())
-    assert shelf.get("more") is not None
+    kept.put("more", Job())
+    assert kept.get("more") is not None
 
 
 def test_a_finished_job_is_kept_for_a_while() -> None:
     clock = Clock()
-    shelf: JobList[Job] = JobList(clock)
-    shelf.put("a", job := Job())
+    kept: JobList[Job] = JobList(clock)
+    kept.put("a", job := Job())
     job.ended = True
-    assert shelf.get("a") is job
-    clock.now = KEPT_SECONDS
-    assert shelf.get("a") is job
+    assert kept.get("a") is job
+    clock.now = KEPT_SECONDS - 1
+    assert kept.get("a") is job
     clock.now += 1
-    assert shelf.get("a") is None
+    assert kept.get("a") is None
 
 
 def test_a_running_job_is_never_removed() -> None:
     clock = Clock()
-    shelf: JobList[Job] = JobList(clock)
-    shelf.put("a", job := Job())
+    kept: JobList[Job] = JobList(clock)
+    kept.put("a", job := Job())
     clock.now = 10 * KEPT_SECONDS
-    assert shelf.get("a") is job
+    assert kept.get("a") is job
 
 
 def test_the_oldest_finished_jobs_are_removed_first() -> None:
-    shelf: JobList[Job] = JobList(Clock())
+    kept: JobList[Job] = JobList(Clock())
     for number in range(ENDED_MAX + 2):
-        shelf.put(str(number), Job(ended=True))
-    assert shelf.get("0") is None
-    assert shelf.get("1") is None
-    assert shelf.get("2") is not None
+        kept.put(str(number), Job(ended=True))
+    assert kept.get("0") is None
+    assert kept.get("1") is None
+    assert kept.get("2") is not None

@@ -15,8 +15,7 @@ from app.operations.documents import PullOrder, PullProgress
 from app.operations.jobs import RUNNING_MAX, TooManyJobs
 from app.operations.other_nodes import NoOtherNodes, OtherNode
 from app.operations.preheat import NodePart, Preheat, Preheats, choose
-from app.operations.pull_job import PullJob
-from app.operations.puller import Puller
+from app.operations.puller import Puller, PullJob
 
 GOOD, BAD = "host/good:1", "host/bad:1"
 
@@ -57,10 +56,8 @@ class FakeNodes(NoOtherNodes):
     # Methods of `Puller`
 
     async def pull_here(self, job: PullJob) -> None:
-        job.begin()
         progress = self.carry_out("a", job.order)
-        job.expect(10)
-        job.add_cached(progress.done)
+        job.done, job.total = progress.done, 10
         for place in set(range(len(job.order.references))) - progress.brought:
             job.fail([place], "upstream has none")
         job.end()
@@ -159,7 +156,7 @@ async def stuck() -> AsyncIterator[Preheats]:
 
     class Stuck:
         async def pull(self, job: PullJob) -> None:
-            job.begin()
+            job.state = "running"
             await asyncio.Event().wait()
 
     async with Tasks() as tasks:

@@ -19,8 +19,7 @@ from app.content.source import Content, Sink, Stat
 from app.errors import UpstreamUnavailable
 from app.operations import puller as puller_module
 from app.operations.documents import PullOrder
-from app.operations.pull_job import PullJob
-from app.operations.puller import Puller
+from app.operations.puller import Puller, PullJob
 from app.reading.library import Found, Readable
 from tests.content.core import CHUNK, Conduct, FakeSource, Heart, good, heart, pattern, read
 
