@@ -131,11 +131,11 @@ class _Download:
     def request_rest(self) -> None:
         """Send one request from `offset` to the end. Raises httpx.TransportError, OSError and _Interrupted."""
         correlation_id = uuid.uuid4().hex
-        with self._node.request("GET", self._item.target, headers=self._request_headers(correlation_id)) as answer:
-            self._check_start(answer)
-            self._headers = answer.headers
-            self._tally.began(self._item.name, correlation_id, self._size, source_of(answer.headers))
-            for piece in _pieces(answer):
+        with self._node.request("GET", self._item.target, headers=self._request_headers(correlation_id)) as response:
+            self._check_start(response)
+            self._headers = response.headers
+            self._tally.began(self._item.name, correlation_id, self._size, source_of(response.headers))
+            for piece in _pieces(response):
                 self._write(piece)
                 self._tally.received(self._item.name, correlation_id, len(piece))
         if self._size is not None and self.offset < self._size:
@@ -163,10 +163,10 @@ class _Download:
                 headers["If-Range"] = self._validator
         return headers
 
-    def _check_start(self, answer: httpx.Response) -> None:
+    def _check_start(self, response: httpx.Response) -> None:
         """Check where the response begins. If it is complete instead of partial, the download starts again."""
-        if answer.status_code == 206:
-            sent = ContentRange.parse(answer.headers.get("Content-Range"))
+        if response.status_code == 206:
+            sent = ContentRange.parse(response.headers.get("Content-Range"))
             if (
                 sent is None
                 or sent.span is None
@@ -174,20 +174,20 @@ class _Download:
                 or (sent.size is not None and self._size not in (None, sent.size))
             ):
                 raise _Interrupted(
-                    f"requested bytes from {self.offset}, but received {answer.headers.get('Content-Range')!r}"
+                    f"requested bytes from {self.offset}, but received {response.headers.get('Content-Range')!r}"
                 )
-            if self._validator and _validator(answer.headers) not in (None, self._validator):
+            if self._validator and _validator(response.headers) not in (None, self._validator):
                 self.restart()
                 raise _Interrupted("the response continues another version")
             return
         if self.offset:
             self.restart()
-        length = answer.headers.get("Content-Length")
+        length = response.headers.get("Content-Length")
         if length is not None:
             if self._item.size not in (None, int(length)):
                 raise ContentChanged(f"{self._item.name} has {length} bytes, not the {self._item.size} expected")
             self._size = int(length)
-        self._validator = _validator(answer.headers)
+        self._validator = _validator(response.headers)
 
     def restart(self) -> None:
         """Discard the received bytes. Raises ContentChanged if the download has already restarted twice."""
@@ -213,19 +213,19 @@ class _Download:
         self.offset += len(data)
 
 
-def _pieces(answer: httpx.Response) -> Iterator[memoryview]:
+def _pieces(response: httpx.Response) -> Iterator[memoryview]:
     """The body, in pieces that are valid until the next one. It may end early.
 
     httpx copies each 64 KiB several times, which would double the CPU time of a pull. So a body of known length is read
     from the socket, after the first piece, which has all that httpx has read ahead.
     """
-    pieces = (memoryview(piece) for piece in answer.iter_raw())
-    if "Content-Length" not in answer.headers or "Transfer-Encoding" in answer.headers:
+    pieces = (memoryview(piece) for piece in response.iter_raw())
+    if "Content-Length" not in response.headers or "Transfer-Encoding" in response.headers:
         yield from pieces
     elif first := next(pieces, None):
         yield first
-        connection = answer.extensions["network_stream"].get_extra_info("socket")
-        left, buffer = int(answer.headers["Content-Length"]) - len(first), memoryview(bytearray(_BUFFER_BYTES))
+        connection = response.extensions["network_stream"].get_extra_info("socket")
+        left, buffer = int(response.headers["Content-Length"]) - len(first), memoryview(bytearray(_BUFFER_BYTES))
         while left and (count := connection.recv_into(buffer[:left])):
             left -= count
             yield buffer[:count]

@@ -37,31 +37,31 @@ def recognise(node: Node) -> None:
     Raises NodeUnreachable, or its subclass NotPeerd.
     """
     try:
-        with node.exchange("GET", "/v2/") as answer:
-            if _NODE_HEADER not in answer.headers:
-                raise NotPeerd(node, _describe(answer))
+        with node.exchange("GET", "/v2/") as response:
+            if _NODE_HEADER not in response.headers:
+                raise NotPeerd(node, _describe(response))
     except NotHttp as error:
         raise NotPeerd(node, "it does not speak HTTP") from error
 
 
-def _describe(answer: httpx.Response) -> str:
+def _describe(response: httpx.Response) -> str:
     """Describe the program that answered `GET /v2/`, for a message."""
-    body = beginning(answer, _BODY_BYTES_MAX).strip()
-    if _is_registry(answer, body):
+    body = beginning(response, _BODY_BYTES_MAX).strip()
+    if _is_registry(response, body):
         return "it answers like a registry"
-    server = answer.headers.get("Server", "")
-    is_text = answer.headers.get("Content-Type", "text/plain").lower().startswith("text/plain")
+    server = response.headers.get("Server", "")
+    is_text = response.headers.get("Content-Type", "text/plain").lower().startswith("text/plain")
     text = body.partition(b"\n")[0].decode(errors="replace") if is_text else ""
-    status = f"it answers {answer.status_code} {_printable(answer.reason_phrase)}".rstrip()
+    status = f"it answers {response.status_code} {_printable(response.reason_phrase)}".rstrip()
     description = ": ".join(part for part in (status, _printable(text)) if part)
     return f"{description} (Server: {_printable(server)})" if server else description
 
 
-def _is_registry(answer: httpx.Response, body: bytes) -> bool:
+def _is_registry(response: httpx.Response, body: bytes) -> bool:
     """Whether this is a registry's response to the version check (distribution-spec, end-1), with or without a login."""
-    if any(name.endswith("distribution-api-version") for name in answer.headers):
+    if any(name.endswith("distribution-api-version") for name in response.headers):
         return True
-    if answer.status_code == 200:
+    if response.status_code == 200:
         return body in (b"", b"{}")
     with suppress(ValueError):
         document = parsed(body)

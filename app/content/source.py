@@ -143,17 +143,17 @@ class WrappedOffer:
 
     @property
     def kind(self) -> SourceKind:
-        """See `Offer`."""
+        """The kind of the wrapped offer."""
         return self.offer.kind
 
     @property
     def name(self) -> str:
-        """See `Offer`."""
+        """The name of the wrapped offer."""
         return self.offer.name
 
     @property
     def trusted(self) -> bool:
-        """See `Offer`."""
+        """Whether the wrapped offer is trusted."""
         return self.offer.trusted
 
 

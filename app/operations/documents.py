@@ -131,7 +131,7 @@ class PullProgress(_Document):
     Attributes:
         done: number of bytes on the node; they are verified once it has finished, if there is a digest.
         total: None until the node has read all manifests and sizes.
-        brought: positions of the references that are complete.
+        completed: positions in the order's `references` of those that the node has downloaded completely.
         left_out: foreign layers that neither the registry nor their URLs provide, with the reasons.
     """
 
@@ -139,7 +139,7 @@ class PullProgress(_Document):
     done: Count = 0
     total: Count | None = None
     error: str | None = None
-    brought: _Positions = frozenset()
+    completed: Annotated[_Positions, Field(alias="brought")] = frozenset()
     left_out: str | None = None
 
     @property

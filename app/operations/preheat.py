@@ -39,7 +39,7 @@ UNANSWERED_MAX = 10
 
 
 @dataclass(slots=True)
-class NodePart:
+class NodePreheat:
     """A preheat on one node."""
 
     name: str
@@ -63,7 +63,7 @@ class Preheat:
 
     id: str
     references: tuple[str, ...]
-    nodes: Sequence[NodePart]
+    nodes: Sequence[NodePreheat]
     started_at: float
     finished_at: float | None = None
 
@@ -118,7 +118,7 @@ class Preheats:
         for text in references:
             parse_reference(text)
         names = [self._me.name, *choose(self._me.zone, self._others.live(), count, self._rng)]
-        nodes = [NodePart(name) for name in names]
+        nodes = [NodePreheat(name) for name in names]
         preheat = Preheat(secrets.token_hex(8), tuple(references), nodes, time.time())
         self._preheats.put(preheat.id, preheat)
         order = PullOrder(preheat.id, preheat.references, selection=selection)
@@ -134,16 +134,16 @@ class Preheats:
         available: set[int] = set()
         try:
             for first in preheat.nodes[:FIRST_MAX]:
-                await self._carry_out(first, order, authorization=authorization)
+                await self._execute(first, order, authorization=authorization)
                 if first.job is not None:
                     order = replace(order, private_commits=first.job.private_commits, grantees=first.job.grantees)
-                available |= first.progress.brought
+                available |= first.progress.completed
                 if available.issuperset(wanted):
                     break
             async with asyncio.TaskGroup() as tasks:
                 for node in preheat.nodes:
                     # A node that could not get the content from upstream may get it from another node.
-                    if not node.progress.brought.issuperset(available) or not node.progress.ended:
+                    if not node.progress.completed.issuperset(available) or not node.progress.ended:
                         tasks.create_task(
                             self._download_from_nodes(node, preheat, order, sorted(available)),
                             name=f"preheat {node.name}",
@@ -155,22 +155,27 @@ class Preheats:
             preheat.finished_at = time.time()
 
     async def _download_from_nodes(
-        self, node: NodePart, preheat: Preheat, order: PullOrder, available: Sequence[int]
+        self, node: NodePreheat, preheat: Preheat, order: PullOrder, available: Sequence[int]
     ) -> None:
         """Download to a node what another one already has."""
         if available:
             references = tuple(preheat.references[position] for position in available)
             poll_seconds = max(POLL_SECONDS, len(preheat.nodes) / REQUESTS_PER_SECOND)
             rest = replace(order, id=f"{preheat.id}.rest", references=references, from_members=True)
-            await self._carry_out(node, rest, poll_seconds)
+            await self._execute(node, rest, poll_seconds)
         missing = [text for position, text in enumerate(preheat.shown) if position not in available]
         if missing:
             node.fail(f"skipped, because the first nodes could not download it: {', '.join(missing)}")
 
-    async def _carry_out(
-        self, node: NodePart, order: PullOrder, poll_seconds: float = POLL_SECONDS, *, authorization: str | None = None
+    async def _execute(
+        self,
+        node: NodePreheat,
+        order: PullOrder,
+        poll_seconds: float = POLL_SECONDS,
+        *,
+        authorization: str | None = None,
     ) -> None:
-        """Carry out an order on this or another node; returns when it has ended."""
+        """Execute an order on this or another node; returns when it has ended."""
         node.progress = PullProgress()
         if node.name == self._me.name:
             node.job = PullJob(order, authorization)
@@ -183,7 +188,7 @@ class Preheats:
         except SourceError as error:
             node.fail(str(error))
 
-    async def _watch(self, node: NodePart, order: PullOrder, poll_seconds: float) -> None:
+    async def _watch(self, node: NodePreheat, order: PullOrder, poll_seconds: float) -> None:
         unanswered = 0
         while not node.progress.ended:
             await asyncio.sleep(poll_seconds)

@@ -165,7 +165,7 @@ class Puller:
         self._is_announced = is_announced
 
     async def pull(self, job: PullJob) -> None:
-        """Carry out an order. Errors are recorded in its progress, and other references continue."""
+        """Execute an order. Errors are recorded in its progress, and other references continue."""
         job.state = "running"
         positions = range(len(job.order.references))
         try:
@@ -189,13 +189,13 @@ class Puller:
 
     async def _plan(self, job: PullJob) -> Sequence[_Download]:
         planned: dict[Location | ContentKey, _Download] = {}
-        for place, text in enumerate(job.order.references):
+        for position, text in enumerate(job.order.references):
             try:
                 for one in await self._plan_reference(job, text):
                     # Images share layers: download each digest only once.
-                    planned.setdefault(one.key or one.location, one).positions.add(place)
+                    planned.setdefault(one.key or one.location, one).positions.add(position)
             except (PeerdError, OSError) as error:
-                job.fail([place], str(error))
+                job.fail([position], str(error))
         return list(planned.values())
 
     async def _plan_reference(self, job: PullJob, text: str) -> list[_Download]:
@@ -274,7 +274,7 @@ class Puller:
             await files.read(file, partial(self._download, job, planned))
 
     async def _download(self, job: PullJob, planned: _Download, found: Found) -> None:
-        await self._read_through(job, found)
+        await self._read_to_end(job, found)
         await self._check_cached(planned, found)
 
     async def _fetch_foreign(self, job: PullJob, planned: _Download) -> None:
@@ -283,7 +283,7 @@ class Puller:
         for location in (planned.location, *planned.urls):
             try:
                 found = await self._access.find(location)
-                await self._read_through(job, found)
+                await self._read_to_end(job, found)
             except PeerdError as error:
                 errors.append(error)
             else:
@@ -308,7 +308,7 @@ class Puller:
             if planned.key is None:
                 await self._wait_until_announced(found.content.key)
             try:
-                await self._read_through(job, replace(found, content=replace(found.content, location=None)))
+                await self._read_to_end(job, replace(found, content=replace(found.content, location=None)))
             except PeerdError as error:
                 log.debug("%s from members: %s", planned.location, error)
                 now_cached = found.entry.held_bytes if found.entry is not None else 0
@@ -321,7 +321,7 @@ class Puller:
         log.warning("other nodes do not send %s; using upstream", planned.location)
         return False
 
-    async def _read_through(self, job: PullJob, found: Found) -> None:
+    async def _read_to_end(self, job: PullJob, found: Found) -> None:
         """Read a blob to the end, as a client would; the reader downloads, verifies and caches it."""
         size = found.content.size
         async with (

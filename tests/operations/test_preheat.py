@@ -14,7 +14,7 @@ from app.operations import preheat as preheats
 from app.operations.documents import PullOrder, PullProgress
 from app.operations.jobs import RUNNING_MAX, TooManyJobs
 from app.operations.other_nodes import NoOtherNodes, OtherNode
-from app.operations.preheat import NodePart, Preheat, Preheats, choose
+from app.operations.preheat import NodePreheat, Preheat, Preheats, choose
 from app.operations.puller import Puller, PullJob
 
 GOOD, BAD = "host/good:1", "host/bad:1"
@@ -36,9 +36,9 @@ class FakeNodes(NoOtherNodes):
     def carry_out(self, name: str, order: PullOrder) -> PullProgress:
         self.orders.append((name, order))
         missing = {text for text in order.references if text not in self.can[name] and not order.from_members}
-        brought = frozenset(place for place, text in enumerate(order.references) if text not in missing)
+        completed = frozenset(place for place, text in enumerate(order.references) if text not in missing)
         error = f"no {', '.join(sorted(missing))}" if missing else None
-        return PullProgress("failed" if missing else "finished", 10 * len(brought), 10, error, brought)
+        return PullProgress("failed" if missing else "finished", 10 * len(completed), 10, error, completed)
 
     # Methods of `OtherNodes`
 
@@ -58,7 +58,7 @@ class FakeNodes(NoOtherNodes):
     async def pull_here(self, job: PullJob) -> None:
         progress = self.carry_out("a", job.order)
         job.done, job.total = progress.done, 10
-        for place in set(range(len(job.order.references))) - progress.brought:
+        for place in set(range(len(job.order.references))) - progress.completed:
             job.fail([place], "upstream has none")
         job.end()
 
@@ -213,6 +213,6 @@ def test_choice_of_nodes(zones: dict[str, str], count: int | None, chosen_zones:
 
 
 def test_both_errors_of_a_node_that_fails_twice_are_reported() -> None:
-    node = NodePart("a", PullProgress("failed", 5, 10, "host/a: gone", frozenset({1})))
+    node = NodePreheat("a", PullProgress("failed", 5, 10, "host/a: gone", frozenset({1})))
     node.fail("host/b was not asked for")
     assert node.now == PullProgress("failed", 5, 10, "host/a: gone; host/b was not asked for", frozenset({1}))

@@ -104,7 +104,7 @@ async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkey
         await puller.pull(job)
         assert job.progress.state == "failed"
         assert "raise --cache-size" in (job.progress.error or "")
-        assert len(job.progress.brought) <= 1
+        assert len(job.progress.completed) <= 1
 
 
 async def test_a_bug_fails_the_pull_but_not_its_preheat(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
