@@ -91,9 +91,15 @@ class Index:
     manifests: tuple[BlobDescriptor, ...]
 
     def for_platform(self, wanted: Platform) -> BlobDescriptor:
-        """The first manifest for this platform, which containerd chooses too; raises NotAnImage if there is none."""
+        """The first entry for this platform, or else the first nested index without one; containerd chooses these too.
+
+        Raises NotAnImage if there is neither.
+        """
         for one in self.manifests:
             if one.platform and wanted.runs(one.platform):
+                return one
+        for one in self.manifests:
+            if one.platform is None and plain_type(one.media_type) in INDEX_TYPES:
                 return one
         there = sorted({str(one.platform) for one in self.manifests if one.platform})
         raise NotAnImage(

@@ -48,7 +48,7 @@ def contents(node: Node) -> dict[str, dict[str, object]]:
     return {one["key"]: one for one in json.loads(node.ask("/api/v1/contents?limit=1000").body)["contents"]}
 
 
-@pytest.mark.parametrize("platform", [Platform.here()], ids=["with a platform"])
+@pytest.mark.parametrize("platform", [Platform.here(), None], ids=["entries with a platform", "entries without"])
 def test_preheat_follows_nested_indexes_as_pull_does(
     platform: Platform | None, nodes: list[Node], client: Client, preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
