@@ -1,6 +1,6 @@
 """References to images, files and models: one grammar for commands, requests and containerd's image names.
 
-    image  := [ registry "/" ] repository [ ":" tag ] [ "@" digest ]      (distribution/reference)
+    image  := [ "docker://" ] [ registry "/" ] repository [ ":" tag ] [ "@" digest ]   (distribution/reference)
     file   := an `http` or `https` URL
     model  := hub "://" [ "datasets/" | "spaces/" ] [ owner "/" ] name [ "@" revision ]
 
@@ -39,6 +39,7 @@ def parse_reference(text: str) -> "Reference":
     """Parse the reference of an image, a file or a model; raises BadRequest if it is none of them."""
     if text.startswith(("http://", "https://")):
         return FileReference.parse(text)
+    text = text.removeprefix("docker://")  # skopeo and Podman write images like this.
     return ModelReference.parse(text) if "://" in text else ImageReference.parse(text)
 
 
@@ -180,8 +181,8 @@ class ModelReference:
         """`hf://gpt2` is the branch `main`; raises BadRequest."""
         if (match := _MODEL.fullmatch(text)) is None:
             raise BadRequest(
-                f"{text[:200]!r} is not a model; expected hf://owner/name, hf://owner/name@revision or hf://datasets/owner/name, "
-                "or an image without docker://"
+                f"{text[:200]!r} is not an image, an http(s) URL or a model; for a model, "
+                "expected hf://owner/name, hf://owner/name@revision or hf://datasets/owner/name"
             )
         return cls(match[1], match[2], match[3] or "main")
 

@@ -158,6 +158,19 @@ def test_purge_of_unknown_content_exits_with_1(api_node: Any, peerd: Peerd) -> N
     assert "no such thing" in result.stderr
 
 
+def test_purge_of_several_continues_after_one_that_is_not_cached(api_node: Any, peerd: Peerd) -> None:
+    api_node.answers(f"DELETE /api/v1/contents/{DIGEST}", purge_response())
+    result = peerd("purge", "--node", api_node.url, "https://h/f?sig=secret", DIGEST)
+    assert (result.exit_code, len(api_node.requests)) == (1, 2)
+    assert result.stdout.startswith(f"{DIGEST}\n")
+    assert result.stderr == "peerd purge: no such thing\n"
+
+
+def test_purge_removes_nothing_if_one_target_is_invalid(api_node: Any, peerd: Peerd) -> None:
+    assert peerd("purge", "--node", api_node.url, DIGEST, "a//b").exit_code == 2
+    assert api_node.requests == []
+
+
 def test_purge_error_names_the_option_for_all_nodes(api_node: Any, peerd: Peerd) -> None:
     problem = {"title": "Not Found", "detail": "not here", "advice": "to remove it from all nodes, use all_nodes=true"}
     api_node.answers(f"DELETE /api/v1/contents/{DIGEST}", json.dumps(problem), status=404)

@@ -78,3 +78,14 @@ def test_commands_and_requests_agree_about_capitals(name: str) -> None:
     reference = ImageReference.parse(name)
     assert (reference.registry, reference.repository) == image(name, None)
     assert reference.repository.endswith(name.partition("/")[2])
+
+
+@pytest.mark.parametrize("name", ["alpine", "org/app", "reg.test/app:v1", f"reg.test:5000/a/b@{DIGEST}"])
+def test_skopeos_prefix_names_the_same_image(name: str) -> None:
+    assert parse_reference(f"docker://{name}") == ImageReference.parse(name)
+
+
+@pytest.mark.parametrize("text", ["oci://reg.test/chart:1", "ftp://host/a/b", "hf://a/b/c"])
+def test_error_for_another_scheme_names_all_kinds_of_references(text: str) -> None:
+    with pytest.raises(BadRequest, match=r"is not an image, an http\(s\) URL or a model"):
+        parse_reference(text)

@@ -4,6 +4,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from app.api.models import Purge
 from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
 from app.cli.units import bytes_text
@@ -19,34 +20,44 @@ from app.operations.targets import parse_target
     cls=ExampleCommand,
     short_help="Remove images, files or blobs from the cache.",
     examples={
-        "peerd purge ghcr.io/org/app:v1": "remove an image from this node",
+        "peerd purge ghcr.io/org/app:v1 ghcr.io/org/app:v2": "remove two images from this node",
         "peerd purge --all-nodes sha256:c3229003e05185baa8b2ef8e9cca3c84f2827acc4dd50bcf888ea48a5a67aa90": "remove a blob from all nodes",
     },
 )
-@click.argument("target", metavar="DIGEST_IMAGE_OR_URL")
+@click.argument("targets", nargs=-1, required=True, metavar="DIGEST|IMAGE|URL...")
 @node_option
-@click.option("--all-nodes", is_flag=True, help="Remove it from all nodes.")
+@click.option("--all-nodes", is_flag=True, help="Remove them from all nodes.")
 @json_option
-def command(*, target: str, node: Node, all_nodes: bool, as_json: bool) -> None:
-    """Remove an image, file or blob from the cache of this node. containerd's own copies are not affected.
+def command(*, targets: tuple[str, ...], node: Node, all_nodes: bool, as_json: bool) -> None:
+    """Remove images, files or blobs from the cache of this node. containerd's own copies are not affected.
 
-    Exits with 1 if no node had it cached, or if a node could not be reached.
+    Exits with 1 if no node had one of them cached, or if a node could not be reached; the others are still removed.
+    With --json, it prints one document for each that was removed.
     """
-    full_target = full_text(parse_target(target))
+    parsed = [parse_target(text) for text in targets]
     recognise(node)
-    try:
-        purge = api.purge(node, full_target, all_nodes=all_nodes)
-    except NodeRefused as error:  # The node's advice names the parameter of its API.
-        raise Unobtainable(str(error).replace("use all_nodes=true", "use --all-nodes")) from error
-    if as_json:
-        click.echo(purge.model_dump_json(indent=2))
-    else:
-        table = Table("node", "blobs", "bytes", "")
-        for one in purge.nodes:
-            outcome = one.error or ("removed" if one.forgotten_contents else "not cached")
-            table.add_row(one.name, str(one.forgotten_contents), bytes_text(one.forgotten_bytes), outcome)
-        Console().print(table)
-    if unreachable := [one.name for one in purge.nodes if one.error]:
-        raise Unobtainable(
-            f"could not reach {', '.join(unreachable)}, which may still have it; run the command again later"
-        )
+    errors: list[str] = []
+    for target in parsed:
+        try:
+            purge = api.purge(node, full_text(target), all_nodes=all_nodes)
+        except NodeRefused as error:  # The node's advice names the parameter of its API.
+            errors.append(error.reason.replace("use all_nodes=true", "use --all-nodes"))
+            continue
+        if as_json:
+            click.echo(purge.model_dump_json(indent=2))
+        else:
+            if len(parsed) > 1:
+                click.echo(str(target))
+            Console().print(_table(purge))
+        if unreachable := ", ".join(one.name for one in purge.nodes if one.error):
+            errors.append(f"could not reach {unreachable}, which may still have {target}; run the command again later")
+    if errors:
+        raise Unobtainable("\n".join(errors))
+
+
+def _table(purge: Purge) -> Table:
+    table = Table("node", "blobs", "bytes", "")
+    for one in purge.nodes:
+        outcome = one.error or ("removed" if one.forgotten_contents else "not cached")
+        table.add_row(one.name, str(one.forgotten_contents), bytes_text(one.forgotten_bytes), outcome)
+    return table
