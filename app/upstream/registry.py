@@ -106,36 +106,28 @@ class Registry:
         if 400 <= answer.status < 500 and answer.status not in (404, 408, 410):
             # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. That is no outage.
             raise UpstreamRefused(refusal_text(answer, str(location)), status=answer.status)
-        if answer.status != 200:
-            raise failure(answer, str(location))
-        refuse_encoded(answer.headers)
-        if answer.body is None:
-            raise SourceLied(f"{location} has more than {DOCUMENT_SIZE_MAX} bytes, which no manifest may have")
+        body = _document(answer, location)
         claimed = _digest(answer.headers) if isinstance(location.reference, str) else None
         expected = claimed if isinstance(location.reference, str) else location.reference
         try:
-            media_type = manifest_type(answer.body, answer.headers.get("Content-Type", ""), expected)
+            media_type = manifest_type(body, answer.headers.get("Content-Type", ""), expected)
         except NotAnImage as error:
             raise SourceLied(f"{location}: upstream answers 200, but not with a manifest: {error}") from error
-        if claimed is not None and (found := Digest.of(answer.body, claimed.algorithm)) != claimed:
+        if claimed is not None and (found := Digest.of(body, claimed.algorithm)) != claimed:
             raise SourceLied(
                 f"{location}: upstream sends a manifest with digest {found}, but its Docker-Content-Digest is {claimed}"
             )
-        return answer.body, media_type
+        return body, media_type
 
     async def list_page(self, location: ListInRegistry, *, alone: bool) -> ListPage:
         """A page of a list. `alone` as in `ask`. Raises ContentUnknown if the registry has no such list."""
         answer = await self._ask_for_document("GET", location, alone=alone)
-        if answer.status != 200:
-            raise failure(answer, str(location))
-        refuse_encoded(answer.headers)
-        if answer.body is None:
-            raise SourceLied(f"{location} has more than {DOCUMENT_SIZE_MAX} bytes; request smaller pages with ?n=")
-        if not _has_field(answer.body, "tags" if location.subject is None else "manifests"):
+        body = _document(answer, location)
+        if not _has_field(body, "tags" if location.subject is None else "manifests"):
             # Many servers send a web page for any path that they do not know.
             raise ContentUnknown(f"upstream answers 200 for {location}, but not with a list")
         following = _NEXT_QUERY.search(answer.headers.get("Link", ""))
-        return ListPage(answer.body, following[1] if following else None, answer.headers.get("OCI-Filters-Applied"))
+        return ListPage(body, following[1] if following else None, answer.headers.get("OCI-Filters-Applied"))
 
     async def _ask_for_document(
         self, method: str, location: ManifestInRegistry | ListInRegistry, *, alone: bool
@@ -237,6 +229,21 @@ def _refusal(text: str, status: int, scope: LoginScope, log_in: LogIns) -> Upstr
     """The error for a refused request. It has no challenge if `--registry` replaces the registry: clients would answer with a credential for the original."""
     is_own = scope.registry is not None and is_host_of(scope.registry, scope.url.origin.host)
     return UpstreamRefused(text, status=status, challenge=log_in.challenge if is_own else None)
+
+
+def _document(answer: Answer, location: ManifestInRegistry | ListInRegistry) -> bytes:
+    """The body of a successful response; raises SourceLied or the errors of `failure`."""
+    if answer.status != 200:
+        raise failure(answer, str(location))
+    refuse_encoded(answer.headers)
+    if answer.body is None:
+        advice = (
+            "; request smaller pages with ?n="
+            if isinstance(location, ListInRegistry)
+            else ", which no manifest may have"
+        )
+        raise SourceLied(f"{location} has more than {DOCUMENT_SIZE_MAX} bytes{advice}")
+    return answer.body
 
 
 def _stat_of_headers(headers: Mapping[str, str]) -> ManifestStat | None:

@@ -4,6 +4,7 @@ This module connects the parts of the package. Bytes are trusted after the check
 """
 
 import asyncio
+import itertools
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
@@ -190,10 +191,7 @@ class UpstreamSource:
             UpstreamError, ContentUnknown, SourceLied: as `stat`.
         """
         any_version = Stat(size=None, validator=None, ranged=False, encoding=encoding)
-
-        def check(answer: Answer) -> None:
-            check_whole(answer, any_version, lambda _version: True)
-
+        check = partial(check_whole, stat=any_version, accepts=lambda _version: True)
         await self._transfer(location, {}, check, lambda response: copy_body(response, sink, None), only_source=True)
 
     async def fetch(self, content: Content, location: Location, span: ByteRange, sink: Sink) -> None:
@@ -203,16 +201,15 @@ class UpstreamSource:
         if content.digest is not None or not isinstance(location, FileAtUrl):
             await self._fetch(content, location, span, sink, None)
             return
-        file, retries = location.canonical_url, 0
-        while True:
+        file = location.canonical_url
+        for repeats in itertools.count():
             accepts = partial(self._replicas.accepts, file, content.stat, asked_at=self._replicas.clock())
             try:
                 await self._fetch(content, location, span, sink, accepts)
             except ContentChanged:  # Or another replica answered. None of its bytes were used.
                 alternate = self._replicas.alternate(file, content.stat)
-                if retries >= self._retries.version_retries(replicas_alternate=alternate):
+                if repeats >= self._retries.version_retries(replicas_alternate=alternate):
                     raise
-                retries += 1
             else:
                 return
 

@@ -97,10 +97,10 @@ def test_hosts_in_options_are_allowed() -> None:
         ("registry-1.docker.io", 443),
         ("a.corp", 80),
     ]:
-        rules.host_rule(host, port)
+        rules.check_host(host, port)
     for host, port in [("10.0.0.1", 5501), ("ghcr.io", 80), ("host", 443), ("a.corp", 443), ("quay.io", 443)]:
         with pytest.raises(UpstreamForbidden):
-            rules.host_rule(host, port)
+            rules.check_host(host, port)
 
 
 def test_origins_of_registries() -> None:

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
-from app.upstream.policy.guard import Guard, HostPattern, HostRule, Policy, resolve
+from app.upstream.policy.guard import Guard, HostPattern, Policy, resolve
 from app.upstream.policy.proxies import Proxies, Proxy
 from app.upstream.policy.url import Address, UpstreamUrl
 
@@ -77,26 +77,25 @@ def test_invalid_host_pattern(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("policy", "host", "port", "host_rule"),
+    ("policy", "host", "port", "is_listed"),
     [
-        pytest.param(Policy(), "a.example", 443, HostRule.PUBLIC_ONLY, id="any name, if its address is public"),
-        pytest.param(Policy(), "1.1.1.1", 443, HostRule.PUBLIC_ONLY, id="a public address"),
-        pytest.param(Policy(allow=patterns("*.corp")), "a.corp", 80, HostRule.LISTED, id="an allowed name"),
-        pytest.param(Policy(allow=patterns("10.0.0.1:80")), "10.0.0.1", 80, HostRule.LISTED, id="an allowed address"),
-        pytest.param(
-            Policy(option_hosts=frozenset({("10.0.0.1", 80)})), "10.0.0.1", 80, HostRule.LISTED, id="a named registry"
-        ),
+        pytest.param(Policy(), "a.example", 443, False, id="any name, if its address is public"),
+        pytest.param(Policy(), "1.1.1.1", 443, False, id="a public address"),
+        pytest.param(Policy(allow=patterns("*.corp")), "a.corp", 80, True, id="an allowed name"),
+        pytest.param(Policy(allow=patterns("10.0.0.1:80")), "10.0.0.1", 80, True, id="an allowed address"),
+        pytest.param(Policy(option_hosts=frozenset({("10.0.0.1", 80)})), "10.0.0.1", 80, True, id="a named registry"),
         pytest.param(
             Policy(option_hosts=frozenset({("a.example", 443)}), deny_unlisted=True),
             "a.example",
             443,
-            HostRule.LISTED,
+            True,
             id="option_hosts",
         ),
     ],
 )
-def test_host_rule(policy: Policy, host: str, port: int, host_rule: HostRule) -> None:
-    assert policy.host_rule(host, port) is host_rule
+def test_hosts_allowed_before_dns(policy: Policy, host: str, port: int, is_listed: bool) -> None:
+    policy.check_host(host, port)
+    assert policy.is_listed(host, port) is is_listed
 
 
 @pytest.mark.parametrize(
@@ -116,7 +115,7 @@ def test_host_rule(policy: Policy, host: str, port: int, host_rule: HostRule) ->
 )
 def test_hosts_forbidden_before_dns(policy: Policy, host: str, port: int, reason: str) -> None:
     with pytest.raises(UpstreamForbidden) as refusal:
-        policy.host_rule(host, port)
+        policy.check_host(host, port)
     assert refusal.value.reason == reason
 
 

@@ -12,7 +12,7 @@ HUB = "huggingface.co"
 def test_default_hub_is_forbidden_with_deny_unlisted() -> None:
     config = upstream_config(load_settings({"upstream_deny_unlisted": True}, {}), {})
     with pytest.raises(UpstreamForbidden, match="not listed"):
-        RegistryNames(config).policy.host_rule(HUB, 443)
+        RegistryNames(config).policy.check_host(HUB, 443)
 
 
 def test_hub_in_options_is_allowed() -> None:

@@ -17,7 +17,6 @@ import socket
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from enum import Enum
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Self
@@ -37,13 +36,6 @@ _PRIVATE_NAME = re.compile(r"[^.]+|(?:.*\.)?(?:localhost|local|internal|localdom
 _ADDRESSES_MAX = 4
 # Number of allowed URLs to remember.
 _ALLOWED_URLS_MAX = 256
-
-
-class HostRule(Enum):
-    """The policy's decision on a host before its address is known."""
-
-    LISTED = "an option names it"
-    PUBLIC_ONLY = "its address must be public, or in a network of --upstream-allow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,13 +102,13 @@ class Policy:
         """Whether an option names `host` at `port`."""
         return (host, port) in self.option_hosts or any(pattern.matches(host, port) for pattern in self.allow)
 
-    def host_rule(self, host: str, port: int, *, is_referred: bool = False) -> HostRule:
-        """The rule for the addresses of `host`; raises UpstreamForbidden if no address could make it allowed.
+    def check_host(self, host: str, port: int, *, is_referred: bool = False) -> None:
+        """Raise UpstreamForbidden if no address could make `host` allowed.
 
         `is_referred`: whether a listed registry refers to this host.
         """
         if self.is_listed(host, port):
-            return HostRule.LISTED
+            return
         if self.deny_unlisted:
             raise UpstreamForbidden(
                 f"{host}:{port} is not listed; to allow it, use --upstream-allow {host}", reason="host"
@@ -127,15 +119,10 @@ class Policy:
                 f"{host} is not a public address; to allow it, use --upstream-allow {f'[{host}]' if ':' in host else host}:{port}",
                 reason="address",
             )
-        return HostRule.PUBLIC_ONLY
 
     def check_proxied_name(self, host: str, port: int) -> None:
         """Raise UpstreamForbidden for a name that cannot be public. Behind a proxy, this node cannot check the address."""
-        if (
-            self.host_rule(host, port) is HostRule.PUBLIC_ONLY
-            and literal(host) is None
-            and _PRIVATE_NAME.fullmatch(host)
-        ):
+        if not self.is_listed(host, port) and literal(host) is None and _PRIVATE_NAME.fullmatch(host):
             raise UpstreamForbidden(
                 f"{host} is a private host name; to allow requests to it through the proxy, use --upstream-allow {host}:{port}",
                 reason="host",
@@ -148,7 +135,8 @@ class Policy:
 
         `may_be_private`: whether a listed registry with a private address refers to `host`.
         """
-        if self.host_rule(host, port, is_referred=may_be_private) is HostRule.PUBLIC_ONLY:
+        self.check_host(host, port, is_referred=may_be_private)
+        if not self.is_listed(host, port):
             allowed = tuple(
                 one
                 for one in addresses
@@ -244,7 +232,7 @@ class Guard:
             UpstreamDown: the name has no address, or DNS does not answer.
         """
         with self.counting_refusals():
-            self._policy.host_rule(host, port, is_referred=referrer is not None)
+            self._policy.check_host(host, port, is_referred=referrer is not None)
             found = await self._resolved(host, port)
             may_be_private = referrer is not None and any(map(is_private, found)) and await self._is_private(referrer)
             return self._policy.allowed_addresses(host, port, found, may_be_private=may_be_private)
@@ -281,7 +269,9 @@ class Guard:
 
     def _check(self, url: UpstreamUrl) -> None:
         proxy = self.proxy_for(url)
-        self._policy.host_rule(url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None)
+        self._policy.check_host(
+            url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None
+        )
         if proxy is not None:
             self._policy.check_proxied_name(url.origin.host, url.origin.port)
 

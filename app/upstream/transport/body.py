@@ -86,7 +86,8 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
             f"upstream no longer has bytes {span.start} to {span.stop}; the file had {stat.size} bytes before"
         )
     if accepts is None and (
-        answer.status in REFUSES_RANGES or (answer.status == 206 and not _has_range(answer.headers))
+        answer.status in REFUSES_RANGES
+        or (answer.status == 206 and ContentRange.parse(answer.headers.get("Content-Range")) is None)
     ):
         raise RangesUnsupported(f"upstream answers {answer.status}, and not with the bytes {span.start} to {span.stop}")
     if answer.status not in (200, 206):
@@ -102,7 +103,8 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
         received is not None and length is not None and received.start == span.start and received.stop < span.stop
     )
     if received is None or (received != span and not is_shortened):
-        raise SourceLied(f"upstream sends {_range_text(received)} instead of bytes {span.start} to {span.stop}")
+        sent = "no bytes" if received is None else f"bytes {received.start} to {received.stop}"
+        raise SourceLied(f"upstream sends {sent} instead of bytes {span.start} to {span.stop}")
     if total is not None and total != stat.size:
         raise SourceLied(f"upstream says {total} bytes in all where it said {stat.size} before")
     if length is not None and length != len(received):
@@ -214,12 +216,3 @@ def _check_version(headers: Mapping[str, str], size: int | None, stat: Stat, acc
         validator = Validator.of_headers({name: headers[name]}, size)
     if not accepts(Stat(size, validator, last_modified=last_modified)):
         raise ContentChanged(f"upstream has a new version: {validator} instead of {stat.validator}")
-
-
-def _has_range(headers: Mapping[str, str]) -> bool:
-    """Whether there is a valid `Content-Range`."""
-    return ContentRange.parse(headers.get("Content-Range")) is not None
-
-
-def _range_text(span: ByteRange | None) -> str:
-    return "no bytes" if span is None else f"bytes {span.start} to {span.stop}"
