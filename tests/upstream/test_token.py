@@ -87,22 +87,25 @@ async def test_revoked_token_is_replaced_once(open_source) -> None:
 
 
 @pytest.mark.parametrize(
-    ("expires_in", "is_remembered"),
+    ("expires_in", "seconds_later", "is_remembered"),
     [
-        pytest.param(None, True, id="default: 60 s"),
-        pytest.param(300, True, id="300 s"),
-        pytest.param(0.0001, False, id="expires immediately"),
-        pytest.param(-5, False, id="has expired"),
+        pytest.param(None, 49, True, id="default: 60 s"),
+        pytest.param(None, 51, False, id="dropped 10 s early"),
+        pytest.param(300, 289, True, id="300 s"),
+        pytest.param(10**8, 3601, False, id="at most an hour"),
+        pytest.param(0.0001, 0, False, id="expires immediately"),
+        pytest.param(-5, 0, False, id="has expired"),
     ],
 )
-async def test_expiry_of_token(open_source, expires_in: float | None, is_remembered: bool) -> None:
+async def test_expiry_of_token(
+    open_source, time, expires_in: float | None, seconds_later: int, is_remembered: bool
+) -> None:
     tokens, registry = TokenServer(expires_in=expires_in), Registry(accepts={"Bearer token-1", "Bearer token-2"})
     async with upstream(tokens) as server, upstream(registry) as store:
         registry.challenge = f'Bearer realm="{server.url}/token"'
         source = await open_source(configured(store.port))
         await source.stat(blob("example.local"))
-        if not is_remembered:
-            await asyncio.sleep(0.01)
+        time.now += seconds_later
         await source.stat(blob("example.local"))
         assert len(server.asked) == (1 if is_remembered else 2)
 
