@@ -1,4 +1,4 @@
-"""Decides when a node reports which event. Pure.
+"""Decides when a node reports which event, and when its startup taint is removed. Pure.
 
     initializing ──> connected <──> disconnected        connected: with other nodes, or alone
           └───────────> left, failed <──────┘           final states
@@ -15,6 +15,12 @@ from typing import Literal
 
 ALONE_SECONDS = 30.0
 """How long a node waits for another one before it reports that it serves alone."""
+
+PEERS_SECONDS = 15.0
+"""How long the startup taint stays while the filters of other nodes are missing. There may be no other node."""
+
+MIRROR_SECONDS = 65.0
+"""How long it stays while containerd does not use this node as a mirror: two more checks of `app/doctor/watch.py`."""
 
 NAMES_MAX = 3
 """How many nodes a message names."""
@@ -86,16 +92,8 @@ class Lifecycle:
         """The events that are due for a serving node, in order."""
         if self._state in (_State.LEFT, _State.FAILED):
             return []
-        return [
-            one
-            for one in (
-                self._connects(facts, now),
-                self._becomes_active(facts),
-                self._disconnects(facts),
-                self._mirrors(facts),
-            )
-            if one is not None
-        ]
+        due = (self._connects(facts, now), self._becomes_active(facts), self._disconnects(facts), self._mirrors(facts))
+        return [one for one in due if one is not None]
 
     def _connects(self, facts: Facts, now: float) -> Occurrence | None:
         if self._state is _State.CONNECTED:
@@ -152,6 +150,14 @@ class Lifecycle:
         """The event for a node that cannot start or stops with an error; None after the first call."""
         previous, self._state = self._state, _State.FAILED
         return None if previous is _State.FAILED else Occurrence(Reason.FAILED, "Warning", why)
+
+
+def is_taint_removal_due(facts: Facts, *, serving_seconds: float) -> bool:
+    """Whether the first pull would come from peers, or the node has waited long enough for that."""
+    if facts.mirror_fault is not None:
+        return serving_seconds >= MIRROR_SECONDS
+    knows_all_others = bool(facts.alive) and facts.alive <= facts.exchanged
+    return knows_all_others or serving_seconds >= PEERS_SECONDS
 
 
 def _joined_names(nodes: Collection[str]) -> str:

@@ -9,17 +9,16 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.tasks import Tasks
-from app.kubernetes.ledger import Ledger
-from app.kubernetes.lifecycle import Facts, Lifecycle, Occurrence
+from app.kubernetes.events import Event, EventQueue, Unavailable
+from app.kubernetes.lifecycle import Facts, Lifecycle, Occurrence, is_taint_removal_due
 from app.kubernetes.pod import pod_of
-from app.kubernetes.recorder import Recorder
-from app.kubernetes.taint import is_due
 from app.observability.logs import remove_secrets
 from app.operations.loads import load_of
 from app.routes.node import Node
@@ -36,6 +35,9 @@ CLIENT_VERSION_MIN = 37
 """Minimum version of the package `kubernetes`, as in pyproject.toml."""
 
 CHECK_SECONDS = 1.0
+CLOSING_SECONDS = 2.0
+"""How long a stopping node waits until its last events are written."""
+
 ZONE_SECONDS = 5.0
 """How long a starting node waits for its zone. A pod's network may not work in the first moments."""
 
@@ -52,23 +54,19 @@ _Result = TypeVar("_Result")
 class Reports:
     """Events on this node's pod; outside a Kubernetes cluster, it does nothing."""
 
-    def __init__(self, server: "ApiServer | None", report: Callable[[Occurrence], None]) -> None:
+    def __init__(self, server: "ApiServer | None") -> None:
         self._server = server
-        self._report = report
         self._lifecycle = Lifecycle()
-        report(self._lifecycle.starts())
+        self._queue = EventQueue(random.SystemRandom())  # Events need unique names, also across nodes.
+        self._queue_changed = asyncio.Event()
+        self._last_failure = ""
+        self._report(self._lifecycle.starts())
 
     async def placed(self, settings: Settings) -> Settings:
         """`settings` with the zone of the pod's node, unless one is given. Takes ZONE_SECONDS at most."""
         if self._server is None or settings.zone is not None:
             return settings
-        try:
-            async with asyncio.timeout(ZONE_SECONDS):
-                zone = await _in_daemon_thread(partial(_zone, self._server))
-        except TimeoutError:
-            log.warning("no zone: Kubernetes did not answer within %.0f s, and --zone is not set", ZONE_SECONDS)
-            return settings
-        return settings.model_copy(update={"zone": zone})
+        return settings.model_copy(update={"zone": await _zone(self._server)})
 
     @asynccontextmanager
     async def watching(self, node: Node) -> AsyncIterator[None]:
@@ -82,13 +80,61 @@ class Reports:
 
     def leaves(self) -> None:
         """Report a regular shutdown."""
-        if (occurrence := self._lifecycle.leaves()) is not None:
-            self._report(occurrence)
+        self._report(self._lifecycle.leaves())
 
-    def fails(self, error: BaseException) -> None:
-        """Report an error that stops the node."""
-        if (occurrence := self._lifecycle.fails(remove_secrets("; ".join(_causes(error))))) is not None:
-            self._report(occurrence)
+    @asynccontextmanager
+    async def recording(self, write: Callable[[Event], None]) -> AsyncIterator[None]:
+        """Write events within this block, including one for an error that ends it. `write` may block."""
+        async with Tasks() as tasks:
+            writing = tasks.create_task(self._write_events(write), name="kubernetes event queue")
+            try:
+                yield
+            except Exception as error:
+                self._report(self._lifecycle.fails(remove_secrets("; ".join(_causes(error)))))
+                raise
+            finally:
+                self._queue.close()
+                self._queue_changed.set()
+                await asyncio.wait([writing], timeout=CLOSING_SECONDS)
+                if lost := ", ".join(sorted(event.occurrence.reason for event in self._queue.pending)):
+                    why = self._last_failure or "no response in time"
+                    log.warning("Kubernetes events were not written: %s: %s", lost, why)
+
+    def _report(self, occurrence: Occurrence | None) -> None:
+        if occurrence is not None:
+            log.debug("queued the Kubernetes event %s", occurrence.reason)
+            self._queue.add(occurrence, wall=datetime.now(UTC))
+            self._queue_changed.set()
+
+    async def _write_events(self, write: Callable[[Event], None]) -> None:
+        queue = self._queue
+        while queue.pending or not queue.is_closing:
+            self._queue_changed.clear()
+            if queue.pending and queue.due_at <= time.monotonic():
+                await self._write_event(write, queue.pending[0])
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(queue.due_at - time.monotonic() if queue.pending else None):
+                    await self._queue_changed.wait()
+
+    async def _write_event(self, write: Callable[[Event], None], event: Event) -> None:
+        """Make one attempt. Logs the first failure in a row, and the recovery."""
+        failure = ""
+        try:
+            await _in_daemon_thread(partial(write, event))
+        except (Unavailable, PermissionError) as error:
+            failure = f"{error}; retrying" + (" every few minutes" if isinstance(error, PermissionError) else "")
+            self._queue.failed(error, now=time.monotonic())
+        except ValueError as error:
+            failure = f"{error}; this event is dropped"
+            self._queue.done(event, now=time.monotonic())
+        else:
+            self._queue.done(event, now=time.monotonic())
+        if failure and not self._last_failure:
+            log.warning("cannot write the Kubernetes event %s: %s", event.occurrence.reason, failure)
+        elif self._last_failure and not failure:
+            log.info("Kubernetes accepts events again")
+        self._last_failure = failure
 
     async def _watch(self, node: Node) -> None:
         while True:
@@ -101,30 +147,25 @@ class Reports:
 async def reporting(settings: Settings, environ: Mapping[str, str]) -> AsyncIterator[Reports]:
     """Reports of one incarnation of the node, including an error that ends the block.
 
-    Raises no errors except those of the block. Leaving it takes recorder.CLOSING_SECONDS at most, and after an error
+    Raises no errors except those of the block. Leaving it takes CLOSING_SECONDS at most, and after an error
     TAINT_AT_FAILURE_SECONDS more: pods must not wait for a node that cannot start.
     """
     server = _server(settings, environ)
+    reports = Reports(server)
     if server is None:
         if settings.startup_taint:
             log.warning("--startup-taint has no effect: this node cannot use a Kubernetes API server")
-        yield Reports(None, lambda _: None)
-        return
-    # Events need unique names, also across nodes.
-    recorder = Recorder(Ledger(rng=random.SystemRandom(), now=time.monotonic()), server.send)
-    recorder.start()
-    reports = Reports(server, recorder.add)
-    try:
         yield reports
-    except Exception as error:
-        reports.fails(error)
+        return
+    try:
+        async with reports.recording(server.write_event):
+            yield reports
+    except Exception:
         if settings.startup_taint:
             with suppress(TimeoutError):
                 async with asyncio.timeout(TAINT_AT_FAILURE_SECONDS):
                     await _remove_taint(server, settings.startup_taint)
         raise
-    finally:
-        await asyncio.get_running_loop().run_in_executor(None, recorder.close)
 
 
 def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None":
@@ -132,32 +173,16 @@ def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None
     if not environ.get("KUBERNETES_SERVICE_HOST"):
         return None
     try:
-        # The client is large, and only useful in a cluster.
-        from app.kubernetes.api import ApiServer, NoAccount  # noqa: PLC0415
-    except ImportError as error:
-        _log_unusable_client(error)
-        return None
-    try:
+        from app.kubernetes.api import ApiServer  # noqa: PLC0415 - the client is large, and only useful in a cluster
+
         return ApiServer(environ, pod_of(environ, node_name=settings.node_name, host_name=socket.gethostname()))
-    except (
-        TypeError,
-        AttributeError,
-    ) as error:  # The classes of older versions have other parameters.
-        _log_unusable_client(error)
-        return None
-    except (NoAccount, OSError) as error:
-        log.warning(
-            "no Kubernetes events, and no zone unless --zone is set: this pod has no service account: %s", error
-        )
-        return None
-
-
-def _log_unusable_client(error: Exception) -> None:
-    log.warning(
-        "no Kubernetes events, and no zone unless --zone is set: the installed Python package kubernetes cannot be used (%s); install version %s or newer",
-        error,
-        CLIENT_VERSION_MIN,
-    )
+    except (ImportError, TypeError, AttributeError) as error:  # The classes of older versions have other parameters.
+        why = f"the installed Python package kubernetes cannot be used ({error})"
+        why += f"; install version {CLIENT_VERSION_MIN} or newer"
+    except OSError as error:
+        why = f"this pod has no service account: {error}"
+    log.warning("no Kubernetes events, and no zone unless --zone is set: %s", why)
+    return None
 
 
 def _facts(node: Node) -> Facts:
@@ -170,26 +195,26 @@ def _facts(node: Node) -> Facts:
     return Facts(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault)
 
 
-def _zone(server: "ApiServer") -> str | None:
-    """The zone of the pod's node; None, with a warning, if it cannot be read in time. Blocks."""
-    end = time.monotonic() + ZONE_SECONDS
-    while True:
-        try:
-            zone = server.zone_of_node()
-            return None if zone is None else TypeAdapter[str](ZoneName).validate_python(zone)
-        except PermissionError as error:
-            log.warning("no zone: peerd cannot read its Kubernetes node, and --zone is not set: %s", error)
-            return None
-        except ValidationError as error:
-            log.warning(
-                "no zone: the zone label of this Kubernetes node, %r, is invalid: %s", zone, error.errors()[0]["msg"]
-            )
-            return None
-        except LookupError as error:
-            if time.monotonic() + ZONE_RETRY_SECONDS > end:
-                log.warning("no zone: the Kubernetes API server cannot be reached, and --zone is not set: %s", error)
-                return None
-            time.sleep(ZONE_RETRY_SECONDS)
+async def _zone(server: "ApiServer") -> str | None:
+    """The zone of the pod's node; None, with a warning, if it cannot be read in time."""
+    why = f"Kubernetes did not answer within {ZONE_SECONDS:.0f} s, and --zone is not set"
+    try:
+        async with asyncio.timeout(ZONE_SECONDS):
+            while True:
+                try:
+                    zone = await _in_daemon_thread(server.zone_of_node)
+                    return None if zone is None else TypeAdapter[str](ZoneName).validate_python(zone)
+                except Unavailable as error:
+                    why = f"the Kubernetes API server cannot be reached, and --zone is not set: {error}"
+                    await asyncio.sleep(ZONE_RETRY_SECONDS)
+    except PermissionError as error:
+        why = f"peerd cannot read its Kubernetes node, and --zone is not set: {error}"
+    except ValidationError as error:
+        why = f"the zone label of this Kubernetes node, {zone!r}, is invalid: {error.errors()[0]['msg']}"
+    except TimeoutError:
+        pass
+    log.warning("no zone: %s", why)
+    return None
 
 
 async def _admit_pods(server: "ApiServer", key: str, node: Node) -> None:
@@ -197,7 +222,7 @@ async def _admit_pods(server: "ApiServer", key: str, node: Node) -> None:
     began = time.monotonic()
     while True:
         await asyncio.sleep(TAINT_CHECK_SECONDS)  # First, because containerd is being checked at this moment.
-        if is_due(_facts(node), serving_seconds=time.monotonic() - began):
+        if is_taint_removal_due(_facts(node), serving_seconds=time.monotonic() - began):
             return await _remove_taint(server, key)
 
 
@@ -207,7 +232,7 @@ async def _remove_taint(server: "ApiServer", key: str) -> None:
     while True:
         try:
             was_there = await _in_daemon_thread(partial(server.remove_taint, server.node, key))
-        except (LookupError, PermissionError) as error:
+        except (Unavailable, PermissionError) as error:
             # A new node changes often, so the first attempts may conflict with those of other programs.
             if not is_logged and (isinstance(error, PermissionError) or pause == TAINT_PAUSE_SECONDS_MAX):
                 log.warning("cannot remove the taint %s from this Kubernetes node: %s; retrying", key, error)
@@ -231,7 +256,7 @@ async def _in_daemon_thread(call: Callable[[], _Result]) -> _Result:
         except Exception as error:  # noqa: BLE001 - the caller gets it
             result.set_exception(error)
 
-    threading.Thread(target=run, name="kubernetes node", daemon=True).start()
+    threading.Thread(target=run, name="kubernetes", daemon=True).start()
     return await asyncio.wrap_future(result)
 
 

@@ -13,8 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from app.kubernetes import document
-from app.kubernetes.ledger import Post
+from app.kubernetes.events import Event
 from app.kubernetes.lifecycle import Occurrence, Reason
 from app.kubernetes.pod import Pod
 from tests.docs.consoles import lines_for
@@ -146,5 +145,5 @@ def store_events(cluster: Cluster) -> None:
     for name in cluster.hosts:
         pod = Pod(f"peerd-{name}", "peerd-ns", None, name)
         for reason in (Reason.INITIALIZING, Reason.CONNECTED):
-            post = Post(reason.lower(), Occurrence(reason, "Normal", ""), 1, now, now)
-            cluster.api.store(document.created(post, pod))
+            event = Event(reason.lower(), Occurrence(reason, "Normal", ""), 1, now, now)
+            cluster.api.store(event.document(pod))

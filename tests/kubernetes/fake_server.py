@@ -332,6 +332,7 @@ class _Handler(BaseHTTPRequestHandler):
             document = {
                 "apiVersion": "v1",
                 "kind": "Status",
+                "metadata": {},
                 "status": "Failure",
                 "reason": wrong.reason,
                 "message": str(wrong),

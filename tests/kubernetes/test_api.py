@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from app.kubernetes.api import ApiServer, NoAccount
-from app.kubernetes.ledger import Changed, Exists, Gone, Invalid, Post, Refused, Unavailable, Written
+from app.kubernetes.events import Event, Unavailable
 from app.kubernetes.lifecycle import Occurrence, Reason
 from app.kubernetes.pod import Pod, pod_of
 from tests.kubernetes.fake_server import NAMESPACE, TOKEN, FakeApiServer
@@ -43,16 +43,16 @@ def api(open_api: Callable[..., ApiServer], pod: Pod) -> ApiServer:
     return open_api(pod)
 
 
-def connected(pod: Pod, count: int = 1, **more) -> Post:
+def connected(pod: Pod, count: int = 1) -> Event:
     occurrence = Occurrence(Reason.CONNECTED, "Normal", f"number {count}")
-    return Post(f"{hash(pod) & 0xFFFF:x}", occurrence, count, MONDAY, MONDAY + timedelta(seconds=count), **more)
+    return Event(f"{hash(pod) & 0xFFFF:x}", occurrence, count, MONDAY, MONDAY + timedelta(seconds=count))
 
 
 def test_create_event(server: Server, api: ApiServer, pod: Pod) -> None:
-    post = connected(pod)
-    assert isinstance(api.send(post), Written)
+    sent = connected(pod)
+    api.write_event(sent)
     (event,) = server.events_of(pod.name)
-    assert event["metadata"]["name"] == f"{pod.name}.{post.name}"
+    assert event["metadata"]["name"] == f"{pod.name}.{sent.suffix}"
     about = {"kind": "Pod", "name": pod.name, "namespace": NAMESPACE, "uid": pod.uid, "apiVersion": "v1"}
     assert event["involvedObject"] == about
     assert (event["reason"], event["type"], event["count"]) == ("P2PConnected", "Normal", 1)
@@ -62,67 +62,56 @@ def test_create_event(server: Server, api: ApiServer, pod: Pod) -> None:
 
 
 def test_recurring_event_is_patched(server: Server, api: ApiServer, pod: Pod) -> None:
-    written = api.send(connected(pod))
-    assert isinstance(written, Written)
-    updated = api.send(connected(pod, 2, exists=True, version=written.version))
-    assert isinstance(updated, Written)
-    assert updated.version != written.version
+    api.write_event(connected(pod))
+    (event,) = server.events_of(pod.name)
+    server.change_event(event["metadata"]["name"])
+    api.write_event(connected(pod, 2))
     (event,) = server.events_of(pod.name)
     assert (event["count"], event["lastTimestamp"]) == (2, "2024-01-01T00:00:02Z")
     assert event["message"].endswith("number 2")
     assert event["firstTimestamp"] == "2024-01-01T00:00:00Z"
+    assert event["metadata"]["labels"] == {"seen": "yes"}, "the changes of other programs stay"
 
 
-def test_second_creation_is_a_conflict(server: Server, api: ApiServer, pod: Pod) -> None:
-    assert isinstance(api.send(connected(pod)), Written)
-    assert api.send(connected(pod)) == Exists()
-    assert len(server.events_of(pod.name)) == 1
+@pytest.mark.parametrize("count", [1, 2])
+def test_repeated_write_changes_nothing(server: Server, api: ApiServer, pod: Pod, count: int) -> None:
+    for _ in range(2):
+        api.write_event(connected(pod, count))
+    assert [event["count"] for event in server.events_of(pod.name)] == [count]
 
 
-def test_patch_of_old_version_is_a_conflict(server: Server, api: ApiServer, pod: Pod) -> None:
-    written = api.send(connected(pod))
-    assert isinstance(written, Written)
-    (event,) = server.events_of(pod.name)
-    server.change_event(event["metadata"]["name"])
-    assert api.send(connected(pod, 2, exists=True, version=written.version)) == Changed()
-    assert isinstance(api.send(connected(pod, 2, exists=True)), Written)
-    (event,) = server.events_of(pod.name)
-    assert (event["count"], event["metadata"]["labels"]) == (2, {"seen": "yes"})
-
-
-def test_patch_of_deleted_event(server: Server, api: ApiServer, pod: Pod) -> None:
-    written = api.send(connected(pod))
-    assert isinstance(written, Written)
+def test_expired_event_is_created_again_with_its_count(server: Server, api: ApiServer, pod: Pod) -> None:
+    api.write_event(connected(pod))
     (event,) = server.events_of(pod.name)
     server.delete_event(event["metadata"]["name"])
-    assert api.send(connected(pod, 2, exists=True, version=written.version)) == Gone()
-    assert isinstance(api.send(connected(pod, 2)), Written)
+    api.write_event(connected(pod, 2))
+    assert [event["count"] for event in server.events_of(pod.name)] == [2]
 
 
 def test_missing_uid_is_requested(server: Server, open_api: Callable[..., ApiServer], pod: Pod) -> None:
-    assert isinstance(open_api(replace(pod, uid=None)).send(connected(pod)), Written)
+    open_api(replace(pod, uid=None)).write_event(connected(pod))
     (event,) = server.events_of(pod.name)
     assert event["involvedObject"]["uid"] == pod.uid
 
 
 def test_event_without_uid(server: Server, open_api: Callable[..., ApiServer], pod: Pod) -> None:
     other = replace(pod, name=f"{pod.name}-x", uid=None)
-    assert isinstance(open_api(other).send(connected(other)), Written)
+    open_api(other).write_event(connected(other))
     (event,) = server.events_of(other.name)
     assert "uid" not in event["involvedObject"]
 
 
 @pytest.mark.parametrize("reason", list(Reason))
 def test_long_messages_are_truncated(server: Server, api: ApiServer, pod: Pod, reason: Reason) -> None:
-    post = Post(f"{reason.lower()}", Occurrence(reason, "Warning", "é" * 5000), 1, MONDAY, MONDAY)
-    assert isinstance(api.send(post), Written)
+    sent = Event(f"{reason.lower()}", Occurrence(reason, "Warning", "é" * 5000), 1, MONDAY, MONDAY)
+    api.write_event(sent)
     (event,) = server.events_of(pod.name)
     assert (event["reason"], len(event["message"]), event["message"][-1]) == (reason, 1024, "…")
 
 
 def test_longest_pod_name(server: Server, open_api: Callable[..., ApiServer], pod: Pod) -> None:
     long = replace(pod, name=f"{'a' * 235}.{'b' * 17}", uid="u")
-    assert isinstance(open_api(long).send(replace(connected(long), name="0123456789abcdef")), Written)
+    open_api(long).write_event(replace(connected(long), suffix="0123456789abcdef"))
     (event,) = server.events_of(long.name)
     assert event["metadata"]["name"] == f"{'a' * 235}.0123456789abcdef"
 
@@ -136,11 +125,13 @@ def test_zone_from_node_label(server: Server, open_api: Callable[..., ApiServer]
 
 
 def test_other_namespace_is_refused(open_api: Callable[..., ApiServer], pod: Pod) -> None:
-    assert isinstance(open_api(replace(pod, namespace="nowhere")).send(connected(pod)), Refused)
+    with pytest.raises(PermissionError):
+        open_api(replace(pod, namespace="nowhere")).write_event(connected(pod))
 
 
 def test_invalid_token_is_retried(open_api: Callable[..., ApiServer], pod: Pod) -> None:
-    assert open_api(pod, token="wrong").send(connected(pod)) == Unavailable("401 Unauthorized")
+    with pytest.raises(Unavailable, match="401 Unauthorized"):
+        open_api(pod, token="wrong").write_event(connected(pod))
 
 
 class TestFaults:
@@ -152,41 +143,53 @@ class TestFaults:
 
     def test_forbidden(self, server: FakeApiServer, api: ApiServer, pod: Pod) -> None:
         server.faults.forbidden = {("create", "events"), ("get", "nodes")}
-        answer = api.send(connected(pod))
-        assert isinstance(answer, Refused)
-        assert answer.why.startswith("403 events is forbidden")
+        with pytest.raises(PermissionError, match="403 events is forbidden"):
+            api.write_event(connected(pod))
         with pytest.raises(PermissionError, match="403 nodes is forbidden"):
             api.zone_of_node()
 
     @pytest.mark.parametrize("status", [408, 429, 500, 502, 503, 504])
     def test_overloaded_server(self, server: FakeApiServer, api: ApiServer, pod: Pod, status: int) -> None:
         server.faults.status, server.faults.retry_after = status, 7
-        assert api.send(connected(pod)) == Unavailable(f"{status} the test wants it", retry_after_seconds=7.0)
+        with pytest.raises(Unavailable, match=f"{status} the test wants it") as failure:
+            api.write_event(connected(pod))
+        assert failure.value.retry_after_seconds == 7.0
         assert len(server.asked) == 1, "the client does not retry by itself"
 
     @pytest.mark.parametrize("status", [400, 413, 422])
     def test_invalid_event(self, server: FakeApiServer, api: ApiServer, pod: Pod, status: int) -> None:
         server.faults.status = status
-        assert isinstance(api.send(connected(pod)), Invalid)
+        with pytest.raises(ValueError, match=str(status)):
+            api.write_event(connected(pod))
+
+    def test_success_without_an_object_is_retried(
+        self, server: FakeApiServer, api: ApiServer, pod: Pod, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(server, "answer", lambda *_: (200, {"welcome": "to the proxy"}))
+        with pytest.raises(Unavailable, match="not a Kubernetes object"):
+            api.write_event(connected(pod))
 
     def test_redirect_is_not_followed(self, server: FakeApiServer, api: ApiServer, pod: Pod) -> None:
         server.faults.status = 307
-        assert isinstance(api.send(connected(pod)), Refused)
+        with pytest.raises(PermissionError):
+            api.write_event(connected(pod))
         assert len(server.asked) == 1
 
     def test_restart_of_server(self, server: FakeApiServer, api: ApiServer, pod: Pod) -> None:
         server.stop()
-        assert isinstance(api.send(connected(pod)), Unavailable)
+        with pytest.raises(Unavailable):
+            api.write_event(connected(pod))
         with pytest.raises(LookupError):
             api.zone_of_node()
         server.start()
-        assert isinstance(api.send(connected(pod)), Written)
+        api.write_event(connected(pod))
 
     def test_lost_response(self, server: FakeApiServer, api: ApiServer, pod: Pod) -> None:
         server.faults.drops_responses = True
-        assert isinstance(api.send(connected(pod)), Unavailable)
+        with pytest.raises(Unavailable):
+            api.write_event(connected(pod))
         server.faults.drops_responses = False
-        assert api.send(connected(pod)) == Exists()
+        api.write_event(connected(pod))
         assert [write.verb for write in server.writes] == ["create"]
 
     def test_lost_response_is_not_retried_immediately(self, server: FakeApiServer, api: ApiServer) -> None:
@@ -200,14 +203,15 @@ class TestFaults:
     ) -> None:
         monkeypatch.setattr("app.kubernetes.api.READ_SECONDS", 0.2)
         server.faults.delay_seconds = 1.0
-        assert isinstance(api.send(connected(pod)), Unavailable)
+        with pytest.raises(Unavailable):
+            api.write_event(connected(pod))
 
     def test_certificate_of_another_ca(self, server: FakeApiServer, pod: Pod, tmp_path: Path) -> None:
         (tmp_path / "other").mkdir()
         account = server.account(tmp_path / "account")
         (account.folder / "ca.crt").write_bytes(FakeApiServer(tmp_path / "other").ca)
-        answer = ApiServer(account.environ, pod, account=account.folder).send(connected(pod))
-        assert isinstance(answer, Unavailable)
+        with pytest.raises(Unavailable):
+            ApiServer(account.environ, pod, account=account.folder).write_event(connected(pod))
         assert server.asked == []
 
     def test_rotated_token(
@@ -217,7 +221,8 @@ class TestFaults:
         api = ApiServer(account.environ, pod, account=account.folder)
         server.tokens = {"a-new-token"}
         (account.folder / "token").write_text("a-new-token")
-        assert isinstance(api.send(connected(pod)), Unavailable)
+        with pytest.raises(Unavailable):
+            api.write_event(connected(pod))
         later = datetime.now() + timedelta(seconds=61)  # noqa: DTZ005 -- the client also uses local time
 
         class Later(datetime):
@@ -226,13 +231,13 @@ class TestFaults:
                 return later
 
         monkeypatch.setattr("kubernetes.config.incluster_config.datetime.datetime", Later)
-        assert isinstance(api.send(connected(pod)), Written)
+        api.write_event(connected(pod))
 
     def test_proxy_is_not_used(
         self, server: FakeApiServer, open_api: Callable[..., ApiServer], pod: Pod, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("https_proxy", "http://127.0.0.1:9")
-        assert isinstance(open_api(pod).send(connected(pod)), Written)
+        open_api(pod).write_event(connected(pod))
 
 
 @pytest.mark.parametrize("missing", ["token", "ca.crt"])

@@ -1,12 +1,10 @@
 """`peerd serve` in pods, with an API server over TLS, from start to end."""
 
-import os
 import re
 import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,9 +16,6 @@ from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.blob_store import BlobStore
 from tests.support.made import content
 from tests.support.nodes import INSECURE, Node, end_node, start_node
-
-OUTAGE_SECONDS = float(os.environ.get("PEERD_API_AWAY_SECONDS") or 6)
-"""Minimum duration of an outage of the API server. test_ledger.py covers a whole minute, on virtual time."""
 
 TAINT = "example.com/peerd"
 EVENTS = f"/api/v1/namespaces/{NAMESPACE}/events"
@@ -65,7 +60,7 @@ def start(server: Server, tmp_path: Path) -> Iterator[Start]:
 def two_nodes(start: Start) -> tuple[Node, Node]:
     """Two connected nodes."""
     first = start(1, *INSECURE)
-    second = start(2, *INSECURE, "--join", f"{first.host}:{first.gossip_port}")
+    second = start(2, *INSECURE, "--join", f"{first.host}:{first.gossip_port}", "--log-level", "debug")
     for node in (first, second):
         node.program.wait_until_ready()
     return first, second
@@ -85,6 +80,10 @@ def wait_for(server: Server, node: Node, *expected: str, count: int = 1) -> None
         return counts.keys() >= set(expected) and counts[expected[-1]] == count
 
     node.program.wait_until(is_complete, f"reporting {expected}, x{count}")
+
+
+def wait_for_log(node: Node, text: str, count: int = 1) -> None:
+    node.program.wait_until(lambda: node.program.log.read_text().count(text) >= count, f"logging {text!r}, x{count}")
 
 
 def create_file(blob_store: BlobStore, name: str, size: int) -> tuple[bytes, str]:
@@ -166,16 +165,14 @@ def test_events_during_outage_are_written_once(
         fake_server.stop()
     else:
         fake_server.faults.drops_responses = True
-    away_until = time.monotonic() + OUTAGE_SECONDS
     data, url = create_file(blob_store, "meanwhile", 2 << 20)
     assert fetch(first, url) == data
     assert fetch(second, url) == data, "downloads do not need the API server"
-    time.sleep(1.5)  # The node must notice that it is active before the other one leaves.
+    wait_for_log(second, "queued the Kubernetes event P2PActive")
     with first.program.away():
-        second.program.wait_until(lambda: second.sees_alive(1), "alone")
-        time.sleep(1.5)
-    second.program.wait_until(lambda: second.sees_alive(2), "together again")
-    time.sleep(max(away_until - time.monotonic(), 0.0))
+        wait_for_log(second, "queued the Kubernetes event P2PDisconnected")
+    wait_for_log(second, "queued the Kubernetes event P2PConnected", count=2)
+    wait_for_log(second, "cannot write the Kubernetes event")
     if fault == "stopped":
         fake_server.start()
     fake_server.faults.drops_responses = False

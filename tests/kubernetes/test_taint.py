@@ -10,9 +10,8 @@ import pytest
 from app.cli.overdue import release
 from app.kubernetes import api as api_module
 from app.kubernetes.api import ApiServer
-from app.kubernetes.lifecycle import Facts
+from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, Facts, is_taint_removal_due
 from app.kubernetes.pod import Pod
-from app.kubernetes.taint import MIRROR_SECONDS, PEERS_SECONDS, is_due
 from tests.helm.chart import render
 from tests.helm.cluster import becomes_true
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
@@ -43,7 +42,7 @@ def add_node(server: Server, name: str, *taints: str) -> None:
 )
 def test_time_until_removal(alive: str, exchanged: str, fault: str | None, seconds: float) -> None:
     facts = Facts(frozenset(alive), frozenset(exchanged), 0, fault)
-    assert next(waited for waited in range(300) if is_due(facts, serving_seconds=waited)) == seconds
+    assert next(waited for waited in range(300) if is_taint_removal_due(facts, serving_seconds=waited)) == seconds
 
 
 def test_only_the_named_taint_is_removed(server: Server, tmp_path: Path) -> None:

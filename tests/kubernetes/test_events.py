@@ -9,114 +9,78 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.kubernetes.ledger import (
-    WRITE_SECONDS,
-    WRITES_BURST,
-    Answer,
-    Changed,
-    Exists,
-    Gone,
-    Invalid,
-    Ledger,
-    Post,
-    Refused,
-    Unavailable,
-    Written,
-)
+from app.kubernetes import Reports
+from app.kubernetes.events import WRITE_SECONDS, WRITES_BURST, Event, EventQueue, Unavailable
 from app.kubernetes.lifecycle import Occurrence, Reason
 
 MONDAY = datetime(2024, 1, 1, tzinfo=UTC)
-LOST = Unavailable("no answer")
 
 
 @dataclass
 class Server:
-    """A simulated API server: events by name, each with a version."""
+    """A simulated API server: events by name, in the order of their last change."""
 
-    events: dict[str, Post] = field(default_factory=dict)
-    versions: dict[str, int] = field(default_factory=dict)
-    writes: list[float] = field(default_factory=list)
-    clock: int = 0
+    events: dict[str, Event] = field(default_factory=dict)
+    writes: int = 0
 
-    def write(self, post: Post, now: float) -> Answer:
-        is_known = post.name in self.events
-        if not post.exists and is_known:
-            return Exists()
-        if post.exists and not is_known:
-            return Gone()
-        if post.exists and post.version is not None and post.version != str(self.versions[post.name]):
-            return Changed()
-        self.clock += 1
-        self.events[post.name] = post
-        self.versions[post.name] = self.clock
-        self.writes.append(now)
-        return Written(str(self.clock))
+    def write(self, event: Event) -> None:
+        self.events.pop(event.suffix, None)
+        self.events[event.suffix] = event
+        self.writes += 1
 
     def counts(self) -> Counter[Reason]:
         """The count of each reason. Fails if a reason has two events."""
-        reasons = [post.occurrence.reason for post in self.events.values()]
+        reasons = [event.occurrence.reason for event in self.events.values()]
         assert len(reasons) == len(set(reasons)), f"duplicates: {reasons}"
-        return Counter({post.occurrence.reason: post.count for post in self.events.values()})
+        return Counter({event.occurrence.reason: event.count for event in self.events.values()})
 
 
 class Run:
-    """A ledger and a simulated server, with a virtual clock."""
+    """A queue and a simulated server, with a virtual clock."""
 
     def __init__(self, seed: int = 1) -> None:
         self.now = 0.0
-        self.ledger = Ledger(rng=random.Random(seed), now=self.now)
+        self.queue = EventQueue(random.Random(seed))
         self.server = Server()
         self.added: Counter[Reason] = Counter()
         self.attempts = 0
-        self.delayed: list[Post] = []
 
     def add(self, *reasons: Reason) -> None:
         for reason in reasons:
             detail = f"number {self.added[reason] + 1}"
-            self.ledger.add(Occurrence(reason, "Normal", detail), wall=MONDAY + timedelta(seconds=self.now))
+            self.queue.add(Occurrence(reason, "Normal", detail), wall=MONDAY + timedelta(seconds=self.now))
             self.added[reason] += 1
 
     def pass_seconds(self, seconds: float, fault: str = "none") -> None:
         """Let time pass. Each attempt meanwhile encounters this fault."""
         end = self.now + seconds
         for _ in range(10_000):
-            due = self.ledger.next_deadline()
-            if due is None or due > end:
+            if not self.queue.pending or self.queue.due_at > end:
                 break
-            self.now = max(self.now, due)
-            post = self.ledger.next_post(now=self.now)
-            assert post is not None, "there is no event at the deadline"
+            self.now = max(self.now, self.queue.due_at)
             self.attempts += 1
-            self.ledger.record_result(post, self._answer(post, fault), now=self.now)
+            self._attempt(self.queue.pending[0], fault)
         else:
             pytest.fail("too many attempts")
         self.now = end
 
-    def _answer(self, post: Post, fault: str) -> Answer:
+    def _attempt(self, event: Event, fault: str) -> None:
+        if fault == "forgets":
+            self.server.events.clear()
+        if fault in ("none", "forgets", "response lost"):
+            self.server.write(event)
         match fault:
-            case "none":
-                return self.server.write(post, self.now)
-            case "away":
-                return LOST
-            case "answer lost":
-                self.server.write(post, self.now)
-                return LOST
-            case "held up":
-                self.delayed.append(post)
-                return LOST
+            case "none" | "forgets":
+                self.queue.done(event, now=self.now)
             case "forbidden":
-                return Refused("403")
-            case "busy":
-                return Unavailable("429", retry_after_seconds=3.0)
-            case "forgets":
-                self.server.events.clear()
-                return self.server.write(post, self.now)
-        raise AssertionError(fault)
+                self.queue.failed(PermissionError("403"), now=self.now)
+            case _:
+                self.queue.failed(Unavailable(fault, 3.0 if fault == "busy" else 0.0), now=self.now)
 
     def write_all(self) -> None:
         """Let an hour pass without faults. Then all events must have been written."""
         self.pass_seconds(3600.0)
-        assert self.ledger.pending == frozenset()
+        assert self.queue.pending == []
         assert self.server.counts() == self.added
 
 
@@ -131,7 +95,7 @@ def test_recurring_event_has_count() -> None:
     run.write_all()
 
 
-@pytest.mark.parametrize("fault", ["away", "answer lost", "busy"])
+@pytest.mark.parametrize("fault", ["down", "response lost", "busy"])
 def test_events_survive_a_minute_of_faults(fault: str) -> None:
     run = Run()
     run.add(Reason.INITIALIZING)
@@ -156,8 +120,7 @@ def test_events_are_written_in_order_of_latest_occurrence() -> None:
     run = Run()
     run.add(Reason.INITIALIZING, Reason.CONNECTED, Reason.ACTIVE, Reason.DISCONNECTED, Reason.CONNECTED)
     run.pass_seconds(1.0)
-    reasons_by_version = sorted(run.server.versions, key=run.server.versions.__getitem__)
-    assert [run.server.events[name].occurrence.reason for name in reasons_by_version] == [
+    assert [event.occurrence.reason for event in run.server.events.values()] == [
         Reason.INITIALIZING,
         Reason.ACTIVE,
         Reason.DISCONNECTED,
@@ -170,32 +133,9 @@ def test_unstable_node_is_rate_limited() -> None:
     for _ in range(2000):
         run.add(Reason.DISCONNECTED, Reason.CONNECTED)
         run.pass_seconds(2.0)
-    assert len(run.server.writes) <= WRITES_BURST + 4000.0 / WRITE_SECONDS
+    assert run.server.writes <= WRITES_BURST + 4000.0 / WRITE_SECONDS
     run.write_all()
     assert run.added[Reason.CONNECTED] == 2000
-
-
-def test_delayed_patch_cannot_undo_later_one() -> None:
-    run = Run()
-    run.add(Reason.CONNECTED)
-    run.pass_seconds(1.0)
-    run.add(Reason.CONNECTED)
-    run.pass_seconds(0.0, "held up")
-    run.add(Reason.CONNECTED)
-    run.pass_seconds(10.0)
-    (delayed,) = run.delayed
-    assert isinstance(run.server.write(delayed, run.now), Changed)
-    run.write_all()
-
-
-def test_expired_event_is_created_again_with_count() -> None:
-    run = Run()
-    run.add(Reason.CONNECTED)
-    run.pass_seconds(1.0)
-    run.server.events.clear()
-    run.add(Reason.CONNECTED)
-    run.pass_seconds(1.0)
-    run.write_all()
 
 
 def test_forbidden_event_is_retried_every_few_minutes() -> None:
@@ -206,36 +146,27 @@ def test_forbidden_event_is_retried_every_few_minutes() -> None:
     run.write_all()
 
 
-def test_invalid_event_is_dropped() -> None:
-    run = Run()
-    run.add(Reason.FAILED)
-    post = run.ledger.next_post(now=0.0)
-    assert post is not None
-    run.ledger.record_result(post, Invalid("422"), now=0.0)
-    assert run.ledger.next_deadline() is None
+async def test_invalid_event_is_dropped_and_later_ones_are_written(caplog: pytest.LogCaptureFixture) -> None:
+    attempts = []
 
+    def write(event: Event) -> None:
+        attempts.append(event.occurrence.reason)
+        if event.occurrence.reason is Reason.INITIALIZING:
+            raise ValueError("422")
 
-def test_contradicting_server_is_not_flooded() -> None:
-    run = Run()
-    run.add(Reason.INITIALIZING)
-    for _ in range(20):
-        due = run.ledger.next_deadline()
-        assert due is not None
-        run.now = due
-        post = run.ledger.next_post(now=run.now)
-        assert post is not None
-        run.ledger.record_result(post, Gone() if post.exists else Exists(), now=run.now)
-    assert run.now > 100.0
+    with pytest.raises(OSError, match="address in use"):
+        async with Reports(None).recording(write):
+            raise OSError("address in use")
+    assert attempts == [Reason.INITIALIZING, Reason.FAILED]
+    assert "cannot write the Kubernetes event P2PInitializing: 422; this event is dropped" in caplog.messages
 
 
 def test_event_during_attempt_is_written_afterwards() -> None:
     run = Run()
     run.add(Reason.CONNECTED)
-    post = run.ledger.next_post(now=0.0)
-    assert post is not None
+    (event,) = run.queue.pending
     run.add(Reason.CONNECTED)
-    run.ledger.record_result(post, run.server.write(post, 0.0), now=0.0)
-    assert run.ledger.pending == {Reason.CONNECTED}
+    run.queue.done(event, now=0.0)
     run.pass_seconds(1.0)
     assert run.server.counts() == {Reason.CONNECTED: 2}
 
@@ -244,19 +175,16 @@ def test_event_during_attempt_is_written_afterwards() -> None:
 def test_retry_after(retry_after_seconds: float, deadline: float) -> None:
     run = Run()
     run.add(Reason.CONNECTED)
-    post = run.ledger.next_post(now=0.0)
-    assert post is not None
-    run.ledger.record_result(post, Unavailable("429", retry_after_seconds=retry_after_seconds), now=0.0)
-    assert run.ledger.next_deadline() == deadline
+    run.queue.failed(Unavailable("429", retry_after_seconds), now=0.0)
+    assert run.queue.due_at == deadline
 
 
 def test_clock_set_back() -> None:
     run = Run()
     run.add(Reason.CONNECTED)
-    run.ledger.add(Occurrence(Reason.CONNECTED, "Normal", ""), wall=MONDAY - timedelta(days=1))
-    post = run.ledger.next_post(now=0.0)
-    assert post is not None
-    assert (post.first, post.last) == (MONDAY, MONDAY)
+    run.queue.add(Occurrence(Reason.CONNECTED, "Normal", ""), wall=MONDAY - timedelta(days=1))
+    (event,) = run.queue.pending
+    assert (event.first, event.last) == (MONDAY, MONDAY)
 
 
 def test_close_ignores_rate_limit_and_backoff() -> None:
@@ -265,14 +193,14 @@ def test_close_ignores_rate_limit_and_backoff() -> None:
         run.add(Reason.CONNECTED)
         run.pass_seconds(0.1)
     run.add(Reason.DISCONNECTED)
-    run.pass_seconds(3000.0, "away")
-    run.ledger.close(now=run.now)
+    run.pass_seconds(3000.0, "down")
+    run.queue.close()
     run.pass_seconds(0.5)
-    assert run.ledger.pending == frozenset()
+    assert run.queue.pending == []
     assert run.server.counts() == run.added
 
 
-FAULTS = ("none", "away", "answer lost", "forbidden", "busy", "forgets")
+FAULTS = ("none", "down", "response lost", "forbidden", "busy", "forgets")
 steps = st.one_of(
     st.tuples(st.just("add"), st.sampled_from(list(Reason))),
     st.tuples(st.floats(0.0, 90.0), st.sampled_from(FAULTS)),

@@ -1,0 +1,142 @@
+"""The events of a node's pod, and the queue of those that the API server has not received. Pure.
+
+There is one Event object for each reason and incarnation of the node. When something recurs, the object's count, last
+time and message are patched, so at most one write for each reason is waiting. A write can be repeated safely: the
+event's name is chosen before the first attempt, and a patch contains the total count.
+
+Writes are limited by a token bucket, like those of client-go's recorder, which drops events where this queue merges
+them (k8s.io/client-go/tools/record, events_cache.go).
+"""
+
+import math
+import random
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Any
+
+from app.kubernetes.lifecycle import Occurrence, Reason
+from app.kubernetes.pod import Pod
+
+COMPONENT = "peerd"
+MESSAGE_CHARACTERS_MAX = 1024
+"""The limit of the newer events API (ValidateEventCreate); longer messages are cut."""
+
+WRITES_BURST = 10
+WRITE_SECONDS = 60.0
+"""The interval after a burst, for a node whose connection is unstable. A thousand nodes may write at this rate."""
+
+BACKOFF_SECONDS_FIRST = 0.5
+BACKOFF_SECONDS_MAX = 30.0
+BACKOFF_SECONDS_CLOSING = 0.2
+RETRY_AFTER_SECONDS_MAX = 300.0
+REFUSED_SECONDS = 300.0
+"""The pause after a refusal. Permissions may be granted later."""
+
+_SENTENCES = {
+    Reason.INITIALIZING: "P2P proxy is initializing on instance",
+    Reason.CONNECTED: "P2P proxy is connected to cluster on instance",
+    Reason.ACTIVE: "P2P proxy is active on instance",
+    Reason.DISCONNECTED: "P2P proxy is disconnected from cluster on instance",
+    Reason.FAILED: "P2P proxy failed on instance",
+    Reason.MIRROR: "P2P proxy checked containerd for instance",
+}
+"""All but the last are Azure/peerd's (pkg/k8s/events/events.go). The pod's name follows, then the details."""
+
+
+class Unavailable(LookupError):
+    """The API server is unreachable, too slow or overloaded. The request may have been carried out."""
+
+    def __init__(self, why: str, retry_after_seconds: float = 0.0) -> None:
+        super().__init__(why)
+        self.retry_after_seconds = retry_after_seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """The latest of `count` occurrences with one reason. `suffix` makes the name of its Event object unique."""
+
+    suffix: str
+    occurrence: Occurrence
+    count: int
+    first: datetime
+    last: datetime
+
+    def document(self, pod: Pod) -> dict[str, Any]:
+        """The Event object (core/v1, OpenAPI of Kubernetes 1.37), which is also the merge patch that updates it."""
+        reason, detail = self.occurrence.reason, self.occurrence.detail
+        message = f"{_SENTENCES[reason]} {pod.name}" + (f": {detail}" if detail else "")
+        if len(message) > MESSAGE_CHARACTERS_MAX:
+            message = f"{message[: MESSAGE_CHARACTERS_MAX - 1]}…"
+        pod_reference = {"apiVersion": "v1", "kind": "Pod", "name": pod.name, "namespace": pod.namespace}
+        if pod.uid:
+            pod_reference["uid"] = pod.uid
+        return {
+            "apiVersion": "v1",
+            "kind": "Event",
+            "metadata": {"name": pod.event_name(self.suffix), "namespace": pod.namespace},
+            "involvedObject": pod_reference,
+            "reason": str(reason),
+            "message": message,
+            "type": self.occurrence.kind,
+            "count": self.count,
+            "firstTimestamp": f"{self.first.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}",
+            "lastTimestamp": f"{self.last.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}",
+            "source": {"component": COMPONENT, "host": pod.node},
+            "reportingComponent": COMPONENT,
+            "reportingInstance": pod.name,
+        }
+
+
+class EventQueue:
+    """The events of one incarnation of the node. `now` is monotonic, in seconds; `wall` is the time of day.
+
+    Attributes:
+        pending: the events to write, in the order of their latest occurrence.
+    """
+
+    def __init__(self, rng: random.Random) -> None:
+        self.pending: list[Event] = []
+        self.is_closing = False
+        self._rng = rng
+        self._latest: dict[Reason, Event] = {}
+        self._bucket_full_at = self._retry_at = -math.inf
+        self._backoff_seconds = BACKOFF_SECONDS_FIRST
+
+    @property
+    def due_at(self) -> float:
+        """When the first pending event may be written."""
+        if self.is_closing:
+            return self._retry_at
+        return max(self._retry_at, self._bucket_full_at - (WRITES_BURST - 1) * WRITE_SECONDS)
+
+    def add(self, occurrence: Occurrence, *, wall: datetime) -> None:
+        """Add an occurrence. Its event replaces a pending one with the same reason."""
+        before = self._latest.get(occurrence.reason)
+        if before is None:
+            event = Event(f"{self._rng.getrandbits(64):016x}", occurrence, 1, wall, wall)
+        else:  # The system clock may be set back, but an event must not end before it began.
+            event = replace(before, occurrence=occurrence, count=before.count + 1, last=max(wall, before.first))
+        self._latest[occurrence.reason] = event
+        self.pending = [*(other for other in self.pending if other is not before), event]
+
+    def done(self, event: Event, *, now: float) -> None:
+        """Remove an event that was written, or that the server will never accept."""
+        self.pending = [other for other in self.pending if other is not event]
+        self._bucket_full_at = max(self._bucket_full_at, now) + WRITE_SECONDS
+        self._backoff_seconds = BACKOFF_SECONDS_FIRST
+
+    def failed(self, error: Unavailable | PermissionError, *, now: float) -> None:
+        """Delay the next attempt: twice as long as the last time, or as long as the server asks for."""
+        jitter = self._rng.uniform(0.5, 1.0)
+        if isinstance(error, PermissionError):
+            delay = REFUSED_SECONDS * jitter
+        elif self.is_closing:
+            delay = BACKOFF_SECONDS_CLOSING
+        else:
+            delay = max(self._backoff_seconds * jitter, min(error.retry_after_seconds, RETRY_AFTER_SECONDS_MAX))
+        self._retry_at = now + delay
+        self._backoff_seconds = min(2 * self._backoff_seconds, BACKOFF_SECONDS_MAX)
+
+    def close(self) -> None:
+        """Let the pending events be written at once, without the rate limit, because the node is stopping."""
+        self.is_closing, self._retry_at = True, -math.inf
