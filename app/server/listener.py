@@ -12,6 +12,7 @@ from typing import Any, Protocol
 from app.server import limits
 from app.server.messages import Refused
 from app.settings import Address
+from peerd_gossip.throttle import Throttle
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +57,8 @@ class Listener:
         self._drain_seconds = drain_seconds
         self._loop = asyncio.get_running_loop()
         self._measures: Counter[str] = Counter()
-        self._logged_at = self._drain_until = -math.inf
+        self._warnings = Throttle(LOG_SECONDS, 1, self._loop.time)
+        self._drain_until = -math.inf
         self._stop: Callable[[], object]
 
     @asynccontextmanager
@@ -123,7 +125,7 @@ class Listener:
 
     def _is_full(self, measure: str) -> None:
         self._measures[measure] += 1
-        if self._loop.time() - self._logged_at < LOG_SECONDS:
+        if not self._warnings.allows("full"):
             return
         log.warning(
             "%s is full: it has %d connections of %d; since the last such message, %s.%s",
@@ -135,5 +137,4 @@ class Listener:
             if self._lacks_files and len(self.connections) >= self.most
             else "",
         )
-        self._logged_at = self._loop.time()
         self._measures.clear()

@@ -9,32 +9,24 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from peerd_gossip.throttle import Throttle
+
 log = logging.getLogger(__name__)
 
 LOG_SECONDS = 60.0
 REASONS_MAX = 64
-"""Further reasons are counted together. Clients can cause some dozens of different OpenSSL errors."""
+"""Clients can cause some dozens of different OpenSSL errors."""
 
 
 class Rejections:
     """Counts and logs refused clients. `clock` returns seconds."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._logged_at: dict[str, float] = {}
-        self._repeated: dict[str, int] = {}
+        self._warnings = Throttle(LOG_SECONDS, REASONS_MAX, clock)
 
     def add(self, reason: str) -> None:
         """Count a refused client, and log the reason unless it was logged recently."""
-        now = self._clock()
-        if reason not in self._logged_at and len(self._logged_at) >= REASONS_MAX:
-            reason = "another reason"
-        if now - self._logged_at.get(reason, now - LOG_SECONDS) < LOG_SECONDS:
-            self._repeated[reason] = self._repeated.get(reason, 0) + 1
-            return
-        self._logged_at[reason] = now
-        more = self._repeated.pop(reason, 0)
-        log.warning("rejected a connection to the peer listener: %s%s", reason, f"; {more} more before" if more else "")
+        self._warnings.warn(log, reason, f"rejected a connection to the peer listener: {reason}")
 
 
 def names_in(certificate: Mapping[str, Any] | None) -> frozenset[str]:

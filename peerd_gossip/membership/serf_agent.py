@@ -13,6 +13,7 @@ import binascii
 import json
 import logging
 import os
+import re
 import secrets
 import shutil
 import socket
@@ -25,7 +26,7 @@ from pathlib import Path
 from peerd_gossip._tasks import owned_tasks
 from peerd_gossip.errors import MembershipError, SerfUnavailable
 from peerd_gossip.member import join_address, split_address
-from peerd_gossip.membership.serf_warnings import AgentWarnings
+from peerd_gossip.throttle import Throttle
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +36,16 @@ SNAPSHOT = "serf.snapshot"
 END_S = 3.0  # how long an agent may run after a leave before it is killed
 LOG_LINES_KEPT = 20
 LOG_LINE_BYTES_MAX = 64 << 10
+
+REPEAT_S = 600.0
+"""An identical warning is logged again after this time. The agent repeats some every second while their cause lasts."""
+WARNINGS_MAX = 64
+
+_EXPECTED = ("Serf shutdown detected, quitting", "agent: error joining")
+"""Warnings about a leave that we requested, and about failed joins, which `serf_join` logs."""
+
+_VARIABLE = re.compile(r"\S*\d\S*")
+"""Times, addresses, and names of nodes, which end with a number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +223,7 @@ async def _read_log(agent: Agent) -> None:
     stream = agent.process.stdout
     if stream is None:
         return
-    warnings = AgentWarnings()
+    warnings = Throttle(REPEAT_S, WARNINGS_MAX)
     while True:
         try:
             line = await stream.readline()
@@ -220,8 +231,13 @@ async def _read_log(agent: Agent) -> None:
             continue
         if not line:
             return
-        text = line.decode("utf-8", "replace").strip()
-        if not text:
-            continue
-        agent.last_lines.append(text)
-        log.log(logging.WARNING if warnings.is_new(text) else logging.DEBUG, "serf agent: %s", text)
+        if text := line.decode("utf-8", "replace").strip():
+            agent.last_lines.append(text)
+            log_line(text, warnings)
+
+
+def log_line(line: str, warnings: Throttle) -> None:
+    """Log a line of the agent: as a warning if it is one that was not logged lately about any node."""
+    is_warning = ("[ERR]" in line or "[WARN]" in line) and not any(expected in line for expected in _EXPECTED)
+    if not (is_warning and warnings.warn(log, _VARIABLE.sub("", line), f"serf agent: {line}")):
+        log.debug("serf agent: %s", line)

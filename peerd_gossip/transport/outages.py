@@ -7,6 +7,10 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from cachetools import LRUCache, TTLCache
+
+from peerd_gossip.throttle import Throttle
+
 log = logging.getLogger(__name__)
 
 WARN_AFTER_S = 60.0
@@ -15,8 +19,9 @@ WARN_AFTER_S = 60.0
 PAUSE_S_MAX = 300.0
 """Failures further apart are separate outages: nobody tried to reach the node in between."""
 
-WARNED_MAX = 10
-"""Outages that are logged at the same time. When a thousand nodes are unreachable, ten reasons tell enough."""
+WARNINGS_MAX = 10
+WARNINGS_S = 3600.0
+"""WARNINGS_MAX lasting outages are logged within this time. When a thousand nodes are down, ten reasons are enough."""
 
 OUTAGES_MAX = 5000
 
@@ -24,12 +29,7 @@ OUTAGES_MAX = 5000
 @dataclass(slots=True)
 class _Outage:
     since: float
-    failed_at: float
-    is_suppressed: bool = False
-
-    def is_over(self, now: float) -> bool:
-        """Whether nobody has tried to reach the node for long."""
-        return now - self.failed_at > PAUSE_S_MAX
+    is_logged: bool = False
 
 
 class Outages:
@@ -37,46 +37,28 @@ class Outages:
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._outages: dict[str, _Outage] = {}
-        self._warned: set[str] = set()  # addresses, at most WARNED_MAX
+        self._outages = TTLCache[str, _Outage](OUTAGES_MAX, PAUSE_S_MAX, clock)
+        self._suppressed = LRUCache[str, bool](OUTAGES_MAX)
+        self._warnings = Throttle(WARNINGS_S, WARNINGS_MAX, clock)
 
     def failed(self, address: str, reason: str, *, name: str = "a node") -> None:
         """An attempt to reach `name` at `address` failed."""
+        if self._suppressed.get(address) or (address not in self._outages and len(self._outages) >= OUTAGES_MAX):
+            return
         now = self._clock()
-        outage = self._outage(address, now)
-        if outage is None:
-            return
-        if outage.is_over(now):
-            outage.since = now
-            self._warned.discard(address)
-        outage.failed_at = now
-        if address in self._warned or outage.is_suppressed or now - outage.since < WARN_AFTER_S:
-            return
-        self._warned = {one for one in self._warned if one in self._outages and not self._outages[one].is_over(now)}
-        if len(self._warned) < WARNED_MAX:
-            self._warned.add(address)
-            more = "; further unreachable nodes are not logged" if len(self._warned) == WARNED_MAX else ""
-            log.warning(
-                "%s at %s has been unreachable for %.0f s: %s%s", name, address, now - outage.since, reason, more
-            )
+        outage = self._outages[address] = self._outages.get(address) or _Outage(now)  # This also restarts its expiry.
+        if not outage.is_logged and now - outage.since >= WARN_AFTER_S:
+            text = f"{name} at {address} has been unreachable for {now - outage.since:.0f} s: {reason}"
+            outage.is_logged = self._warnings.warn(log, (address, outage.since), text)
 
     def suppress(self, address: str) -> None:
         """Log no warning about this address until it answers: the node has left, or the log names the reason already."""
-        outage = self._outage(address, self._clock())
-        if outage is not None:
-            outage.is_suppressed = True
+        self._suppressed[address] = True
 
     def answered(self, address: str) -> None:
         """The node at `address` answered."""
+        self._suppressed.pop(address, None)
         outage = self._outages.pop(address, None)
-        if outage is not None and address in self._warned:
-            self._warned.discard(address)
+        if outage is not None and outage.is_logged:
+            self._warnings.reset((address, outage.since))
             log.info("%s is reachable again after %.0f s", address, self._clock() - outage.since)
-
-    def _outage(self, address: str, now: float) -> _Outage | None:
-        """The outage of this address, a new one if there is none; None when there are too many."""
-        if address not in self._outages and len(self._outages) >= OUTAGES_MAX:
-            self._outages = {old: outage for old, outage in self._outages.items() if not outage.is_over(now)}
-            if len(self._outages) >= OUTAGES_MAX:
-                return None
-        return self._outages.setdefault(address, _Outage(now, now))

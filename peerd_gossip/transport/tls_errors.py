@@ -12,6 +12,9 @@ from collections.abc import Callable
 
 import grpc
 import grpc.aio
+from cachetools import LRUCache
+
+from peerd_gossip.throttle import Throttle
 
 log = logging.getLogger(__name__)
 
@@ -37,8 +40,8 @@ class Distrust:
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._logged_at: dict[tuple[str, str], float] = {}  # by address and reason
-        self._refused_since: dict[str, float] = {}  # by address
+        self._warnings = Throttle(REPEAT_S, WARNINGS_MAX, clock)
+        self._refused_since = LRUCache[str, float](REFUSING_MAX)  # by address
 
     def answered(self, address: str) -> None:
         """The node at `address` answered."""
@@ -54,18 +57,9 @@ class Distrust:
         reason = _reason(error, name) or self._refusal(address, error.details() or "")
         if reason is None:
             return False
-        now = self._clock()
-        self._logged_at = {logged: at for logged, at in self._logged_at.items() if now - at < REPEAT_S}
-        if (address, reason) in self._logged_at or len(self._logged_at) >= WARNINGS_MAX:
-            return True
-        self._logged_at[(address, reason)] = now
-        log.warning(
-            "no gossip with %s at %s: %s; run `peerd doctor` on both nodes, and replace the certificate that it reports%s",
-            name or "a node",
-            address,
-            reason,
-            "; further warnings of this kind are suppressed for now" if len(self._logged_at) == WARNINGS_MAX else "",
-        )
+        advice = "run `peerd doctor` on both nodes, and replace the certificate that it reports"
+        text = f"no gossip with {name or 'a node'} at {address}: {reason}; {advice}"
+        self._warnings.warn(log, (address, reason), text)
         return True
 
     def _refusal(self, address: str, details: str) -> str | None:
@@ -74,9 +68,7 @@ class Distrust:
             self._refused_since.pop(address, None)
             return None
         now = self._clock()
-        if len(self._refused_since) < REFUSING_MAX:
-            self._refused_since.setdefault(address, now)
-        refuses = now - self._refused_since.get(address, now) >= REFUSED_S
+        refuses = now - self._refused_since.setdefault(address, now) >= REFUSED_S
         return "it closes the connection after receiving this node's certificate" if refuses else None
 
 

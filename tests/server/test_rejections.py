@@ -31,7 +31,8 @@ def test_number_of_logged_reasons_is_limited(caplog):
     rejections = Rejections(clock=Clock())
     for number in range(REASONS_MAX * 3):
         rejections.add(f"reason {number}")
-    assert len(caplog.records) == REASONS_MAX + 1
+    assert len(caplog.records) == REASONS_MAX
+    assert caplog.messages[-1].endswith("; further warnings of this kind are suppressed for now")
 
 
 def test_only_dns_names_are_read_from_a_certificate():

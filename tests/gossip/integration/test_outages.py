@@ -9,7 +9,7 @@ import pytest
 
 from peerd_gossip import PeerUnavailable
 from peerd_gossip.member import join_address
-from peerd_gossip.transport.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNED_MAX, Outages
+from peerd_gossip.transport.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNINGS_MAX, Outages
 from tests.gossip.integration.test_transport import running_transport
 from tests.support.ports import free_port
 from tests.swarm.members import Clock
@@ -59,6 +59,14 @@ class TestOutages:
         self.fail(outages, clock, "10.0.0.2:5002")
         assert len(caplog.messages) == 1
 
+    def test_each_outage_of_a_node_is_logged(self, caplog: pytest.LogCaptureFixture) -> None:
+        clock = Clock()
+        outages = Outages(clock=clock)
+        for _ in range(2 * WARNINGS_MAX):
+            self.fail(outages, clock, "10.0.0.2:5002")
+            outages.answered("10.0.0.2:5002")
+        assert sum("has been unreachable" in message for message in caplog.messages) == 2 * WARNINGS_MAX
+
     def test_number_of_warnings_is_limited(self, caplog: pytest.LogCaptureFixture) -> None:
         clock = Clock()
         outages = Outages(clock=clock)
@@ -66,8 +74,8 @@ class TestOutages:
             clock.now = now
             for number in range(OUTAGES_MAX + 10):
                 outages.failed(f"10.0.{number >> 8}.{number & 255}:5002", "timed out")
-        assert len(caplog.messages) == WARNED_MAX
-        assert caplog.messages[-1].endswith("; further unreachable nodes are not logged")
+        assert len(caplog.messages) == WARNINGS_MAX
+        assert caplog.messages[-1].endswith("; further warnings of this kind are suppressed for now")
 
 
 async def test_warning_names_address_and_reason(until: Until, caplog: pytest.LogCaptureFixture) -> None:
