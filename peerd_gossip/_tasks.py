@@ -1,10 +1,10 @@
-"""Background tasks that end with a context manager."""
+"""Background tasks that end with a context manager, and their pauses."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 
@@ -46,3 +46,10 @@ async def owned_tasks() -> AsyncIterator[OwnedTasks]:
         if len(failures.exceptions) == 1:
             raise failures.exceptions[0] from failures.__cause__
         raise
+
+
+async def sleep_until_set(event: asyncio.Event, seconds: float) -> None:
+    """Wait until the event is set, but for `seconds` at most."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

@@ -12,13 +12,14 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from peerd_gossip._tasks import owned_tasks
+from peerd_gossip._tasks import owned_tasks, sleep_until_set
 from peerd_gossip.filters import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MemberId, MembershipEvent, MemberState, join_address, split_address
 from peerd_gossip.membership.interface import Membership
-from peerd_gossip.replication import Departed, FilterLearned, FilterRefused, FilterStore, Greeting, Message, Replica
-from peerd_gossip.replication import Roster as RosterMessage
+from peerd_gossip.replication import Departed, FilterLearned, FilterRefused, FilterStore, Replica
+from peerd_gossip.replication.messages import Greeting, Message
+from peerd_gossip.replication.messages import Roster as RosterMessage
 from peerd_gossip.roster import Roster
 from peerd_gossip.transport import GrpcTransport, TlsFiles
 
@@ -91,7 +92,7 @@ class Gossip:
         self._me = config.me
         self._roster = Roster(config.me, members_max=config.members_max)
         self._replica = self._new_replica()
-        self._refused: dict[str, int] = {}
+        self._refused: Counter[str] = Counter()  # filters, by reason
         self._watchers: set[asyncio.Queue[MembershipEvent]] = set()
         self._wake = asyncio.Event()
         self._changes: list[MembershipEvent] = []  # not yet passed to replication or logged
@@ -177,11 +178,7 @@ class Gossip:
         """Return counters and the current state."""
         replication, transport = self._replica.counters, self._transport.counters
         states = [state for _, state in self._roster.members()]
-        refused = dict(self._refused)
-        for reason, count in transport.refused.items():
-            refused[reason] = refused.get(reason, 0) + count
-        if self._roster.refused:
-            refused["member"] = self._roster.refused
+        refused = self._refused + transport.refused + Counter(member=self._roster.refused)
         exchanged = (self._roster.by_id(stamp.member) for stamp in self._replica.versions())
         return GossipStatistics(
             bytes_sent=transport.bytes_sent,
@@ -191,7 +188,7 @@ class Gossip:
             filters_sent=replication.filters_sent,
             filters_received=replication.filters_received,
             frames_dropped=transport.frames_dropped,
-            refused=refused,
+            refused=dict(refused),
             index_keys=self._index.keys + len(self._replica.keys),
             index_bytes=self._index.bytes_used,
             members={state: states.count(state) for state in MemberState},
@@ -277,11 +274,7 @@ class Gossip:
             if now >= purge_at:
                 self._roster.purge(now=now)
                 purge_at = now + PURGE_S
-            try:
-                async with asyncio.timeout(max(self._replica.next_deadline() - self._clock(), 0.001)):
-                    await self._wake.wait()
-            except TimeoutError:
-                pass
+            await sleep_until_set(self._wake, max(self._replica.next_deadline() - self._clock(), 0.001))
 
     def _handle_events(self) -> None:
         for event in self._replica.events():
@@ -292,7 +285,7 @@ class Gossip:
                     if member is not None:
                         self._report(member, MemberState.LEFT, final=True)
                 case FilterRefused(reason=reason):
-                    self._refused[reason] = self._refused.get(reason, 0) + 1
+                    self._refused[reason] += 1
                     log.warning(
                         "ignoring the filter of %s (%s): it gets no requests until it sends a new filter",
                         name,

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from peerd_gossip.member import Member, MemberState
-from peerd_gossip.replication import Roster
+from peerd_gossip.replication.messages import Roster
 
 Report = Callable[[Member, MemberState], None]
 """Engines call this on the event loop for everything they find out; reporting a known state again has no effect."""

@@ -15,75 +15,26 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
-from pathlib import Path
 
-from peerd_gossip._tasks import owned_tasks
+from peerd_gossip._tasks import owned_tasks, sleep_until_set
 from peerd_gossip.errors import SerfError, SerfUnavailable
 from peerd_gossip.member import Member, MemberState, join_address
-from peerd_gossip.membership.distances import Distances
 from peerd_gossip.membership.interface import Greeter, Report
-from peerd_gossip.membership.serf_agent import Agent, AgentConfig, agent_running, check_tags, ended
+from peerd_gossip.membership.serf_agent import Agent, SerfConfig, agent_running, check_tags
 from peerd_gossip.membership.serf_client import SerfClient
 from peerd_gossip.membership.serf_join import JoinList
-from peerd_gossip.membership.serf_rpc import SerfMember
+from peerd_gossip.membership.serf_rpc import Coordinate, SerfMember
 
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class SerfTiming:
-    """All times are in seconds."""
-
-    start_s: float = 10.0
-    """Time-out for an agent to answer after its start."""
-    sync_s: float = 5.0
-    """Time between two checks of the agent's member counts. If a count changes, the full list is read."""
-    sync_soon_s: float = 0.25
-    """Minimum time between two reads of the full list."""
-    whole_s: float = 60.0
-    """Maximum time between two reads of the full list: changed tags whose event was lost change no count. For 3,000 members a read blocks
-    the event loop for 50 ms."""
-    join_s: float = 1.0
-    """Time between two attempts to join while no other node is reached; doubles up to ten times this value."""
-    settle_s: float = 15.0
-    """After a restart, an agent may not know all members yet. During this time, members missing from its list do not count as failed."""
-    restart_s: float = 0.5
-    """Pause before a dead agent is restarted; doubles up to ten times this value while starts fail."""
-    merge_s: float = 30.0
-    """Time between two attempts to join a listed address where no known member is. Agents that started together, or on two sides of a
-    partition, may have formed separate groups, and Serf itself never searches outside its own group."""
-    leave_s: float = 5.0
-
-
-@dataclass(frozen=True, slots=True)
-class SerfConfig:
-    """Configuration of membership by Serf.
-
-    With `rpc_addr`, an existing agent is used: it gets our tags, loses them when this member leaves, and stays in its cluster.
-    If this process is killed, the agent still reports the member as alive.
-    Otherwise a new agent is started with `bind` and the other fields.
-    """
-
-    join: Sequence[str] = ()
-    """`host:port` of other agents' bind addresses (default port: 7946). Names are resolved, and a few addresses tried at a time."""
-    bind: str = "0.0.0.0:7946"
-    advertise: str | None = None
-    """`host:port` at which others reach the agent. Without a port Serf advertises 7946, whatever `bind` says."""
-    key: str | None = None
-    """Encryption key in base64; `serf_agent.read_key` reads it from a file."""
-    state: Path | None = None
-    rpc_addr: str | None = None
-    rpc_auth: str | None = None
-    """Token of the existing agent's `rpc_auth`; `serf_agent.read_rpc_token` reads it from a file."""
-    previous_port: int | None = None
-    """Port that the agents of this cluster used before a change. The nodes in `join` are also tried at this port, so that agents on both
-    ports form one cluster during a rolling update."""
-    executable: str = "serf"
-    profile: str = "lan"
-    timing: SerfTiming = SerfTiming()
+COORDINATES_VALID_S = 0.02
+"""Network coordinates stay valid for this time per member: an agent itself probes one member a second."""
+COORDINATES_TIMEOUT_S = 3.0
+COORDINATES_AT_ONCE = 32
+"""Concurrent requests to the agent. After each batch the event loop can run other tasks."""
 
 
 class SerfMembership:
@@ -111,7 +62,9 @@ class SerfMembership:
         self._agent_alone = True  # our agent knows no other live agent
         # Names in Serf of earlier incarnations of this node that Serf still expects to return.
         self._previous: set[str] = set()
-        self._distances = Distances(clock)
+        self._coordinates: dict[str, Coordinate] = {}  # by name in Serf
+        self._coordinates_valid_until = 0.0
+        self._coordinates_lock = asyncio.Lock()
         self._sync_now = asyncio.Event()
         self._join_now = asyncio.Event()
         self._leaving = False
@@ -150,16 +103,36 @@ class SerfMembership:
                     await client.set_tags({}, delete=list(_TAGS))
                 else:
                     await client.leave()
-                    await ended(agent)
+                    await agent.wait_for_exit()
         except (SerfError, SerfUnavailable, TimeoutError) as error:
             # When several members leave at once, the agent keeps informing others for seconds. Those that stay have been informed by now.
             log.info("stopping the Serf agent before it has left the cluster: %s", str(error) or "timed out")
 
     async def round_trips(self) -> Mapping[str, float]:
-        """Return round-trip times by Serf's network coordinates."""
-        here = next((name for name, member in self._members.items() if member == self._me), "")
-        seconds = await self._distances.from_here(self._client, here, self._members.keys())
-        return {member.name: seconds[name] for name, member in self._members.items() if name in seconds}
+        """Return round-trip times by Serf's network coordinates. Without an agent, they are from earlier calls."""
+        async with self._coordinates_lock:
+            if self._client is not None and self._clock() >= self._coordinates_valid_until:
+                await self._read_coordinates(self._client)
+        known = {member: self._coordinates[name] for name, member in self._members.items() if name in self._coordinates}
+        if self._me is None or (mine := known.pop(self._me, None)) is None:
+            return {}
+        return {
+            member.name: mine.round_trip_to(other)
+            for member, other in known.items()
+            if len(other.vector) == len(mine.vector)
+        }
+
+    async def _read_coordinates(self, client: SerfClient) -> None:
+        """Update the coordinates of all members. Those that do not arrive in time keep their previous value."""
+        names = list(self._members)
+        self._coordinates = {name: known for name, known in self._coordinates.items() if name in self._members}
+        with suppress(SerfError, SerfUnavailable, TimeoutError):
+            async with asyncio.timeout(COORDINATES_TIMEOUT_S):
+                for begin in range(0, len(names), COORDINATES_AT_ONCE):
+                    batch = names[begin : begin + COORDINATES_AT_ONCE]
+                    found = await asyncio.gather(*map(client.coordinate, batch))
+                    self._coordinates |= {name: one for name, one in zip(batch, found, strict=True) if one}
+        self._coordinates_valid_until = self._clock() + COORDINATES_VALID_S * len(names)
 
     # Starting and connecting to the agent
 
@@ -195,7 +168,7 @@ class SerfMembership:
         async with AsyncExitStack() as stack:
             rpc_addr, auth_key = config.rpc_addr, config.rpc_auth
             if rpc_addr is None:
-                agent = await stack.enter_async_context(agent_running(self._agent_config(me)))
+                agent = await stack.enter_async_context(agent_running(config, f"{me.name}.{me.life}", tags_of(me)))
                 self._agent = agent
                 rpc_addr, auth_key = agent.rpc_addr, agent.auth_key
                 await self._wait_until_ready(agent)
@@ -206,19 +179,6 @@ class SerfMembership:
                 yield client
             finally:
                 self._client = self._agent = None
-
-    def _agent_config(self, me: Member) -> AgentConfig:
-        config = self._config
-        return AgentConfig(
-            node=f"{me.name}.{me.life}",
-            bind=config.bind,
-            tags=tags_of(me),
-            advertise=config.advertise,
-            key=config.key,
-            state=config.state,
-            executable=config.executable,
-            profile=config.profile,
-        )
 
     async def _wait_until_ready(self, agent: Agent) -> None:
         """Wait until the agent's RPC answers; raises SerfUnavailable if the agent ends or takes too long."""
@@ -272,9 +232,7 @@ class SerfMembership:
     async def _wait_for_change(self, client: SerfClient, counts: object, *, until: float) -> None:
         """Wait until the agent's counts or tags change, a read of the list is requested, or `until` is reached."""
         while self._clock() < until and not self._sync_now.is_set():
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(self._config.timing.sync_s, until - self._clock())):
-                    await self._sync_now.wait()
+            await sleep_until_set(self._sync_now, min(self._config.timing.sync_s, until - self._clock()))
             if await _counts(client) != counts:
                 return
 
@@ -352,9 +310,7 @@ class SerfMembership:
                 log.info("removing the earlier incarnation %s from Serf", name)
                 with suppress(SerfError):
                     await client.force_leave(name)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause if self._agent_alone else merge_at - self._clock()):
-                    await self._join_now.wait()
+            await sleep_until_set(self._join_now, pause if self._agent_alone else merge_at - self._clock())
 
 
 async def _counts(client: SerfClient) -> Mapping[str, str]:

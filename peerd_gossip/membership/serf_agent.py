@@ -18,7 +18,7 @@ import secrets
 import shutil
 import socket
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -49,22 +49,57 @@ _VARIABLE = re.compile(r"\S*\d\S*")
 
 
 @dataclass(frozen=True, slots=True)
-class AgentConfig:
-    """Settings of a new agent."""
+class SerfTiming:
+    """All times are in seconds."""
 
-    node: str
-    """The agent's name in Serf."""
-    bind: str
-    """`host:port` for TCP and UDP."""
-    tags: Mapping[str, str]
+    start_s: float = 10.0
+    """Time-out for an agent to answer after its start."""
+    sync_s: float = 5.0
+    """Time between two checks of the agent's member counts. If a count changes, the full list is read."""
+    sync_soon_s: float = 0.25
+    """Minimum time between two reads of the full list."""
+    whole_s: float = 60.0
+    """Maximum time between two reads of the full list: changed tags whose event was lost change no count. For 3,000 members a read blocks
+    the event loop for 50 ms."""
+    join_s: float = 1.0
+    """Time between two attempts to join while no other node is reached; doubles up to ten times this value."""
+    settle_s: float = 15.0
+    """After a restart, an agent may not know all members yet. During this time, members missing from its list do not count as failed."""
+    restart_s: float = 0.5
+    """Pause before a dead agent is restarted; doubles up to ten times this value while starts fail."""
+    merge_s: float = 30.0
+    """Time between two attempts to join a listed address where no known member is. Agents that started together, or on two sides of a
+    partition, may have formed separate groups, and Serf itself never searches outside its own group."""
+    leave_s: float = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class SerfConfig:
+    """Configuration of membership by Serf.
+
+    With `rpc_addr`, an existing agent is used: it gets our tags, loses them when this member leaves, and stays in its cluster.
+    If this process is killed, the agent still reports the member as alive.
+    Otherwise a new agent is started with `bind` and the other fields.
+    """
+
+    join: Sequence[str] = ()
+    """`host:port` of other agents' bind addresses (default port: 7946). Names are resolved, and a few addresses tried at a time."""
+    bind: str = "0.0.0.0:7946"
     advertise: str | None = None
-    """`host:port` that other agents use, if it differs from `bind`."""
+    """`host:port` at which others reach the agent. Without a port Serf advertises 7946, whatever `bind` says."""
     key: str | None = None
-    """Base64 of 16, 24 or 32 bytes. Without a key, Serf traffic is not encrypted."""
+    """Encryption key in base64; `read_key` reads it from a file. Without a key, Serf traffic is not encrypted."""
     state: Path | None = None
-    """Directory where the agent saves known members, to find them after a restart. None: not saved."""
+    """Directory where the agent saves known members, to find them after a restart."""
+    rpc_addr: str | None = None
+    rpc_auth: str | None = None
+    """Token of the existing agent's `rpc_auth`; `read_rpc_token` reads it from a file."""
+    previous_port: int | None = None
+    """Port that the agents of this cluster used before a change. The nodes in `join` are also tried at this port, so that agents on both
+    ports form one cluster during a rolling update."""
     executable: str = "serf"
     profile: str = "lan"
+    timing: SerfTiming = SerfTiming()
 
 
 def read_key(path: Path) -> str:
@@ -125,13 +160,18 @@ class Agent:
     process: asyncio.subprocess.Process
     last_lines: deque[str]
 
+    async def wait_for_exit(self) -> None:
+        """Wait up to END_S for an agent that has left the cluster to exit."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self.process.wait(), END_S)
+
     def exit_reason(self) -> str:
         """Return the exit status and the last log lines, for an error message."""
         return f"exit status {self.process.returncode}: {' | '.join(self.last_lines) or 'no output'}"
 
 
 @asynccontextmanager
-async def agent_running(config: AgentConfig) -> AsyncIterator[Agent]:
+async def agent_running(config: SerfConfig, name: str, tags: Mapping[str, str]) -> AsyncIterator[Agent]:
     """Run an agent for the duration of the context; afterwards it is killed, unless it has already left and ended.
 
     Raises SerfUnavailable if it cannot be started. The caller must check whether the agent answers.
@@ -141,7 +181,8 @@ async def agent_running(config: AgentConfig) -> AsyncIterator[Agent]:
         missing = config.executable if serf is None else "setpriv"
         raise SerfUnavailable(f"{missing} not found: install Debian's packages serf and util-linux")
     rpc_addr, auth_key = f"127.0.0.1:{_free_port()}", secrets.token_urlsafe(24)
-    with _in_pipe(json.dumps(_configuration(config, rpc_addr, auth_key)).encode()) as file:
+    ours = {"rpc_addr": rpc_addr, "rpc_auth": auth_key, "tags": dict(tags)}
+    with _in_pipe(json.dumps(_configuration(config, name) | ours).encode()) as file:
         process = await asyncio.create_subprocess_exec(
             setpriv, "--pdeathsig", "KILL", serf, "agent", "-config-file", f"/proc/self/fd/{file}",
             pass_fds=[file],
@@ -163,13 +204,6 @@ async def agent_running(config: AgentConfig) -> AsyncIterator[Agent]:
         await process.wait()
 
 
-async def ended(agent: Agent) -> None:
-    """Wait up to END_S for an agent that has left the cluster to exit."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(END_S):
-            await agent.process.wait()
-
-
 @contextmanager
 def _in_pipe(content: bytes) -> Iterator[int]:
     """Yield a pipe to read `content` from. It contains keys, and nothing must remain if this process is killed.
@@ -185,13 +219,10 @@ def _in_pipe(content: bytes) -> Iterator[int]:
         os.close(reading)
 
 
-def _configuration(config: AgentConfig, rpc_addr: str, auth_key: str) -> dict[str, object]:
+def _configuration(config: SerfConfig, name: str) -> dict[str, object]:
     configuration: dict[str, object] = {
-        "node_name": config.node,
+        "node_name": name,
         "bind": join_address(*split_address(config.bind)),
-        "rpc_addr": rpc_addr,
-        "rpc_auth": auth_key,
-        "tags": dict(config.tags),
         "profile": config.profile,
         "leave_on_terminate": True,  # stopping a whole control group also stops the agent, which then leaves
         "log_level": "info",
@@ -200,7 +231,7 @@ def _configuration(config: AgentConfig, rpc_addr: str, auth_key: str) -> dict[st
         snapshot = config.state / SNAPSHOT
         try:
             config.state.mkdir(parents=True, exist_ok=True)
-            forget_names(snapshot, config.node.rpartition(".")[0] + ".")
+            forget_names(snapshot, name.rpartition(".")[0] + ".")
         except OSError as error:  # the disk may be full; members are then found by joining
             log.warning("the Serf agent cannot save its known members: %s", error)
         else:

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from peerd_gossip._tasks import OwnedTasks, owned_tasks
+from peerd_gossip._tasks import OwnedTasks, owned_tasks, sleep_until_set
 from peerd_gossip.errors import MessageRefused, PeerUnavailable
 from peerd_gossip.member import Member, MemberState, join_address, split_address
 from peerd_gossip.membership.interface import Greeter, Report
@@ -147,13 +147,7 @@ class StaticMembership:
                 for address in self._seeds_to_greet():
                     tasks.create_task(self._greet_seed(address, at_once, greeter, me))
             self._mark_failed(report)
-            if self._wake.is_set():
-                continue
-            try:
-                async with asyncio.timeout(self._timing.greet_s * self._rng.uniform(0.75, 1.25)):
-                    await self._wake.wait()
-            except TimeoutError:
-                pass
+            await sleep_until_set(self._wake, self._timing.greet_s * self._rng.uniform(0.75, 1.25))
 
     def _members_to_greet(self) -> list[_Known]:
         now = self._clock()

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from peerd_gossip._pb import gossip_pb2 as pb
 from peerd_gossip.errors import MessageRefused
-from peerd_gossip.filters import SIZE_LOG2_MAX, SIZE_LOG2_MIN
+from peerd_gossip.filters.bloom import SIZE_LOG2_MAX, SIZE_LOG2_MIN
 from peerd_gossip.member import Member, MemberId, MemberState
 
 PROTOCOL = 1

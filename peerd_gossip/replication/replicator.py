@@ -17,12 +17,15 @@ store.py has the contents of the filters.
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
 from typing import assert_never
+
+from cachetools import FIFOCache
 
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId
-from peerd_gossip.replication.events import Counters, Departed, Event, FilterLearned, FilterRefused
 from peerd_gossip.replication.messages import (
     Answer,
     Delta,
@@ -33,14 +36,49 @@ from peerd_gossip.replication.messages import (
     Stamp,
     Versions,
     Want,
+    keys_of,
 )
-from peerd_gossip.replication.pace import ExchangePace, jittered
 from peerd_gossip.replication.partners import Partners
 from peerd_gossip.replication.publisher import Publisher
-from peerd_gossip.replication.repair import answers_to, differences
 from peerd_gossip.replication.rumours import RumourQueue
 from peerd_gossip.replication.store import Store
 from peerd_gossip.replication.versions import VersionVector
+
+
+@dataclass(frozen=True, slots=True)
+class FilterLearned:
+    """Received this member's whole filter."""
+
+    member: MemberId
+
+
+@dataclass(frozen=True, slots=True)
+class FilterRefused:
+    """Set this member's filter aside for `reason`."""
+
+    member: MemberId
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Departed:
+    """This member said farewell."""
+
+    member: MemberId
+
+
+Event = FilterLearned | FilterRefused | Departed
+
+
+@dataclass(slots=True)
+class Counters:
+    """Number of deltas and filters sent and received."""
+
+    deltas_sent: int = 0
+    deltas_received: int = 0
+    filters_sent: int = 0
+    filters_received: int = 0
+    from_unknown: int = 0
 
 
 class Replica:
@@ -69,7 +107,7 @@ class Replica:
         self._aside: set[MemberId] = set()  # live members whose filter is ignored; their versions are still tracked
         # Members that are not live: their last stamp, and how long to keep it.
         self._away: dict[MemberId, tuple[Stamp, float]] = {}
-        self._departed: dict[MemberId, None] = {}
+        self._departed = FIFOCache[MemberId, None](max(self._limits.departed, 1))
         self._partners = Partners(self._limits.partners, rng)
         self._rumours = RumourQueue(self._limits.rounds)
         # Early deltas, with their sender and the time until which they wait.
@@ -78,7 +116,8 @@ class Replica:
         self._outbox: list[tuple[MemberId, Message]] = []
         self._events: list[Event] = []
         self._next_round = now
-        self._exchanges = ExchangePace(self._limits, rng, now=now)
+        self._next_exchange = now + rng.random() * self._limits.exchange_s
+        self._soon_s = self._limits.exchange_soon_s  # between push/pulls while filters are missing
         self._next_partner = now + self._limits.partner_s
         self._leaving = False
         self._publish()
@@ -110,7 +149,7 @@ class Replica:
 
     def members_changed(self, live: Collection[MemberId], *, now: float) -> None:
         """Set the live members; `live` may include this one. Filters of members that are no longer live are hidden for `away_s`."""
-        members = set(live) - {self.me} - self._departed.keys()
+        members = set(live).difference([self.me], self._departed)
         gone = self._live.keys() - members
         joined = members - self._live.keys()
         if not gone and not joined:
@@ -127,7 +166,8 @@ class Replica:
             if self._rng.random() < 8 / len(self._others):
                 self._outbox.append((member, Digest(self._versions.sums())))
         if joined:
-            self._exchanges.members_joined(now)
+            self._soon_s = self._limits.exchange_soon_s
+            self._next_exchange = min(self._next_exchange, now + self._soon_s * (1 + self._rng.random()))
 
     def forget(self, member: MemberId) -> None:
         """This incarnation will not return: delete everything about it and ignore later messages about it."""
@@ -139,8 +179,6 @@ class Replica:
         self._store.forget(member)
         self._rumours.forget(member)
         self._departed[member] = None
-        if len(self._departed) > self._limits.departed:
-            del self._departed[next(iter(self._departed))]
         place = self._live.pop(member, None)
         if place is None:
             return
@@ -253,7 +291,7 @@ class Replica:
                 self._rumours.add_stamp(image.stamp)
             self._apply_early(image.stamp)
         if newer:
-            self._exchanges.filters_arrived()
+            self._soon_s = self._limits.exchange_soon_s  # Their sender may have more.
 
     def _set_aside(self, member: MemberId, reason: str) -> None:
         self._aside.add(member)
@@ -272,9 +310,10 @@ class Replica:
     def _compare(self, sender: MemberId, buckets: int, stamps: tuple[Stamp, ...], now: float) -> None:
         """Second step of a push/pull: request what is newer there, send what is newer here."""
         self._request(sender, stamps, now)
-        behind, lacking = differences(stamps, self._versions, buckets)
-        self._answer(sender, behind)
-        if lacking:  # The other side may not know these members. It requests their filters if it does.
+        theirs, mine = {stamp.member: stamp for stamp in stamps}, self._versions.within(buckets)
+        self._answer(sender, [theirs[one.member] for one in mine if one.member in theirs])
+        # The other side may not know these members. It requests their filters if it does.
+        if lacking := tuple(one for one in mine if one.member not in theirs):
             self._outbox.append((sender, Rumours(haves=lacking)))
 
     def _request(self, sender: MemberId, stamps: Iterable[Stamp], now: float) -> None:
@@ -295,12 +334,34 @@ class Replica:
         if have:
             self._outbox.append((sender, Want(tuple(have))))
 
-    def _answer(self, sender: MemberId, have: tuple[Stamp, ...]) -> None:
-        """Send what is newer than these stamps."""
-        for answer in answers_to(have, self._versions, self._store, self._limits):
+    def _answer(self, sender: MemberId, have: Iterable[Stamp]) -> None:
+        """Send what is newer than these stamps, in a limited number of messages."""
+        for answer in islice(self._answers_to(have), self._limits.answers):
             self.counters.deltas_sent += len(answer.deltas)
             self.counters.filters_sent += len(answer.filters)
             self._outbox.append((sender, answer))
+
+    def _answers_to(self, have: Iterable[Stamp]) -> Iterator[Answer]:
+        """Yield messages of limited size: with deltas if they are still stored, otherwise with whole filters."""
+        deltas: list[Delta] = []
+        filters: list[FilterImage] = []
+        size = 0
+        for stamp in have:
+            mine = self._versions.get(stamp.member)
+            if mine is None or mine <= stamp:
+                continue
+            steps = self._store.since(stamp, mine)
+            if steps is not None and 8 * keys_of(steps) <= self._limits.answer_bytes:
+                deltas += steps
+                size += 8 * keys_of(steps) + 32 * len(steps)
+            elif (image := self._store.image(mine)) is not None:
+                filters.append(image)
+                size += len(image.bits) + 8 * len(image.tombstones)
+            if size >= self._limits.answer_bytes:
+                yield Answer(tuple(deltas), tuple(filters))
+                deltas, filters, size = [], [], 0
+        if size:
+            yield Answer(tuple(deltas), tuple(filters))
 
     # Output
 
@@ -310,18 +371,18 @@ class Replica:
             self._request_missing(now)
             if now >= self._next_round and (self._publisher.pending or self._rumours):
                 self._round(now)
-            if now >= self._exchanges.next:
+            if now >= self._next_exchange:
                 self._exchange(now)
             if now >= self._next_partner:
                 self._partners.change(self._others)
-                self._next_partner = now + jittered(self._limits.partner_s, self._rng)
+                self._next_partner = now + self._jittered(self._limits.partner_s)
         out = self._outbox
         self._outbox = []
         return out
 
     def next_deadline(self) -> float:
         """Return when to call `messages_to_send` again if nothing happens before."""
-        deadline = min(self._exchanges.next, self._next_partner)
+        deadline = min(self._next_exchange, self._next_partner)
         if self._publisher.pending or self._rumours:
             deadline = min(deadline, self._next_round)
         if self._early:
@@ -379,10 +440,18 @@ class Replica:
         if self._others:
             among = self._others if self._missing else self._partners.newest(self._limits.exchange_partners)
             self._outbox.append((self._rng.choice(among), Digest(self._versions.sums())))
-        self._exchanges.opened(now, missing=bool(self._missing))
+        pause = self._limits.exchange_s
+        if self._missing:
+            pause = min(pause, self._soon_s)
+            self._soon_s *= 1.5  # A member may be alive while its gossip listener is unreachable.
+        self._next_exchange = now + self._jittered(pause)
         for member in [member for member, (_, until) in self._away.items() if until <= now]:
             del self._away[member]
             self._store.forget(member)
+
+    def _jittered(self, seconds: float) -> float:
+        """Return a random duration within a quarter of `seconds`, so that members do not act in step."""
+        return seconds * (0.75 + self._rng.random() / 2)
 
     def _request_missing(self, now: float) -> None:
         """Request the predecessors of deltas that have waited long enough."""

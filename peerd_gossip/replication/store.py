@@ -7,9 +7,10 @@ members share equal versions; therefore the store is separate from replication.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Protocol
+
+from cachetools import FIFOCache
 
 from peerd_gossip.filters import Bloom, Index
 from peerd_gossip.member import MemberId
@@ -51,9 +52,8 @@ class FilterStore:
         self._me = me
         self._index = index
         self._mine = Bloom.empty(10)
-        self._away: OrderedDict[MemberId, Bloom] = OrderedDict()
-        self._log: OrderedDict[Stamp, Delta] = OrderedDict()
-        self._log_keys = 0
+        self._away = FIFOCache[MemberId, Bloom](AWAY_MAX)
+        self._log = FIFOCache[Stamp, Delta](LOG_KEYS_MAX, getsizeof=_weight)
 
     def learn(self, images: Sequence[FilterImage]) -> dict[MemberId, str]:
         """See Store."""
@@ -65,7 +65,7 @@ class FilterStore:
 
     def apply(self, delta: Delta) -> str | None:
         """See Store."""
-        self._remember(delta)
+        self._log[delta.stamp] = delta
         member = delta.stamp.member
         if member == self._me:
             self._mine.apply(delta.added, delta.withdrawn)
@@ -83,8 +83,6 @@ class FilterStore:
         if bloom is not None:
             self._index.drop(member)
             self._away[member] = bloom
-            if len(self._away) > AWAY_MAX:
-                self._away.popitem(last=False)
 
     def show(self, member: MemberId) -> bool:
         """See Store."""
@@ -109,15 +107,6 @@ class FilterStore:
                 return None
             deltas.append(delta)
         return deltas
-
-    def _remember(self, delta: Delta) -> None:
-        if delta.stamp in self._log:  # The member was away, and its filter came from one that lags behind.
-            return
-        self._log[delta.stamp] = delta
-        self._log_keys += _weight(delta)
-        while self._log_keys > LOG_KEYS_MAX:
-            _, oldest = self._log.popitem(last=False)
-            self._log_keys -= _weight(oldest)
 
 
 def image_of(stamp: Stamp, keys: Iterable[int], size_log2: int) -> FilterImage:

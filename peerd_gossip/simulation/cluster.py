@@ -17,7 +17,8 @@ from typing import NamedTuple
 from peerd_gossip.filters import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId, member_id
-from peerd_gossip.replication import Answer, Message, Replica, Rumours, encode_frame
+from peerd_gossip.replication import Replica
+from peerd_gossip.replication.messages import Answer, Message, Rumours, encode_frame
 from peerd_gossip.simulation.shared_store import RecordingStore, SharedStore, Truth
 
 FAILURE_NOTICED_S = (5.0, 9.0)  # Serf on its LAN profile reports a killed member after about 7 s

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from peerd_gossip.replication import Stamp
+from peerd_gossip.replication.messages import Stamp
 from peerd_gossip.simulation.cluster import Cluster, SimulatedNode
 
 SAMPLE = 20  # keys of each member to look up in the real indexes

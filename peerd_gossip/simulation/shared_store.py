@@ -11,7 +11,8 @@ from collections.abc import Sequence
 
 from peerd_gossip.filters import Bloom, Index
 from peerd_gossip.member import MemberId
-from peerd_gossip.replication import Delta, FilterImage, FilterStore, Stamp
+from peerd_gossip.replication import FilterStore
+from peerd_gossip.replication.messages import Delta, FilterImage, Stamp
 
 LOG_VERSIONS = 64  # a real store also keeps a limited number of deltas
 

@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import Protocol
+from dataclasses import dataclass, field
+from typing import Protocol, TypeAlias
 
 import grpc
 import grpc.aio
+from cachetools import TTLCache
 
-from peerd_gossip._tasks import OwnedTasks, owned_tasks
+from peerd_gossip._tasks import OwnedTasks, owned_tasks, sleep_until_set
 from peerd_gossip.errors import GossipUnavailable, MessageRefused, PeerUnavailable
 from peerd_gossip.member import Member, MemberId
-from peerd_gossip.replication import (
+from peerd_gossip.replication.messages import (
     FRAME_BYTES_MAX,
     Greeting,
     Hello,
@@ -34,10 +37,8 @@ from peerd_gossip.replication import (
     encode_roster,
 )
 from peerd_gossip.transport.channels import CONNECT_S, Channels
-from peerd_gossip.transport.counters import TransportCounters
-from peerd_gossip.transport.link import Link
 from peerd_gossip.transport.outages import Outages
-from peerd_gossip.transport.tls import TlsFiles, certified_names, is_named, server_credentials, tls_name
+from peerd_gossip.transport.tls import TlsFiles, server_credentials, tls_name
 from peerd_gossip.transport.tls_errors import Distrust, failure_of
 
 log = logging.getLogger(__name__)
@@ -51,9 +52,13 @@ CALLS_MAX = 1024  # concurrent calls to the listener
 MEMBER_CALLS_MAX = 8  # with one certificate; a member needs two, and each may hold a frame and a send queue
 CONNECTIONS_MAX = 1024  # to the listener, also before TLS; only some dozens of members talk to one node at a time
 LINK_IDLE_S = 60.0
+QUEUE_BYTES_MAX = 4 << 20  # for one peer
 STOP_S = 0.5
 SWEEP_S = 30.0
 REFUSALS_MAX = 100  # on one stream, before it is closed
+
+_Stream: TypeAlias = grpc.aio.ServicerContext | grpc.aio.StreamStreamCall
+_STREAM_ERRORS = (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
 
 _OPTIONS = [
     ("grpc.max_receive_message_length", FRAME_BYTES_MAX),
@@ -87,6 +92,61 @@ class MessageHandler(Protocol):
         """Handle the Hello of a member that has opened a stream."""
 
 
+@dataclass(slots=True)
+class TransportCounters:
+    """Payload bytes, without the overhead of HTTP/2 and TLS."""
+
+    bytes_sent: int = 0
+    bytes_received: int = 0
+    frames_dropped: int = 0
+    refused: Counter[str] = field(default_factory=Counter)  # by reason
+
+
+class Link:
+    """Frames waiting to be sent to one peer."""
+
+    def __init__(self) -> None:
+        self._frames: deque[bytes] = deque()
+        self._bytes = 0
+        self._filled = asyncio.Event()
+        self._drained = asyncio.Event()
+        self._drained.set()
+        self._closed = False
+        self.used_at = time.monotonic()
+
+    def put(self, frame: bytes) -> bool:
+        """Queue a frame; returns False if the queue is full."""
+        if self._bytes + len(frame) > QUEUE_BYTES_MAX:
+            return False
+        self._frames.append(frame)
+        self._bytes += len(frame)
+        self._filled.set()
+        self._drained.clear()
+        self.used_at = time.monotonic()
+        return True
+
+    def close(self) -> None:
+        """End the stream after the queued frames are sent."""
+        self._closed = True
+        self._filled.set()
+
+    async def get(self) -> bytes | None:
+        """Return the next frame, or None after the last one. Calling this means that the previous frame has been sent."""
+        while not self._frames:
+            self._drained.set()
+            if self._closed:
+                return None
+            self._filled.clear()
+            await self._filled.wait()
+        frame = self._frames.popleft()
+        self._bytes -= len(frame)
+        return frame
+
+    async def drained(self) -> None:
+        """Wait until all frames are sent."""
+        await self._drained.wait()
+
+
 class GrpcTransport:
     """The gossip listener of a node, and its streams with others."""
 
@@ -100,7 +160,7 @@ class GrpcTransport:
         self._links: dict[MemberId, Link] = {}
         self._serving: set[Link] = set()  # streams opened by other nodes
         self._clients: dict[MemberId, asyncio.Task[None]] = {}  # streams opened by this node
-        self._retry_at: dict[MemberId, float] = {}  # after a failure, do not reopen the stream before this time
+        self._ended: TTLCache[MemberId, None] = TTLCache(math.inf, REOPEN_S)  # streams not to reopen yet
         self._calls: Counter[frozenset[bytes]] = Counter()  # in progress, by the names in the caller's certificate
         self._channels = Channels(tls, _OPTIONS)
         self._distrust = Distrust()
@@ -143,7 +203,7 @@ class GrpcTransport:
 
     def disconnect(self, member: MemberId) -> None:
         """Send nothing more to this member."""
-        self._retry_at.pop(member, None)
+        self._ended.pop(member, None)
         client = self._clients.get(member)
         if client is not None:
             client.cancel()
@@ -182,7 +242,7 @@ class GrpcTransport:
     # Streams opened by this node
 
     def _open(self, member: Member) -> Link | None:
-        if self._tasks is None or self._retry_at.get(member.id, 0.0) > time.monotonic():
+        if self._tasks is None or member.id in self._ended:
             return None
         try:
             # Not in the task: another call on this channel may fail before the task starts, and the channel would then be closed.
@@ -199,7 +259,7 @@ class GrpcTransport:
 
     def _client_ended(self, member: MemberId, link: Link, call: grpc.aio.StreamStreamCall) -> None:
         call.cancel()
-        self._retry_at[member] = time.monotonic() + REOPEN_S
+        self._ended[member] = None
         self._clients.pop(member, None)
         self._unlink(member, link)
 
@@ -213,11 +273,11 @@ class GrpcTransport:
                 await self._run_stream(call, link, member.id, idle_s=LINK_IDLE_S)
             else:
                 log.info("%s no longer belongs to %s, incarnation %d", member.gossip_addr, member.name, member.life)
-        except (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError, TimeoutError) as error:
+        except (*_STREAM_ERRORS, TimeoutError) as error:
             log.debug("no gossip stream with %s: %r", member.name, error)
             self._failed(member.gossip_addr, member.name, error)
         except MessageRefused as refusal:
-            self.counters.refuse(refusal.reason)
+            self.counters.refused[refusal.reason] += 1
         except Exception:  # a bug here must not close the streams with all other nodes
             log.exception("the gossip stream with %s failed", member.name)
 
@@ -241,13 +301,7 @@ class GrpcTransport:
         """Close channels that are no longer needed; they are reopened on demand."""
         while True:
             self._channel_failed.clear()
-            try:
-                async with asyncio.timeout(SWEEP_S):
-                    await self._channel_failed.wait()
-            except TimeoutError:
-                pass
-            now = time.monotonic()
-            self._retry_at = {member: until for member, until in self._retry_at.items() if until > now}
+            await sleep_until_set(self._channel_failed, SWEEP_S)
             await self._channels.sweep()
 
     # Calls from other nodes
@@ -277,7 +331,7 @@ class GrpcTransport:
         """Return a handler that limits the calls of each member, and passes the first message of a call to `serve`."""
 
         async def handler(_: object, context: grpc.aio.ServicerContext) -> bytes | None:
-            caller = certified_names(context.auth_context())
+            caller = _certified_names(context)
             if self._tls is not None and self._calls[caller] >= MEMBER_CALLS_MAX:
                 await context.abort(
                     grpc.StatusCode.RESOURCE_EXHAUSTED, f"more than {MEMBER_CALLS_MAX} calls with one certificate"
@@ -285,6 +339,10 @@ class GrpcTransport:
             self._calls[caller] += 1
             try:
                 return await serve(await self._first_message(context), context)
+            except MessageRefused as refusal:
+                self.counters.refused[refusal.reason] += 1
+                await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refusal))
+                raise  # Not reached, because `abort` raises.
             finally:
                 self._calls[caller] -= 1
                 if not self._calls[caller]:
@@ -299,28 +357,23 @@ class GrpcTransport:
         except TimeoutError:
             await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"no Hello or greeting within {HELLO_S} s")
         if first is grpc.aio.EOF:
-            self.counters.refuse("malformed")
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the call ended without a Hello or greeting")
+            raise MessageRefused("malformed", "the call ended without a Hello or greeting")
         self.counters.bytes_received += len(first)
         return first
 
     async def _serve_greet(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
-        try:
-            greeting = decode_greeting(request)
-            self._check_name(greeting.member, context)
-        except MessageRefused as refusal:
-            self.counters.refuse(refusal.reason)
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refusal))
+        greeting = decode_greeting(request)
+        self._check_name(greeting.member, context)
         answer = encode_roster(self._handler.on_greeting(greeting))
         self.counters.bytes_sent += len(answer)
         return answer
 
     async def _serve_exchange(self, first: bytes, context: grpc.aio.ServicerContext) -> None:
-        try:
-            member = self._read_hello(first, context)
-        except MessageRefused as refusal:
-            self.counters.refuse(refusal.reason)
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refusal))
+        hello = decode_frame(first)
+        if not isinstance(hello, Hello):
+            raise MessageRefused("protocol", "the stream does not begin with a Hello")
+        member = hello.member
+        self._check_name(member, context)
         await context.write(self._hello)
         self._handler.on_hello(member)
         link = Link()
@@ -332,26 +385,13 @@ class GrpcTransport:
             self._serving.discard(link)
             self._unlink(member.id, link)
 
-    def _read_hello(self, first: bytes, context: grpc.aio.ServicerContext) -> Member:
-        hello = decode_frame(first)
-        if not isinstance(hello, Hello):
-            raise MessageRefused("protocol", "the stream does not begin with a Hello")
-        self._check_name(hello.member, context)
-        return hello.member
-
     def _check_name(self, member: Member, context: grpc.aio.ServicerContext) -> None:
-        if self._tls is not None and not is_named(context.auth_context(), member.name):
+        if self._tls is not None and tls_name(member.name).encode() not in _certified_names(context):
             raise MessageRefused("impostor", f"the certificate does not belong to {tls_name(member.name)}")
 
     # Both sides
 
-    async def _run_stream(
-        self,
-        call: grpc.aio.ServicerContext | grpc.aio.StreamStreamCall,
-        link: Link,
-        sender: MemberId,
-        idle_s: float | None,
-    ) -> None:
+    async def _run_stream(self, call: _Stream, link: Link, sender: MemberId, idle_s: float | None) -> None:
         """Read and write until either ends."""
         async with asyncio.TaskGroup() as tasks:
             reader = tasks.create_task(self._read(call, link, sender))
@@ -365,14 +405,12 @@ class GrpcTransport:
             reader.cancel()
             writer.cancel()
 
-    async def _read(
-        self, call: grpc.aio.ServicerContext | grpc.aio.StreamStreamCall, link: Link, sender: MemberId
-    ) -> None:
+    async def _read(self, call: _Stream, link: Link, sender: MemberId) -> None:
         refusals = 0
         while refusals < REFUSALS_MAX:
             try:
                 frame = await call.read()
-            except (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
+            except _STREAM_ERRORS:
                 return
             if frame is grpc.aio.EOF:
                 return
@@ -393,14 +431,12 @@ class GrpcTransport:
             if isinstance(message, Hello):
                 raise MessageRefused("protocol", "a second Hello")
         except MessageRefused as refusal:
-            self.counters.refuse(refusal.reason)
+            self.counters.refused[refusal.reason] += 1
             return refusal
         self._handler.on_message(message, sender)
         return None
 
-    async def _write(
-        self, call: grpc.aio.ServicerContext | grpc.aio.StreamStreamCall, link: Link, idle_s: float | None
-    ) -> None:
+    async def _write(self, call: _Stream, link: Link, idle_s: float | None) -> None:
         while True:
             try:
                 async with asyncio.timeout(idle_s):
@@ -413,7 +449,7 @@ class GrpcTransport:
                 return
             try:
                 await call.write(frame)
-            except (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
+            except _STREAM_ERRORS:
                 return
             self.counters.bytes_sent += len(frame)
 
@@ -422,3 +458,8 @@ class GrpcTransport:
         if self._encoded[0] is not message:
             self._encoded = (message, encode_frame(message))
         return self._encoded[1]
+
+
+def _certified_names(context: grpc.aio.ServicerContext) -> frozenset[bytes]:
+    """Return the names and addresses in the caller's certificate, which gRPC has verified."""
+    return frozenset(context.auth_context().get("x509_subject_alternative_name", ()))

@@ -6,7 +6,6 @@ A member's certificate contains the name `<member's name>.peerd`; both sides of 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -64,16 +63,6 @@ def client_credentials(files: TlsFiles) -> grpc.ChannelCredentials:
     """Credentials from the current files; an open channel keeps the ones that it started with."""
     ca, cert, key = files.read()
     return grpc.ssl_channel_credentials(root_certificates=ca, private_key=key, certificate_chain=cert)
-
-
-def is_named(auth_context: Mapping[str, Sequence[bytes]], name: str) -> bool:
-    """Whether the other side's certificate, which gRPC has verified, belongs to the member with this name."""
-    return tls_name(name).encode() in certified_names(auth_context)
-
-
-def certified_names(auth_context: Mapping[str, Sequence[bytes]]) -> frozenset[bytes]:
-    """Return the names and addresses in the other side's certificate."""
-    return frozenset(auth_context.get("x509_subject_alternative_name", ()))
 
 
 def _configuration(pem: tuple[bytes, bytes, bytes]) -> grpc.ServerCertificateConfiguration:

@@ -33,7 +33,7 @@ from peerd_gossip import (
     key_hash,
     read_key,
 )
-from peerd_gossip.membership.serf import SerfTiming
+from peerd_gossip.membership.serf_agent import SerfTiming
 from peerd_gossip.membership.serf_client import SerfClient
 from tests.support.nodes import running_alone
 

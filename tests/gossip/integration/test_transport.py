@@ -23,8 +23,7 @@ from peerd_gossip.replication.messages import (
     Stamp,
     encode_frame,
 )
-from peerd_gossip.transport.grpc_transport import SERVICE, GrpcTransport
-from peerd_gossip.transport.link import QUEUE_BYTES_MAX
+from peerd_gossip.transport.grpc_transport import QUEUE_BYTES_MAX, SERVICE, GrpcTransport
 
 Until = Callable[..., Awaitable[None]]
 LARGE = Answer(

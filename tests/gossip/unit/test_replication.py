@@ -10,8 +10,7 @@ from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId
-from peerd_gossip.replication import store
-from peerd_gossip.replication.events import Departed, FilterLearned, FilterRefused
+from peerd_gossip.replication import Departed, FilterLearned, FilterRefused, store
 from peerd_gossip.replication.messages import (
     BUCKETS,
     EPOCH_MAX,
@@ -45,7 +44,7 @@ class Node:
         for seconds in (1, 2, 3):  # let the rumours of the start run out
             self.now = seconds
             self.replica.messages_to_send(now=self.now)
-        self.replica._exchanges.next += 1e6
+        self.replica._next_exchange += 1e6
 
     def receive(self, sender: MemberId, message: Message) -> list[tuple[MemberId, Message]]:
         self.replica.receive(message, sender, now=self.now)
@@ -231,7 +230,7 @@ def test_filter_of_a_failed_member_is_deleted_after_a_while() -> None:
     node = Node(A, B, limits=Limits())
     node.receive(A, Answer(filters=(filter_of(A, KEY),)))
     node.replica.members_changed({B}, now=10)
-    node.replica._exchanges.next = 0
+    node.replica._next_exchange = 0
     node.replica.messages_to_send(now=11 + Limits().away_s)
     node.replica.members_changed({A, B}, now=12 + Limits().away_s)
     assert node.index.holders(KEY) == []
