@@ -237,8 +237,8 @@ class SerfMembership:
                 return
 
     async def _events(self, client: SerfClient, me: Member, report: Report) -> None:
-        async for event in client.events():
-            for member in event.members:
+        async for members in client.events():
+            for member in members:
                 self._report(member, me, report)
 
     async def _sync(self, client: SerfClient, me: Member, report: Report, *, settled: bool) -> None:

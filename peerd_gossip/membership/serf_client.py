@@ -22,10 +22,8 @@ from peerd_gossip.membership.serf_rpc import (
     Record,
     Response,
     SerfConnection,
-    SerfEvent,
     SerfMember,
     coordinate_in,
-    event_in,
     joined_in,
     members_in,
     statistics_in,
@@ -49,7 +47,7 @@ class SerfClient:
         self._timeout_s = timeout_s
         self._connection = SerfConnection()
         self._waiting: dict[int, asyncio.Future[Response]] = {}
-        self._events: asyncio.Queue[SerfEvent | None] = asyncio.Queue(EVENTS_MAX)
+        self._events: asyncio.Queue[tuple[SerfMember, ...] | None] = asyncio.Queue(EVENTS_MAX)
         self._lost: SerfError | SerfUnavailable | None = None
 
     @classmethod
@@ -116,8 +114,8 @@ class SerfClient:
         members, failed, left = (int(counts.get(name) or 0) for name in ("members", "failed", "left"))
         return members - failed - left - 1
 
-    async def events(self) -> AsyncIterator[SerfEvent]:
-        """Yield member events. The agent combines a burst of changes into one event, about a second after the first.
+    async def events(self) -> AsyncIterator[tuple[SerfMember, ...]]:
+        """Yield the members of each event. The agent combines a burst of changes into one event, about a second after the first.
 
         Raises SerfUnavailable if the connection is lost. Call it only once per connection.
         """
@@ -178,4 +176,4 @@ class SerfClient:
             case Record(_, body):
                 if self._events.full():
                     raise SerfError(f"more than {EVENTS_MAX} events of the Serf agent are waiting to be processed")
-                self._events.put_nowait(event_in(body))
+                self._events.put_nowait(members_in(body))

@@ -5,7 +5,7 @@ commands. A request's header is {Command, Seq}; a response's header is {Seq, Err
 of a stream are also responses, and all have the Seq of the `stream` command.
 
 The agent's codec uses MessagePack's old raw type for strings, from before the format had a type for binary data. Names and
-addresses therefore both arrive as bytes, and are decoded by the functions that know their type. The agent is trusted but
+addresses therefore both arrive as bytes, and are decoded by the fields that know their type. The agent is trusted but
 may be faulty: its messages are limited in size and checked, and SerfError names the fault.
 """
 
@@ -13,11 +13,14 @@ from __future__ import annotations
 
 import ipaddress
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from functools import cache
+from typing import Annotated, Any, TypeVar, cast
 
 import msgpack  # type: ignore[import-untyped, unused-ignore]
+from pydantic import BeforeValidator, Field, FiniteFloat, StrictInt, TypeAdapter, ValidationError, with_config
+from pydantic.alias_generators import to_pascal
 
 from peerd_gossip.errors import SerfError
 
@@ -30,35 +33,43 @@ STRING_BYTES_MAX = 64 << 10
 _WITH_BODY = frozenset({"members-filtered", "join", "get-coordinate", "stats"})
 """Commands whose response has a body that is needed. Other commands have no body, or one that is ignored."""
 
-Body = Mapping[bytes, object]
+Body = Mapping[str, object]
+_T = TypeVar("_T")
 
 
+def _text(value: object) -> object:
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+
+
+def _host(packed: object) -> str:
+    return str(ipaddress.ip_address(packed)) if isinstance(packed, bytes) and packed else ""
+
+
+_Text = Annotated[str, BeforeValidator(_text)]
+_NilIsEmpty = BeforeValidator(lambda value: {} if value is None else value)  # Go encodes an empty map as nil.
+_go_names = with_config({"alias_generator": to_pascal})
+
+
+@_go_names
 @dataclass(frozen=True, slots=True)
 class SerfMember:
     """A member, as reported by an agent. `status` is alive, leaving, left, failed or none."""
 
-    name: str
-    address: str
-    port: int
-    status: str
-    tags: Mapping[str, str]
+    name: _Text
+    address: Annotated[str, BeforeValidator(_host), Field(alias="Addr")]
+    port: StrictInt
+    status: _Text
+    tags: Annotated[dict[str, _Text], _NilIsEmpty]
 
 
-@dataclass(frozen=True, slots=True)
-class SerfEvent:
-    """A change of members: member-join, member-leave, member-failed, member-update or member-reap."""
-
-    kind: str
-    members: tuple[SerfMember, ...]
-
-
+@_go_names
 @dataclass(frozen=True, slots=True)
 class Coordinate:
     """A network coordinate (Dabek et al., "Vivaldi", 2004; Ledlie et al., 2007). All values are in seconds."""
 
-    vector: tuple[float, ...]
-    height: float
-    adjustment: float
+    vector: Annotated[tuple[FiniteFloat, ...], Field(alias="Vec", max_length=64)]
+    height: FiniteFloat
+    adjustment: FiniteFloat
 
     def round_trip_to(self, other: Coordinate) -> float:
         """Estimate the round-trip time in seconds: distance plus both heights, plus the adjustments if the sum stays positive."""
@@ -129,8 +140,8 @@ class SerfConnection:
     def _message(self, message: object) -> Response | Record | None:
         if not isinstance(message, dict):
             raise SerfError(f"the agent sent a {type(message).__name__} instead of a map")
-        if message.keys() == {b"Seq", b"Error"}:
-            return self._header(_integer(message, b"Seq"), _text(message, b"Error"))
+        if message.keys() == {"Seq", "Error"}:
+            return self._header(_valid(StrictInt, message["Seq"]), _valid(_Text, message["Error"]))
         return self._body(message)
 
     def _header(self, seq: int, error: str) -> Response | None:
@@ -183,99 +194,39 @@ def _new_unpacker() -> Any:
     )
 
 
-def _converted(body: Body) -> Body | SerfMember:
+def _converted(raw: Mapping[bytes, object]) -> Body | SerfMember:
     """Called for each unpacked map. Converts members at once: the maps of thousands would otherwise take 10 MiB."""
+    body = {key.decode("utf-8", "replace"): value for key, value in raw.items()}
     # A map of tags may contain a tag named Tags, whose value is bytes.
-    return _member(body) if not isinstance(body.get(b"Tags", b""), bytes) else body
-
-
-# Reading bodies
+    return body if isinstance(body.get("Tags", b""), bytes) else _valid(SerfMember, body)
 
 
 def members_in(body: Body) -> tuple[SerfMember, ...]:
-    """Return the members in a response or record."""
-    listed = body.get(b"Members")
-    if listed is None:
-        return ()  # Go encodes an empty list as nil
-    if not isinstance(listed, list) or not all(isinstance(member, SerfMember) for member in listed):
-        raise SerfError("the agent sent an invalid list of members")
-    return tuple(listed)
-
-
-def event_in(body: Body) -> SerfEvent:
-    """Return the event in a stream's record."""
-    return SerfEvent(_text(body, b"Event"), members_in(body))
+    """Return the members in a response, or in the record of an event."""
+    return _valid(tuple[SerfMember, ...], body.get("Members") or ())  # Go encodes an empty list as nil.
 
 
 def coordinate_in(body: Body) -> Coordinate | None:
     """Return the coordinate in a response, or None if the agent has none yet."""
-    if body.get(b"Ok") is not True:
-        return None
-    found = body.get(b"Coord")
-    if not isinstance(found, dict):
-        raise SerfError("the agent sent a coordinate that is not a map")
-    vector = found.get(b"Vec")
-    if not isinstance(vector, list) or len(vector) > 64:
-        raise SerfError("the agent sent a coordinate without a vector")
-    return Coordinate(
-        tuple(_real(number) for number in vector),
-        _real(found.get(b"Height")),
-        _real(found.get(b"Adjustment")),
-    )
+    return _valid(Coordinate, body.get("Coord")) if body.get("Ok") is True else None
 
 
 def joined_in(body: Body) -> int:
     """Return how many members a join has reached."""
-    return _integer(body, b"Num")
+    return _valid(StrictInt, body.get("Num"))
 
 
 def statistics_in(body: Body) -> dict[str, dict[str, str]]:
     """Return the statistics in a response, by section."""
-    return {_decoded(section): _strings(values) for section, values in body.items() if isinstance(values, dict)}
+    return _valid(dict[str, Annotated[dict[str, _Text], _NilIsEmpty]], body)
 
 
-def _member(member: Body) -> SerfMember:
-    address = member.get(b"Addr")
-    packed = address if isinstance(address, bytes) else b""
+_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
+
+
+def _valid(kind: type[_T], value: object) -> _T:
     try:
-        host = str(ipaddress.ip_address(packed)) if packed else ""
-    except ValueError as error:
-        raise SerfError(f"the agent sent an address of {len(packed)} bytes") from error
-    return SerfMember(
-        name=_text(member, b"Name"),
-        address=host,
-        port=_integer(member, b"Port"),
-        status=_text(member, b"Status"),
-        tags=_strings(member.get(b"Tags")),
-    )
-
-
-def _strings(values: object) -> dict[str, str]:
-    if values is None:
-        return {}
-    if not isinstance(values, dict):
-        raise SerfError("the agent sent tags that are not a map")
-    return {_decoded(key): _decoded(value) for key, value in values.items()}
-
-
-def _text(body: Body, key: bytes) -> str:
-    return _decoded(body.get(key))
-
-
-def _decoded(value: object) -> str:
-    if not isinstance(value, bytes):
-        raise SerfError(f"the agent sent a {type(value).__name__} instead of a string")
-    return value.decode("utf-8", "replace")
-
-
-def _integer(body: Body, key: bytes) -> int:
-    value = body.get(key)
-    if not isinstance(value, int) or isinstance(value, bool):
-        raise SerfError(f"the agent sent {key.decode()} as a {type(value).__name__} instead of a number")
-    return value
-
-
-def _real(value: object) -> float:
-    if not isinstance(value, int | float) or isinstance(value, bool) or not math.isfinite(value):
-        raise SerfError("the agent sent a coordinate that is not a number")
-    return float(value)
+        return cast("_T", _adapter(kind).validate_python(value))
+    except ValidationError as error:
+        fault = error.errors()[0]
+        raise SerfError(f"the agent sent an invalid value at {list(fault['loc'])}: {fault['msg']}") from error

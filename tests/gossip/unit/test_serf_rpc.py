@@ -24,10 +24,8 @@ from peerd_gossip.membership.serf_rpc import (
     Record,
     Response,
     SerfConnection,
-    SerfEvent,
     SerfMember,
     coordinate_in,
-    event_in,
     joined_in,
     members_in,
     statistics_in,
@@ -111,7 +109,7 @@ def test_stream_records_between_other_responses() -> None:
     record = {"Event": "member-join", "Members": [MEMBER]}
     out = connection.receive(packed(header(stream), header(stream), record, header(tags), header(stream), record))
     assert [type(message) for message in out] == [Response, Record, Response, Record]
-    assert event_in(out[1].body) == SerfEvent("member-join", (SEEN,))
+    assert members_in(out[1].body) == (SEEN,)
 
 
 @pytest.mark.parametrize(
@@ -123,9 +121,9 @@ def test_stream_records_between_other_responses() -> None:
             packed(header(1), header(1)), "instead of the body of response 1", id="a header instead of a body"
         ),
         pytest.param(packed([1, 2]), "instead of a map", id="a list"),
-        pytest.param(packed({"Seq": "1", "Error": ""}), "instead of a number", id="a Seq that is a string"),
-        pytest.param(packed({"Seq": True, "Error": ""}), "instead of a number", id="a Seq that is a boolean"),
-        pytest.param(packed({"Seq": 1, "Error": 5}), "instead of a string", id="an error that is a number"),
+        pytest.param(packed({"Seq": "1", "Error": ""}), "valid integer", id="a Seq that is a string"),
+        pytest.param(packed({"Seq": True, "Error": ""}), "valid integer", id="a Seq that is a boolean"),
+        pytest.param(packed({"Seq": 1, "Error": 5}), "valid string", id="an error that is a number"),
         pytest.param(b"\xc1", "MessagePack", id="an invalid MessagePack byte"),
         pytest.param(b"\xdb\xff\xff\xff\xff" + bytes(MESSAGE_BYTES_MAX), "MessagePack", id="a string of 4 GiB"),
         pytest.param(b"\xdd\xff\xff\xff\xff", "MessagePack", id="a list of four billion items"),
@@ -163,11 +161,18 @@ def test_tags_may_have_any_name() -> None:
     assert [member.tags for member in members_in(response.body)] == [tags]
 
 
+def test_tag_that_is_not_utf_8_does_not_hide_the_members() -> None:
+    connection = SerfConnection()
+    connection.request("members-filtered", {})
+    [response] = connection.receive(packed(header(1), {"Members": [{**MEMBER, "Tags": {b"\xff": b"\xfe"}}, MEMBER]}))
+    assert [member.tags for member in members_in(response.body)] == [{"\ufffd": "\ufffd"}, SEEN.tags]
+
+
 def test_list_without_members_is_an_error() -> None:
     connection = SerfConnection()
     connection.request("members-filtered", {})
     [response] = connection.receive(packed(header(1), {"Members": [{"Name": "a"}]}))
-    with pytest.raises(SerfError, match="invalid list of members"):
+    with pytest.raises(SerfError, match="Field required"):
         members_in(response.body)
 
 
@@ -202,7 +207,7 @@ def mutated(data: bytes, rng: random.Random) -> bytes:
 
 KINDS: dict[str, tuple[object, Callable[..., object]]] = {
     "members-filtered": ({"Members": [MEMBER, MEMBER]}, members_in),
-    "stream": ({"Event": "member-join", "Members": [MEMBER]}, event_in),
+    "stream": ({"Event": "member-join", "Members": [MEMBER]}, members_in),
     "join": ({"Num": 2}, joined_in),
     "get-coordinate": (COORDINATE, coordinate_in),
     "stats": (STATISTICS, statistics_in),
@@ -233,7 +238,7 @@ def test_corrupt_responses_are_parsed_or_refused(kind: str) -> None:
 
 def member_of_all(read: object) -> None:
     """Convert all members, as SerfMembership does."""
-    members = read.members if isinstance(read, SerfEvent) else read if isinstance(read, tuple) else ()
+    members = read if isinstance(read, tuple) else ()
     for member in members:
         found = member_of(member)
         assert found is None or isinstance(found, Member)
