@@ -23,7 +23,7 @@ from app.errors import PeerdError
 from app.kubernetes import reporting
 from app.observability import logs
 from app.observability.instrument import instrument
-from app.routes import error_responses as answers
+from app.routes import error_responses
 from app.routes.node import Node
 from app.routes.request_body import LimitedBody
 from app.server.handover import Handover, Inherited, take_over
@@ -46,36 +46,36 @@ def serve(settings: Settings, environ: dict[str, str] | None = None) -> int:
     failures: list[BaseException] = []
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_serve_until_told(settings, environ or {}))
+            runner.run(_serve_until_stopped(settings, environ or {}))
     except* (ListenError, CacheRefused, GossipError, OSError) as errors:
-        failures = _leaves(errors)
+        failures = _leaf_errors(errors)
     for failure in failures:
         sys.stderr.write(f"peerd: {failure}\n")
     return 1 if failures else 0
 
 
-def _leaves(errors: BaseException) -> list[BaseException]:
+def _leaf_errors(errors: BaseException) -> list[BaseException]:
     if isinstance(errors, BaseExceptionGroup):
-        return [leaf for error in errors.exceptions for leaf in _leaves(error)]
+        return [leaf for error in errors.exceptions for leaf in _leaf_errors(error)]
     return [errors]
 
 
-async def _serve_until_told(settings: Settings, environ: dict[str, str]) -> None:
-    told, ended = asyncio.Event(), asyncio.Event()
+async def _serve_until_stopped(settings: Settings, environ: dict[str, str]) -> None:
+    stopping, ended = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
 
     def end() -> None:
         ended.set()
-        told.set()
+        stopping.set()
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, end)
     # anyio, which httpcore uses, imports some of its modules at its first call. Do that before requests arrive.
     await anyio.lowlevel.checkpoint()
-    handover = Handover(told.set)
+    handover = Handover(stopping.set)
     async with reporting(settings, environ) as reports:
-        settings = await reports.placed(settings)
-        _keep_what_was_imported()
+        settings = await reports.with_zone(settings)
+        _freeze_imported_objects()
         inherited = Inherited()
         if settings.take_over:
             await check_options(settings, environ)  # The other process continues to serve if this one cannot start.
@@ -87,7 +87,7 @@ async def _serve_until_told(settings: Settings, environ: dict[str, str]) -> None
             reports.watching(node),
         ):
             log.info("%s is ready", settings.node_name)
-            await told.wait()
+            await stopping.wait()
             log.info("%s is shutting down", settings.node_name)
             node.state = "draining"
             reports.leaves()
@@ -109,7 +109,7 @@ def _obstacle(settings: Settings) -> str | None:
     return f"another process listens on {address}; if it is not peerd, stop it or set another address"
 
 
-def _keep_what_was_imported() -> None:
+def _freeze_imported_objects() -> None:
     """Exclude imported modules from garbage collection, because the event loop stops while they are scanned."""
     gc.collect()
     gc.freeze()
@@ -127,10 +127,10 @@ def application(node: Node) -> FastAPI:
             if isinstance(route, APIRoute) and name != "hf":
                 path = route.path.replace("/hf/", f"/{name}/", 1)
                 app.add_api_route(path, route.endpoint, methods=list(route.methods or ()), response_model=None)
-    app.add_exception_handler(PeerdError, answers.on_peerd_error)
-    app.add_exception_handler(HTTPException, answers.on_http_error)
-    app.add_exception_handler(RequestValidationError, answers.on_invalid)
-    app.add_exception_handler(Exception, answers.on_defect)
+    app.add_exception_handler(PeerdError, error_responses.on_peerd_error)
+    app.add_exception_handler(HTTPException, error_responses.on_http_error)
+    app.add_exception_handler(RequestValidationError, error_responses.on_invalid)
+    app.add_exception_handler(Exception, error_responses.on_defect)
     app.add_middleware(LimitedBody)
     instrument(app, node.metrics, node.hubs)
     return app

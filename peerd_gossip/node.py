@@ -217,7 +217,7 @@ class Gossip:
     # Callbacks of the transport (grpc_transport.MessageHandler)
 
     def on_message(self, message: Message, sender: MemberId) -> None:
-        """See MessageHandler."""
+        """Pass a member's message to replication."""
         if (member := self._roster.by_id(sender)) is not None:
             self._membership.is_still_here(member)
         self._apply_changes()
@@ -225,7 +225,7 @@ class Gossip:
         self._wake.set()
 
     def on_greeting(self, greeting: Greeting) -> RosterMessage:
-        """See MessageHandler."""
+        """Note that a node is there or leaves, and answer with all known members, this one first."""
         if greeting.leaving:
             self._report(greeting.member, MemberState.LEFT, final=True)
         else:
@@ -234,7 +234,7 @@ class Gossip:
         return tuple(members if not self._left else [(self._me, MemberState.LEFT), *members[1:]])
 
     def on_hello(self, member: Member) -> None:
-        """See MessageHandler."""
+        """Tell membership about a node that has opened a stream."""
         self._membership.heard_from(member)
 
     # The driver

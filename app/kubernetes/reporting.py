@@ -62,7 +62,7 @@ class Reports:
         self._last_failure = ""
         self._report(self._lifecycle.starts())
 
-    async def placed(self, settings: Settings) -> Settings:
+    async def with_zone(self, settings: Settings) -> Settings:
         """`settings` with the zone of the pod's node, unless one is given. Takes ZONE_SECONDS at most."""
         if self._server is None or settings.zone is not None:
             return settings

@@ -77,7 +77,7 @@ class _Server(uvicorn.Server):
 
 
 class _Connection(HttpToolsProtocol):
-    """See the module."""
+    """The connection of a client, which implements `listener.Connection`."""
 
     def __init__(self, listener: Listener, **arguments: Any) -> None:
         self._state: dict[str, Any] = {"connection": self}  # Each request gets a copy in its scope.
@@ -262,18 +262,16 @@ class _Connection(HttpToolsProtocol):
 
     @property
     def is_idle(self) -> bool:
-        """See `Connection`."""
         if self._unanswered or self._wire.is_closing() or self._wire.get_write_buffer_size():
             return False
         return not 0 <= self._clock.time() - self._expected_since < limits.FIRST_REQUEST_SECONDS
 
     def shutdown(self) -> None:
-        """Leave a connection without a response to the listener: its first request may be on its way."""
+        """Leave a connection without a response to the listener: its first request may still arrive."""
         if self._unanswered:
             super().shutdown()
 
     def abort(self) -> None:
-        """See `Connection`."""
         self._is_aborted = True
         self._wire.abort()
 
@@ -292,7 +290,7 @@ def _acceptable(head: bytes) -> bytes:
 
 
 def _has_valid_host(scope: Message) -> bool:
-    """See RFC 9112, section 3.2."""
+    """Whether the request has one valid Host header, if its version needs one (RFC 9112, section 3.2)."""
     hosts = [value for name, value in scope["headers"] if name == b"host"]
     if not hosts:
         return scope["http_version"] in ("0.9", "1.0")

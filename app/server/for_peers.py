@@ -166,11 +166,9 @@ class _Connection:
 
     @property
     def is_idle(self) -> bool:
-        """See `Connection`."""
         return not self._is_aborted and self._loop.time() >= self._idle_from
 
     def abort(self) -> None:
-        """See `Connection`."""
         self._server.handshakes.pop(self, None)
         self._shut_down()
         if self._request is not None:

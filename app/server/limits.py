@@ -31,7 +31,7 @@ REQUEST_SECONDS = 30.0
 clients are disconnected without a response, because containerd retries a 408 immediately at the same host."""
 
 FIRST_REQUEST_SECONDS = 1.0
-"""A listener that is full or shuts down waits this long for a request that is on its way."""
+"""A listener that is full or shuts down waits this long for the first request of a connection."""
 
 KEEP_ALIVE_SECONDS = 75
 """How long an idle connection is kept, as in nginx. Peers and containerd close theirs earlier."""

@@ -56,7 +56,7 @@ class Listener:
         self._bound = bound
         self._drain_seconds = drain_seconds
         self._loop = asyncio.get_running_loop()
-        self._measures: Counter[str] = Counter()
+        self._counts: Counter[str] = Counter()
         self._warnings = Throttle(LOG_SECONDS, 1, self._loop.time)
         self._drain_until = -math.inf
         self._stop: Callable[[], object]
@@ -100,9 +100,9 @@ class Listener:
                 return True
             if idle := next((one for one in self.connections if one.is_idle), None):
                 idle.abort()
-                self._is_full("idle connections closed")
+                self._log_full("idle connections closed")
                 return True
-        self._is_full("new connections refused")
+        self._log_full("new connections refused")
         return False
 
     def holds(self, connection: Connection, count: int) -> None:
@@ -114,7 +114,7 @@ class Listener:
         if before is not None and (before or count > limits.OWN_BYTES):
             growth = max(0, count - limits.OWN_BYTES) - before
             if growth > 0 and self.shared_bytes + growth > limits.SHARED_BYTES_MAX:
-                self._is_full("large requests refused")
+                self._log_full("large requests refused")
                 raise Refused(503, "too many large requests are in progress; retry later")
             self.connections[connection] += growth
             self.shared_bytes += growth
@@ -123,8 +123,8 @@ class Listener:
         """A connection was closed."""
         self.shared_bytes -= self.connections.pop(connection)
 
-    def _is_full(self, measure: str) -> None:
-        self._measures[measure] += 1
+    def _log_full(self, action: str) -> None:
+        self._counts[action] += 1
         if not self._warnings.allows("full"):
             return
         log.warning(
@@ -132,9 +132,9 @@ class Listener:
             self._name,
             min(len(self.connections), self.most),
             self.most,
-            ", ".join(f"{what}: {count}" for what, count in self._measures.items()),
+            ", ".join(f"{what}: {count}" for what, count in self._counts.items()),
             " Raise the hard limit of open files (systemd: LimitNOFILE, Docker: --ulimit nofile)"
             if self._lacks_files and len(self.connections) >= self.most
             else "",
         )
-        self._measures.clear()
+        self._counts.clear()

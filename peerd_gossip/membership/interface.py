@@ -34,10 +34,10 @@ class Membership(Protocol):
         """This member has identified itself over gRPC. Engines with their own failure detection may ignore this."""
 
     def is_still_here(self, member: Member) -> None:
-        """A live member has sent a message, so an engine may skip its next check of this member."""
+        """Note that a live member has sent a message. An engine may then skip its next check of this member."""
 
     async def leave(self) -> None:
-        """Tell the others that this member leaves for good. Limited in time; raises no errors that the caller could only ignore."""
+        """Tell the others that this member will not return. Takes a limited time, and only logs a failure."""
 
     async def round_trips(self) -> Mapping[str, float]:
         """Return the round-trip times to members in seconds, by name, if the engine measures them. May take a few seconds."""

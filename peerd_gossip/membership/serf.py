@@ -73,7 +73,7 @@ class SerfMembership:
 
     @asynccontextmanager
     async def running(self, me: Member, greeter: Greeter, report: Report) -> AsyncIterator[None]:
-        """See Membership. Raises MembershipError if the first agent cannot be started or reached."""
+        """Report the agent's members within this block. Raises MembershipError if no agent starts or answers."""
         del greeter
         check_tags(tags_of(me))
         self._me = me
@@ -218,8 +218,8 @@ class SerfMembership:
                 settled = self._clock() >= settled_at
                 counts = await _counts(client)
                 await self._sync(client, me, report, settled=settled)
-                await asyncio.sleep(self._config.timing.sync_soon_s)
-                until = self._clock() + self._config.timing.whole_s
+                await asyncio.sleep(self._config.timing.full_read_min_s)
+                until = self._clock() + self._config.timing.full_read_max_s
                 await self._wait_for_change(client, counts, until=until if settled else min(until, settled_at))
 
     async def _keep_tags(self, client: SerfClient, me: Member) -> None:

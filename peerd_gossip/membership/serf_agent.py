@@ -56,9 +56,9 @@ class SerfTiming:
     """Time-out for an agent to answer after its start."""
     sync_s: float = 5.0
     """Time between two checks of the agent's member counts. If a count changes, the full list is read."""
-    sync_soon_s: float = 0.25
+    full_read_min_s: float = 0.25
     """Minimum time between two reads of the full list."""
-    whole_s: float = 60.0
+    full_read_max_s: float = 60.0
     """Maximum time between two reads of the full list: changed tags whose event was lost change no count. For 3,000 members a read blocks
     the event loop for 50 ms."""
     join_s: float = 1.0

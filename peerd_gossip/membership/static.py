@@ -85,7 +85,7 @@ class StaticMembership:
 
     @asynccontextmanager
     async def running(self, me: Member, greeter: Greeter, report: Report) -> AsyncIterator[None]:
-        """See Membership."""
+        """Greet other nodes and report their state within this block."""
         self._me, self._greeter, self._report = me, greeter, report
         async with owned_tasks() as self._tasks:
             self._tasks.start(self._resolve(), name="addresses of the list")

@@ -104,9 +104,9 @@ class Replica:
         self._live: dict[MemberId, int] = {}  # other members, with their position in `_others`
         self._others: list[MemberId] = []
         self._missing: set[MemberId] = set()  # live members without a filter here
-        self._aside: set[MemberId] = set()  # live members whose filter is ignored; their versions are still tracked
+        self._ignored: set[MemberId] = set()  # live members whose filter is ignored; their versions are still tracked
         # Members that are not live: their last stamp, and how long to keep it.
-        self._away: dict[MemberId, tuple[Stamp, float]] = {}
+        self._hidden: dict[MemberId, tuple[Stamp, float]] = {}
         self._departed = FIFOCache[MemberId, None](max(self._limits.departed, 1))
         self._partners = Partners(self._limits.partners, rng)
         self._rumours = RumourQueue(self._limits.rounds)
@@ -173,9 +173,9 @@ class Replica:
         """This incarnation will not return: delete everything about it and ignore later messages about it."""
         self._versions.remove(member)
         self._missing.discard(member)
-        self._aside.discard(member)
+        self._ignored.discard(member)
         self._wanted.pop(member, None)
-        self._away.pop(member, None)
+        self._hidden.pop(member, None)
         self._store.forget(member)
         self._rumours.forget(member)
         self._departed[member] = None
@@ -193,14 +193,14 @@ class Replica:
         self._missing.discard(member)
         self._wanted.pop(member, None)
         self._rumours.forget(member)
-        if stamp is None or member in self._aside:
-            self._aside.discard(member)
+        if stamp is None or member in self._ignored:
+            self._ignored.discard(member)
             return
         self._store.hide(member)
-        self._away[member] = (stamp, now + self._limits.away_s)
+        self._hidden[member] = (stamp, now + self._limits.away_s)
 
     def _show(self, member: MemberId) -> None:
-        kept = self._away.pop(member, None)
+        kept = self._hidden.pop(member, None)
         if kept is not None and self._store.show(member):
             self._versions.set(kept[0])
         else:
@@ -255,10 +255,10 @@ class Replica:
 
     def _apply(self, delta: Delta) -> None:
         member = delta.stamp.member
-        if member not in self._aside:
+        if member not in self._ignored:
             reason = self._store.apply(delta)
             if reason is not None:
-                self._set_aside(member, reason)
+                self._ignore(member, reason)
         self._versions.set(delta.stamp)
         self._wanted.pop(member, None)
         self._rumours.add(delta)
@@ -282,9 +282,9 @@ class Replica:
             self._versions.set(image.stamp)
             self._missing.discard(member)
             self._wanted.pop(member, None)
-            self._aside.discard(member)
+            self._ignored.discard(member)
             if member in refused:
-                self._set_aside(member, refused[member])
+                self._ignore(member, refused[member])
             else:
                 self._events.append(FilterLearned(member))
             if not catching_up:  # otherwise only this member lacked it
@@ -293,8 +293,8 @@ class Replica:
         if newer:
             self._soon_s = self._limits.exchange_soon_s  # Their sender may have more.
 
-    def _set_aside(self, member: MemberId, reason: str) -> None:
-        self._aside.add(member)
+    def _ignore(self, member: MemberId, reason: str) -> None:
+        self._ignored.add(member)
         self._events.append(FilterRefused(member, reason))
 
     def _is_newer(self, stamp: Stamp) -> bool:
@@ -445,8 +445,8 @@ class Replica:
             pause = min(pause, self._soon_s)
             self._soon_s *= 1.5  # A member may be alive while its gossip listener is unreachable.
         self._next_exchange = now + self._jittered(pause)
-        for member in [member for member, (_, until) in self._away.items() if until <= now]:
-            del self._away[member]
+        for member in [member for member, (_, until) in self._hidden.items() if until <= now]:
+            del self._hidden[member]
             self._store.forget(member)
 
     def _jittered(self, seconds: float) -> float:

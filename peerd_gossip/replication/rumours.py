@@ -3,7 +3,7 @@
 While there is little news, small deltas are sent whole, which is the fastest way. For larger deltas, and for all when there is
 much news, only the stamp is sent, and members that lack the data request it. Each member then receives the data about once, not
 with every rumour, and of several versions of a filter only the last is sent. Each piece of news is sent in a few rounds and
-then dropped; push/pull repairs what it missed (replication.py).
+then dropped; push/pull repairs what it missed (replicator.py).
 """
 
 from __future__ import annotations

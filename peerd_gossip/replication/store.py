@@ -1,4 +1,4 @@
-"""The contents of the members' filters; replication.py handles only their versions.
+"""The contents of the members' filters; replicator.py handles only their versions.
 
 `FilterStore` keeps this member's own filter, the index of the others, the filters of members that are temporarily gone, and recent
 deltas, so that a member that missed a few does not need a whole filter. The simulation has a store of its own, in which
@@ -16,7 +16,7 @@ from peerd_gossip.filters import Bloom, Index
 from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import Delta, FilterImage, Stamp
 
-AWAY_MAX = 2048
+HIDDEN_MAX = 2048
 LOG_KEYS_MAX = 1 << 18  # 64-bit keys in Python ints: about 10 MiB
 
 
@@ -33,10 +33,10 @@ class Store(Protocol):
         """Delete a member's filter: the member will not return, or its filter is no longer valid."""
 
     def hide(self, member: MemberId) -> None:
-        """The member is away: exclude its filter from lookups until `show`."""
+        """Exclude the filter of a failed member from lookups until `show`."""
 
     def show(self, member: MemberId) -> bool:
-        """The member is back; returns False if its filter was not kept."""
+        """Include the filter of a member that is back; returns False if its filter was not kept."""
 
     def image(self, stamp: Stamp) -> FilterImage | None:
         """Return the member's whole filter, whose current stamp is `stamp`, or None if it was set aside."""
@@ -52,11 +52,11 @@ class FilterStore:
         self._me = me
         self._index = index
         self._mine = Bloom.empty(10)
-        self._away = FIFOCache[MemberId, Bloom](AWAY_MAX)
+        self._hidden = FIFOCache[MemberId, Bloom](HIDDEN_MAX)
         self._log = FIFOCache[Stamp, Delta](LOG_KEYS_MAX, getsizeof=_weight)
 
     def learn(self, images: Sequence[FilterImage]) -> dict[MemberId, str]:
-        """See Store."""
+        """Keep this member's own filter, and put the others into the index."""
         filters = [(image.stamp.member, _bloom(image)) for image in images]
         for member, bloom in filters:
             if member == self._me:
@@ -64,7 +64,7 @@ class FilterStore:
         return self._index.put((member, bloom) for member, bloom in filters if member != self._me)
 
     def apply(self, delta: Delta) -> str | None:
-        """See Store."""
+        """Change the filter, and keep the delta for members that missed it."""
         self._log[delta.stamp] = delta
         member = delta.stamp.member
         if member == self._me:
@@ -73,31 +73,31 @@ class FilterStore:
         return self._index.apply(member, delta.added, delta.withdrawn)
 
     def forget(self, member: MemberId) -> None:
-        """See Store."""
+        """Delete the filter, whether it is in the index or hidden."""
         self._index.drop(member)
-        self._away.pop(member, None)
+        self._hidden.pop(member, None)
 
     def hide(self, member: MemberId) -> None:
-        """See Store."""
+        """Take the filter out of the index, and keep it."""
         bloom = self._index.bloom(member)
         if bloom is not None:
             self._index.drop(member)
-            self._away[member] = bloom
+            self._hidden[member] = bloom
 
     def show(self, member: MemberId) -> bool:
-        """See Store."""
-        bloom = self._away.pop(member, None)
+        """Put a hidden filter back into the index; returns False if that is not possible."""
+        bloom = self._hidden.pop(member, None)
         return bloom is not None and not self._index.put([(member, bloom)])
 
     def image(self, stamp: Stamp) -> FilterImage | None:
-        """See Store."""
+        """Copy a filter of the index, or this member's own."""
         bloom = self._mine if stamp.member == self._me else self._index.bloom(stamp.member)
         if bloom is None:
             return None
         return FilterImage(stamp, bloom.size_log2, bloom.keys, bytes(bloom.bits), tuple(bloom.tombstones))
 
     def since(self, have: Stamp, now: Stamp) -> list[Delta] | None:
-        """See Store."""
+        """Return the deltas after `have` if all of them are still kept."""
         if have.epoch != now.epoch:
             return None
         deltas = []

@@ -32,7 +32,7 @@ class Truth:
             self._images[product.stamp] = product
 
     def since(self, have: Stamp, now: Stamp) -> list[Delta] | None:
-        """See store.Store."""
+        """Return the deltas between two versions, unless a real store would no longer have them."""
         if have.epoch != now.epoch or now.version - have.version > LOG_VERSIONS:
             return None
         return [self._deltas[now._replace(version=version)] for version in range(have.version + 1, now.version + 1)]
@@ -61,35 +61,35 @@ class SharedStore:
         self._truth = truth
 
     def learn(self, images: Sequence[FilterImage]) -> dict[MemberId, str]:
-        """See store.Store."""
+        """Publish this member's own filter. `Truth` has those of the others already."""
         for image in images:
             if image.stamp.member == self._me:
                 self._truth.publish(image)
         return {}
 
     def apply(self, delta: Delta) -> str | None:
-        """See store.Store."""
+        """Publish this member's own delta."""
         if delta.stamp.member == self._me:
             self._truth.publish(delta)
         return None
 
     def forget(self, member: MemberId) -> None:
-        """See store.Store."""
+        """Do nothing, because other members may still need the filter."""
 
     def hide(self, member: MemberId) -> None:
-        """See store.Store."""
+        """Do nothing, because this store has no index."""
 
     def show(self, member: MemberId) -> bool:
-        """See store.Store."""
+        """Return True, because no filter is ever lost."""
         del member
         return True
 
     def image(self, stamp: Stamp) -> FilterImage | None:
-        """See store.Store."""
+        """Return the filter that its owner published."""
         return self._truth.image(stamp)
 
     def since(self, have: Stamp, now: Stamp) -> list[Delta] | None:
-        """See store.Store."""
+        """Return the deltas that their owner published."""
         return self._truth.since(have, now)
 
 
@@ -102,14 +102,14 @@ class RecordingStore(FilterStore):
         self._truth = truth
 
     def learn(self, images: Sequence[FilterImage]) -> dict[MemberId, str]:
-        """See store.Store."""
+        """Store filters, and publish this member's own."""
         for image in images:
             if image.stamp.member == self._member:
                 self._truth.publish(image)
         return super().learn(images)
 
     def apply(self, delta: Delta) -> str | None:
-        """See store.Store."""
+        """Apply a delta, and publish this member's own."""
         if delta.stamp.member == self._member:
             self._truth.publish(delta)
         return super().apply(delta)

@@ -39,7 +39,7 @@ from peerd_gossip.replication.messages import (
 from peerd_gossip.transport.channels import CONNECT_S, Channels
 from peerd_gossip.transport.outages import Outages
 from peerd_gossip.transport.tls import TlsFiles, server_credentials, tls_name
-from peerd_gossip.transport.tls_errors import Distrust, failure_of
+from peerd_gossip.transport.tls_errors import TlsErrors, failure_of
 
 log = logging.getLogger(__name__)
 
@@ -163,7 +163,7 @@ class GrpcTransport:
         self._ended: TTLCache[MemberId, None] = TTLCache(math.inf, REOPEN_S)  # streams not to reopen yet
         self._calls: Counter[frozenset[bytes]] = Counter()  # in progress, by the names in the caller's certificate
         self._channels = Channels(tls, _OPTIONS)
-        self._distrust = Distrust()
+        self._tls_errors = TlsErrors()
         self._outages = Outages()
         self._channel_failed = asyncio.Event()
         self._encoded: tuple[Message | None, bytes] = (None, b"")
@@ -223,7 +223,7 @@ class GrpcTransport:
             await link.drained()
 
     async def greet(self, address: str, name: str | None, *, leaving: bool = False, timeout_s: float) -> Roster:
-        """See membership.Greeter."""
+        """Greet the node at `address`, and return the members that it knows. Raises as `Greeter.greet`."""
         if self._me is None:
             raise GossipUnavailable("cannot greet other nodes before the gossip listener has started")
         greeting = encode_greeting(Greeting(self._me, leaving))
@@ -286,11 +286,11 @@ class GrpcTransport:
             del self._links[member]
 
     def _answered(self, address: str) -> None:
-        self._distrust.answered(address)
+        self._tls_errors.answered(address)
         self._outages.answered(address)
 
     def _failed(self, address: str, name: str | None, error: Exception) -> None:
-        if self._tls is not None and self._distrust.failed(address, name, error):
+        if self._tls is not None and self._tls_errors.failed(address, name, error):
             self._outages.suppress(address)
         else:
             self._outages.failed(address, failure_of(error), name=name or "a node")

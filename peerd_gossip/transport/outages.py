@@ -17,7 +17,7 @@ WARN_AFTER_S = 60.0
 """Restarts and short interruptions end before that."""
 
 PAUSE_S_MAX = 300.0
-"""Failures further apart are separate outages: nobody tried to reach the node in between."""
+"""Failures further apart are separate outages: there was no attempt in between."""
 
 WARNINGS_MAX = 10
 WARNINGS_S = 3600.0

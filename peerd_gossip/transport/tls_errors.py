@@ -35,7 +35,7 @@ _OTHER_CA = re.compile(r"issuer|signature|self.signed")
 _CLOSED = re.compile(r"last error: UNAVAILABLE: \S+ (Socket closed|recvmsg:Connection reset)")
 
 
-class Distrust:
+class TlsErrors:
     """Examines failed calls between nodes with certificates. `clock` returns seconds."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:

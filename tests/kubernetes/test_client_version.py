@@ -24,7 +24,7 @@ async def test_unusable_client_only_disables_events(client: str, monkeypatch, ca
         monkeypatch.setitem(sys.modules, "kubernetes.client.api_client", None)
     settings = Settings(node_name="node-1")
     async with reporting(settings, IN_A_POD) as reports:
-        assert await reports.placed(settings) is settings
+        assert await reports.with_zone(settings) is settings
     (record,) = caplog.records
     assert record.levelname == "WARNING"
     assert "install version 37 or newer" in record.getMessage()

@@ -15,7 +15,7 @@ from app.cli.authority import Credentials, issue, new_authority
 from peerd_gossip import Member, PeerUnavailable, TlsFiles
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
-from peerd_gossip.transport.tls_errors import REFUSED_S, REPEAT_S, WARNINGS_MAX, Distrust
+from peerd_gossip.transport.tls_errors import REFUSED_S, REPEAT_S, WARNINGS_MAX, TlsErrors
 from tests.gossip.integration.test_transport import RecordingHandler
 
 NOW = dt.datetime.now(dt.UTC)
@@ -57,7 +57,7 @@ def certificate_files(
 @asynccontextmanager
 async def running_transport(name: str, host: str, tls: TlsFiles) -> AsyncIterator[tuple[GrpcTransport, Member, Clock]]:
     transport, clock, bound = GrpcTransport(RecordingHandler(), tls), Clock(), []
-    transport._distrust = Distrust(clock=clock)
+    transport._tls_errors = TlsErrors(clock=clock)
 
     def named(port: int) -> Member:
         bound.append(Member(name, 1, f"{host}:1", f"{host}:{port}"))
