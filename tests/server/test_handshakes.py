@@ -135,6 +135,6 @@ async def test_handshake_in_progress_does_not_delay_shutdown(tmp_path, authority
     async with asyncio.timeout(SECONDS_MAX / 2):
         async with for_peers(app, certificates, drain_seconds=SECONDS_MAX) as opened:
             reader, writer = await asyncio.open_connection(opened.address.host, opened.address.port)
-            await asyncio.sleep(0.05)
+            await until(lambda: opened.connections)
         assert await reader.read() == b""
         writer.close()

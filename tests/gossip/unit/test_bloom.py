@@ -15,10 +15,19 @@ def some_keys(count: int, seed: int = 1) -> list[int]:
     return [rng.getrandbits(64) for _ in range(count)]
 
 
-@pytest.mark.parametrize("text", ["", "sha256:0", "schlüssel", "a" * 10_000])
-def test_key_hash_is_a_stable_64_bit_number(text: str) -> None:
-    assert 0 <= key_hash(text) < 1 << 64
-    assert key_hash(text) == key_hash(text)
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", 0xB4B2797457A0A6E4),
+        ("sha256:0", 0x10E11173D7CFCBC6),
+        ("schlüssel", 0x1A554133DBAECDC4),
+        ("a" * 10_000, 0xD125B02A71D33DD1),
+    ],
+    ids=["empty", "short", "not ASCII", "long"],
+)
+def test_key_hash_is_the_same_in_every_version(text: str, expected: int) -> None:
+    """`printf %s TEXT | b2sum -l 64` prints the same bytes, in reverse order."""
+    assert key_hash(text) == expected
 
 
 def test_hash_and_probes_match_the_documentation() -> None:
