@@ -1,7 +1,5 @@
 """Background tasks that end with a context manager, and their pauses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress

@@ -9,8 +9,6 @@ GossipError
 └── GossipUnavailable    the gossip listener cannot start (address in use, certificates unreadable)
 """
 
-from __future__ import annotations
-
 
 class GossipError(Exception):
     """Base class of this library's errors."""

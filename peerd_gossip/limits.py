@@ -1,7 +1,5 @@
 """Timing and size limits of replication."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A member of the cluster: its name, incarnation and addresses."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from hashlib import blake2b

@@ -4,8 +4,6 @@ Each name has one incarnation, the latest. A higher incarnation replaces a lower
 ignored while the higher one is alive. Afterwards a lower one may follow: a node that lost its cache and whose clock was set back.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerd_gossip.member import Member, MemberId, MembershipEvent, MemberState

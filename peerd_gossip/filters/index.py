@@ -4,8 +4,6 @@ A lookup uses only this index in memory and takes microseconds. Filters come fro
 that claims every key is set aside, and so is one that does not fit in the memory limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from peerd_gossip.filters.bloom import Bloom, probes

@@ -9,8 +9,6 @@ same pass clears the columns of members that left. A pass over a large table wou
 each call that changes the table does a part of it; until the pass is finished, its filters still count as fresh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The interface of membership engines, and what they use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol

@@ -9,8 +9,6 @@ whenever an unknown member contacts this node (the stream is about a second late
 list, which stays valid until the new agent has had time to find all members again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -5,8 +5,6 @@ when this process dies. If an old agent survives anyway, it is never mistaken fo
 key, and a bind address in use is an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii

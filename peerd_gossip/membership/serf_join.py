@@ -1,7 +1,5 @@
 """The addresses that our Serf agent joins, and the log line if none of them answers."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

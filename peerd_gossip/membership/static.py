@@ -5,8 +5,6 @@ laptop, tests and up to a few dozen nodes. One reachable address in the list is 
 Names are resolved again every ten seconds, so a Kubernetes headless service also works.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -5,8 +5,6 @@ other input they raise MessageRefused with a label for the counter: `malformed` 
 contradictory sizes, numbers out of range), `oversize` (more than a message may contain) or `protocol` (another protocol version).
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

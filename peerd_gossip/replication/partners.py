@@ -1,7 +1,5 @@
 """The few members that receive rumours from this one. Chosen at random and kept for a while, because each needs an open connection."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterator, Sequence
 

@@ -5,8 +5,6 @@ not appear. Usually the next version is a delta. It is a whole filter with a new
 tombstones exceed a quarter of its keys, or if the delta would be larger than the filter. It has space for a quarter more keys.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from itertools import islice

@@ -14,8 +14,6 @@ order: one that arrives early waits for its predecessors, and missing ones are r
 store.py has the contents of the filters.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ with every rumour, and of several versions of a filter only the last is sent. Ea
 then dropped; push/pull repairs what it missed (replicator.py).
 """
 
-from __future__ import annotations
-
 from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import Delta, Rumours, Stamp
 

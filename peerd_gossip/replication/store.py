@@ -5,8 +5,6 @@ deltas, so that a member that missed a few does not need a whole filter. The sim
 members share equal versions; therefore the store is separate from replication.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ updated with each change. Equal vectors have equal checksums, and otherwise only
 with the same data thus confirm it with 512 bytes, whatever the size of the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from peerd_gossip.member import MemberId

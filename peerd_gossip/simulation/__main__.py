@@ -1,7 +1,5 @@
 """`python -m peerd_gossip.simulation SCENARIO --members N --seed S`: run or repeat a simulation."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -5,8 +5,6 @@ messages lost, delayed, duplicated and reordered; members that are slow, crash a
 counts the faults, so that tests can check that they occurred.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter

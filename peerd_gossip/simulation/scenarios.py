@@ -3,8 +3,6 @@
 Each returns an Outcome with the measured figures and the checks that failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

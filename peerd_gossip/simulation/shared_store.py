@@ -5,8 +5,6 @@ deltas and filters that each member published; a member's data follows from its 
 and index, whose results are compared with `Truth`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerd_gossip.filters import Bloom, Index

@@ -1,7 +1,5 @@
 """gRPC channels to the gossip listeners of other nodes, reused while needed and reopened to load new certificates."""
 
-from __future__ import annotations
-
 import time
 from collections import OrderedDict
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Each peer has its own send queue, limited in bytes, so a peer that reads slowly 
 dropped and counted; replication repairs the loss. Either side can open the stream, and both sides then use it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Nodes that stay unreachable: one warning each after a minute, with the reason, and one line when the node answers again."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

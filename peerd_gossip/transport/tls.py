@@ -3,8 +3,6 @@
 A member's certificate contains the name `<member's name>.peerd`; both sides of a connection check that it belongs to the expected member.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from pathlib import Path

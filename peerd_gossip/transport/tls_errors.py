@@ -3,8 +3,6 @@
 It does not log nodes that are down, restart, or have given their address to another node: such failures end without help.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import time
