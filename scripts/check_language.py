@@ -44,8 +44,11 @@ SUGGESTIONS = {
 """Regular expressions and what to write instead."""
 
 NAMES = {
+    "believed": "trusted, or cached",
     "lessee": "lease holder",
+    "shun": "avoid, or ban",
     "somebody": "node, peer or client",
+    "under_way": "in flight, or in progress",
 }
 """Words that must not be part of a name, in snake case, and what to write instead."""
 

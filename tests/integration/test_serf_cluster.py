@@ -21,7 +21,7 @@ from tests.support.tables import Figures
 
 SIZE = 8 << 20
 RANGE_BYTES = 64 << 10
-PATIENCE = 10
+GOAL_MULTIPLE = 10
 """How many times the expected duration tests wait before they fail. They print the real duration."""
 
 
@@ -45,7 +45,7 @@ def state(seen_by: Node, name: str) -> str:
 def seconds_until(holds: Callable[[], bool], goal: float) -> float:
     began = time.monotonic()
     while not holds():
-        assert time.monotonic() < began + PATIENCE * goal, f"not within {PATIENCE * goal} s"
+        assert time.monotonic() < began + GOAL_MULTIPLE * goal, f"not within {GOAL_MULTIPLE * goal} s"
         time.sleep(0.02)
     return time.monotonic() - began
 

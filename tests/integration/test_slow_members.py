@@ -23,7 +23,7 @@ SIZE = 32 << 20
 SLOW_SECONDS = TAKE_SECONDS + 3.0
 """Longer than the listener waits for a node that reads nothing."""
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 DATA = made.content("disk", SIZE)
 
@@ -49,7 +49,7 @@ def ask_for_chunk(request: pytest.FixtureRequest, cluster: Cluster, authority: P
     def ask() -> socket.socket:
         client = socket.socket()
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
-        client.settimeout(PATIENCE_SECONDS)
+        client.settimeout(TIMEOUT_SECONDS)
         client.connect((node.host, node.peer_port))
         connection = client if is_plain else client_tls(authority).wrap_socket(client)
         head = (f"GET /contents/{quote(key, safe='')} HTTP/1.1", "Host: peer", f"Range: bytes=0-{SIZE - 1}", "", "")

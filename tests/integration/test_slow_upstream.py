@@ -18,7 +18,7 @@ KIB = 1 << 10
 PIECE = 512 * KIB
 """How many bytes a node reads at once if the connection is fast."""
 BYTES_A_SECOND = 64 * KIB
-PATIENCE_SECONDS = 2
+TIMEOUT_SECONDS = 2
 STEPS_A_SECOND = 20
 
 
@@ -41,7 +41,7 @@ class SlowLine:
 
 @pytest.fixture(scope="module")
 def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    options = ["--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{PATIENCE_SECONDS}s"]
+    options = ["--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{TIMEOUT_SECONDS}s"]
     with running_alone(new_folder(), *options) as node:
         yield node
 
@@ -62,7 +62,7 @@ def test_first_byte_is_sent_before_piece_is_complete(node: Node, origin: Origin)
 
 def test_slow_progress_prevents_timeout(node: Node, origin: Origin) -> None:
     """The node sends no byte before it has verified this small blob. Without progress, the request would time out."""
-    data = made.content("a slow line", 2 * PATIENCE_SECONDS * BYTES_A_SECOND)
+    data = made.content("a slow line", 2 * TIMEOUT_SECONDS * BYTES_A_SECOND)
     path = f"/v2/team/app/blobs/{made.digest_of(data)}"
     origin.at(path, SlowLine(data))
     reply = node.ask(f"{path}?ns=origin.test")
@@ -70,8 +70,8 @@ def test_slow_progress_prevents_timeout(node: Node, origin: Origin) -> None:
 
 
 def test_slow_blob_is_downloaded_once_for_two_nodes(cluster: Cluster, origin: Origin) -> None:
-    nodes = cluster(2, "--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{PATIENCE_SECONDS}s")
-    data = made.content("a slow line to one of two", 3 * PATIENCE_SECONDS * BYTES_A_SECOND)
+    nodes = cluster(2, "--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{TIMEOUT_SECONDS}s")
+    data = made.content("a slow line to one of two", 3 * TIMEOUT_SECONDS * BYTES_A_SECOND)
     path, line = f"/v2/team/app/blobs/{made.digest_of(data)}", SlowLine(data)
     origin.at(path, line)
     with ThreadPoolExecutor(len(nodes)) as clients:

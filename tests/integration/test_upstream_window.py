@@ -19,7 +19,7 @@ CHUNKS = 48
 SIZE = CHUNKS << 20
 AWAITED, AT_FIRST, BEHIND, AT_MOST = 1, 2, 7, 8
 """Numbers of chunks. The one that the client waits for is requested immediately, and may be one of the prefetched chunks."""
-PATIENCE_SECONDS = 30
+TIMEOUT_SECONDS = 30
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ class Held:
 def _until(condition: Callable[[], bool], message: str) -> None:
     began = time.monotonic()
     while not condition():
-        assert time.monotonic() - began < PATIENCE_SECONDS, message
+        assert time.monotonic() - began < TIMEOUT_SECONDS, message
         time.sleep(0.01)
 
 
@@ -100,5 +100,5 @@ def test_window_grows_by_one_for_each_received_chunk(node: Node, origin: Origin)
                 held.allow_one()
         finally:
             held.allow(CHUNKS)
-        assert reply.result(PATIENCE_SECONDS).body == data
+        assert reply.result(TIMEOUT_SECONDS).body == data
     assert held.at_once_max <= AWAITED + AT_MOST
