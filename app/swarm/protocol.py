@@ -45,6 +45,7 @@ node keeps it only in memory.
 import base64
 import zlib
 from collections.abc import AsyncIterator
+from functools import lru_cache
 from urllib.parse import quote, urlencode
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
@@ -118,6 +119,7 @@ async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_
     return bytes(body)
 
 
+@lru_cache(maxsize=64)  # Each request for a chunk needs it.
 def content_path(key: ContentKey) -> str:
     """Return the path for a blob's chunks."""
     return f"/contents/{quote(key.text, safe=':@')}"

@@ -67,7 +67,7 @@ class Swarm:
         selector = SourceSelector(
             view,
             chunk,
-            chunk_hash(common_name(content.key.text), chunk),
+            chunk_hash(view.name, chunk),
             self._rng,
             awaited=lambda: want.awaited,
             upstream_allowed=content.location is not None,
@@ -123,7 +123,7 @@ class Swarm:
         return granted
 
     async def _has_lease(self, content: Content, chunk: int, view: "_ClusterView") -> bool:
-        name, start = common_name(content.key.text), chunk * self._chunk_size
+        name, start = view.name, chunk * self._chunk_size
         roster, failing = self.roster(), view.failing()
         for home in roster.homes(chunk_hash(name, chunk), without=failing):
             if home.name == roster.me.name:
@@ -162,7 +162,7 @@ class Swarm:
             return None
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
         is_near = request.member.zone == self._peers.gossip.me.zone
-        has_chunk = self._peers.bitfields.has(request.content, step.member, selector.chunk) is True
+        has_chunk = self._peers.bitfields.has(view.name, step.member, selector.chunk)
         allows_run = is_near and has_chunk and not view.others_fetching()
         return PeerOffer(self._peers, request, another, step.delay, allows_run)
 
@@ -176,7 +176,7 @@ class Swarm:
         return ChunkRequest(
             member,
             view.key_of(name),
-            common_name(content.key.text),
+            view.name,
             view.block or span,
             without,
             answer_seconds=self._peers.ranking.answer_seconds(),
@@ -261,7 +261,7 @@ class _ClusterView:
         self._swarm = swarm
         self._peers = peers
         self._content = content
-        self._name = common_name(content.key.text)
+        self.name = common_name(content.key.text)
         self._chunk_size = chunk_size
         self._keys: dict[str, ContentKey] = {}
 
@@ -272,7 +272,7 @@ class _ClusterView:
         return self._peers.ranking.failing()
 
     def known_holders(self, chunk: int) -> list[str]:
-        return self._peers.bitfields.holders(self._name, chunk)
+        return self._peers.bitfields.holders(self.name, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
         return self._holders(chunk, [(key, advertised.whole(key)) for key in keys_of(self._content)])
@@ -283,30 +283,29 @@ class _ClusterView:
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:
-            return self._swarm.parent_for_block(self._name, chunk * self._chunk_size, self.block.start)
-        return self._swarm.lease_holder(self._name, chunk * self._chunk_size)
+            return self._swarm.parent_for_block(self.name, chunk * self._chunk_size, self.block.start)
+        return self._swarm.lease_holder(self.name, chunk * self._chunk_size)
 
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
         gossip = self._peers.gossip
         found = [member for name in members if (member := gossip.member(name)) is not None]
-        order = self._peers.ranking.order(found, self._name, zone=gossip.me.zone, across=across)
+        order = self._peers.ranking.order(found, self.name, zone=gossip.me.zone, across=across)
         return [member.name for member in order]
 
     def others_fetching(self) -> int:
         """Return how many other nodes are known to be fetching the blob."""
         every = (1 << chunk_count(self._content.size, self._chunk_size)) - 1
-        return self._peers.bitfields.fetching(self._name, every)
+        return self._peers.bitfields.fetching(self.name, every)
 
     def key_of(self, member: str) -> ContentKey:
         """Return the key under which a node has the blob."""
         return self._keys.get(member, self._content.key)
 
     def _holders(self, chunk: int, texts: Sequence[tuple[ContentKey, str]]) -> Iterator[str]:
-        bitfields = self._peers.bitfields
+        lacking = self._peers.bitfields.lacking(self.name, chunk)  # More recent than a node's filter.
         for key, text in texts:
             for member in self._peers.gossip.holders(key_hash(text)):
-                # A recent bit field of the node is more reliable than its filter.
-                if bitfields.has(self._name, member.name, chunk) is not False:
+                if member.name not in lacking:
                     self._keys.setdefault(member.name, key)
                     yield member.name
 

@@ -379,7 +379,7 @@ class _ClusterView:
         return [member.name for member in order]
 
     def _holders(self, chunk: int, key: str) -> Iterator[str]:
-        me, bitfields = self.node.member.name, self.node.bitfields
+        me, lacking = self.node.member.name, self.node.bitfields.lacking(self.content, chunk)
         for name in self.cluster.holders(key):
-            if name != me and bitfields.has(self.content, name, chunk) is not False:
+            if name != me and name not in lacking:
                 yield name

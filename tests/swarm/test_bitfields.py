@@ -83,10 +83,11 @@ def test_the_latest_bit_field_of_a_node_counts_and_the_oldest_are_removed() -> N
     bitfields = Bitfields(random.Random(1))
     bitfields.learn("content", "a", 0b01)
     bitfields.learn("content", "a", 0b10)
-    assert (bitfields.has("content", "a", 0), bitfields.has("content", "a", 1)) == (False, True)
+    assert (bitfields.lacking("content", 0), bitfields.holders("content", 1)) == ({"a"}, ["a"])
+    assert [bitfields.has("content", member, 1) for member in "ab"] == [True, False]
     for number in range(MEMBERS_MAX):
         bitfields.learn("content", f"m{number}", 0)
-    assert bitfields.has("content", "a", 1) is None
+    assert bitfields.holders("content", 1) == []
     bitfields.forget("content", "m1")
-    assert bitfields.has("content", "m1", 1) is None
-    assert bitfields.has("other", "m2", 1) is None
+    assert bitfields.lacking("content", 1) == {f"m{number}" for number in range(MEMBERS_MAX)} - {"m1"}
+    assert not bitfields.lacking("other", 1)

@@ -209,20 +209,13 @@ class PeerOffer:
     alternates: Sequence[str] = ()
     received: int = 0
 
-    @property
-    def kind(self) -> SourceKind:
-        """The kind of this source."""
-        return SourceKind.PEER
+    kind = SourceKind.PEER
+    trusted = False  # The chunk must have the right checksum first.
 
     @property
     def name(self) -> str:
         """The node's name."""
         return self.request.member.name
-
-    @property
-    def trusted(self) -> bool:
-        """False, because the chunk must have the right checksum first."""
-        return False
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
         """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""

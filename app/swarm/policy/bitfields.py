@@ -50,14 +50,17 @@ class Bitfields:
         for content in self._contents:
             self.forget(content, member)
 
-    def has(self, content: str, member: str, chunk: int) -> bool | None:
-        """Whether the node reported to have the chunk; None if there is no bit field."""
-        bits = self._of(content).get(member)
-        return None if bits is None else bool(bits >> chunk & 1)
+    def has(self, content: str, member: str, chunk: int) -> bool:
+        """Whether the node reported to have the chunk."""
+        return bool(self._of(content).get(member, 0) >> chunk & 1)
 
     def holders(self, content: str, chunk: int) -> list[str]:
         """Return the nodes that reported to have the chunk."""
         return [member for member, bits in self._of(content).items() if bits >> chunk & 1]
+
+    def lacking(self, content: str, chunk: int) -> set[str]:
+        """Return the nodes that reported not to have the chunk."""
+        return {member for member, bits in self._of(content).items() if not bits >> chunk & 1}
 
     def fetching(self, content: str, every: int) -> int:
         """Return how many nodes lack any of the chunks in `every`, which means that they are probably downloading them."""

@@ -93,7 +93,7 @@ class Ranking:
         far: list[Member] = []
         for member in members:
             (near if member.zone == zone else far).append(member)
-        return self._best(near, what) + (self._best(far, what) if across else [])
+        return self._best(near, what) + (self._best(far, what) if across and far else [])
 
     def failing(self) -> frozenset[str]:
         """Return the nodes that are currently avoided."""
