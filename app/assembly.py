@@ -33,6 +33,7 @@ from app.fetching.runs import InRuns
 from app.fetching.scattered import Scattered
 from app.hub.hub import Hub, open_hubs
 from app.observability.copies import NAMES, Copies
+from app.observability.history import History
 from app.observability.labels import Labels
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
@@ -183,6 +184,7 @@ async def running(
             items=core.items,
             cluster_items=ClusterItems(core.items, others),
             copies=copies,
+            history=History(metrics, tasks),
             loads=Loads(others, tasks=await stack.enter_async_context(Tasks())),
             recent_errors=recent_errors,
             transfers=transfers,

@@ -1108,6 +1108,26 @@ paths:
                     correlation_id: 6f2bb1a4-6d5e-4f0a-9a53-8f1c1b0a2d11
         "500": { $ref: "#/components/responses/InternalError" }
 
+  /api/v1/history:
+    get:
+      operationId: get_history
+      tags: [operations]
+      summary: Get the bytes sent to clients over the last ten minutes
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "200":
+          description: This node's counters, every two seconds.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/SampleList" }
+              example:
+                samples:
+                  - { age_seconds: 2.5, served: { cache: 0, containerd: 0, peer: 0, upstream: 0 } }
+                  - { age_seconds: 0.5, served: { cache: 0, containerd: 0, peer: 9437184, upstream: 1048576 } }
+        "500": { $ref: "#/components/responses/InternalError" }
+
   /api/v1/images:
     get:
       operationId: list_images
@@ -2341,6 +2361,20 @@ components:
         rate_bytes_per_second: { type: number, minimum: 0, description: Average over the last seconds. }
         started_at: { type: string, format: date-time, description: "Time of the request, in UTC." }
         correlation_id: { type: string, description: Identifies the request in the logs. }
+
+    SampleList:
+      type: object
+      description: Earlier values of `bytes.served` of the status.
+      required: [samples]
+      properties:
+        samples: { type: array, description: Oldest first., items: { $ref: "#/components/schemas/Sample" } }
+    Sample:
+      type: object
+      description: The bytes that the node had sent to clients at one time.
+      required: [age_seconds, served]
+      properties:
+        age_seconds: { type: number, minimum: 0, description: How long ago that was. }
+        served: { $ref: "#/components/schemas/BytesBySource" }
 
     ImageList:
       type: object

@@ -239,6 +239,14 @@ class Transfer(BaseModel):
     correlation_id: Annotated[str, Field(description="Identifies the request in the logs.")]
 
 
+class Sample(BaseModel):
+    """The bytes that the node had sent to clients at one time."""
+
+    model_config = ConfigDict(frozen=True)
+    age_seconds: Annotated[float, Field(description="How long ago that was.", ge=0.0)]
+    served: BytesBySource
+
+
 class Image(BaseModel):
     """Bytes of one image or file that upstream has sent to all members."""
 
@@ -404,6 +412,13 @@ class TransferList(BaseModel):
     transfers: Annotated[
         list[Transfer], Field(description="Running transfers, oldest first, then a few that ended recently.")
     ]
+
+
+class SampleList(BaseModel):
+    """Earlier values of `bytes.served` of the status."""
+
+    model_config = ConfigDict(frozen=True)
+    samples: Annotated[list[Sample], Field(description="Oldest first.")]
 
 
 class ImageList(BaseModel):

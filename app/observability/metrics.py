@@ -249,3 +249,9 @@ class Metrics:
         """Set the number of members in each state."""
         for state, count in counts:
             self.members.labels(state).set(count)
+
+
+def value_of(counter: Counter) -> int:
+    """The current value of a counter without labels, or of one of its children."""
+    (family,) = counter.collect()
+    return int(family.samples[0].value)

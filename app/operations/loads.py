@@ -9,14 +9,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from prometheus_client import Counter
-
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.content.source import SourceKind
 from app.errors import SourceError
 from app.observability.copies import CONTENTS_REPORTED_MAX, Copies, Received, combined
-from app.observability.metrics import Metrics
+from app.observability.metrics import Metrics, value_of
 from app.operations.documents import Load
 from app.operations.other_nodes import OtherNodes
 
@@ -29,8 +27,8 @@ REQUESTS_PER_SECOND = 50
 
 def load_of(cache: ChunkCache, metrics: Metrics) -> Load:
     """Return the values of this node."""
-    served = {kind: _value(counter) for kind, counter in metrics.served.items()}
-    received = {kind: _value(counter) for kind, counter in metrics.received.items()}
+    served = {kind: value_of(counter) for kind, counter in metrics.served.items()}
+    received = {kind: value_of(counter) for kind, counter in metrics.received.items()}
     return Load(
         cache_used=cache.used_bytes,
         cache_quota=cache.quota,
@@ -40,13 +38,8 @@ def load_of(cache: ChunkCache, metrics: Metrics) -> Load:
         served_upstream=served[SourceKind.UPSTREAM],
         received_peer=received[SourceKind.PEER],
         received_upstream=received[SourceKind.UPSTREAM],
-        uploaded=_value(metrics.uploaded),
+        uploaded=value_of(metrics.uploaded),
     )
-
-
-def _value(counter: Counter) -> int:
-    (family,) = counter.collect()
-    return int(family.samples[0].value)
 
 
 def reported_load_of(cache: ChunkCache, metrics: Metrics, copies: Copies) -> Load:

@@ -6,12 +6,12 @@ import { rate } from "./format.js";
 import { SOURCES } from "./sources.js";
 
 const HEIGHT = 220;
-const WINDOW_SECONDS = 300;
+const WINDOW_SECONDS = 600;
 const WINDOW_SECONDS_MIN = 60;
 
 const CLOCK = { hour: "2-digit", minute: "2-digit", second: "2-digit", hour12: false };
 
-// The last minutes, but at most since the page was opened.
+// The last minutes, but at most since the first sample.
 function span(times) {
   const now = Date.now() / 1000;
   const first = times[0] ?? now;
@@ -24,7 +24,7 @@ export function chart(histories) {
   legend.replaceChildren(
     ...SOURCES.map(([source, words]) => make("li", {}, make("i", { dataset: { source } }), `${words} `, make("b"))),
   );
-  let scope = "cluster";
+  let scope = "node";
   let plot = null;
 
   const stepped = uPlot.paths.stepped({ align: -1 });

@@ -42,7 +42,7 @@ function create(row) {
   const state = make("td", {}, make("span", { className: "state" }));
   const cache = make("td", { dataset: { label: "Cache" } }, make("div", { className: "meter" }, make("i")), make("span"));
   const sent = make("td", { dataset: { label: "Sent" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
-  const numbers = ["Not from upstream", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
+  const numbers = ["From cache or peers", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
   return make("tr", {}, name, state, cache, sent, ...numbers);
 }
 

@@ -25,6 +25,13 @@ function summed() {
   if (status !== null && known !== null) summary(status, known);
 }
 
+// The node remembers its own counters. Those of other members are only collected while a page is open.
+async function recall() {
+  const { samples } = await (await fetch("api/v1/history")).json();
+  for (const one of samples) histories.node.add(Date.now() / 1000 - one.age_seconds, { me: one.served });
+}
+await recall().catch(() => {}); // If the node is unreachable, `listen` says so.
+
 listen({
   status(document) {
     status = document;
@@ -32,7 +39,7 @@ listen({
     if (received !== null) images(received); // Their age changes without an event.
     errors(document.recent_errors);
     shelf.changed(`${document.cache.contents} ${document.cache.chunks} ${total(document.bytes.served)}`);
-    histories.node.add(Date.now() / 1000, { [document.node.name]: document.bytes.served });
+    histories.node.add(Date.now() / 1000, { me: document.bytes.served });
     drawing.draw();
   },
   members(document) {

@@ -1,6 +1,6 @@
 // Sources of bytes, in the order of the stack: upstream on top.
 
-import { bytes, share } from "./format.js";
+import { bytes } from "./format.js";
 import { make } from "./dom.js";
 
 export const SOURCES = [
@@ -31,5 +31,3 @@ export function split(bar, served, whole = total(served)) {
     bar.title = text;
   }
 }
-
-export const fromNear = (served) => share(total(served) - served.upstream, total(served));

@@ -2,7 +2,7 @@
 
 import { byId, setText } from "./dom.js";
 import { bytes, duration, plural, share } from "./format.js";
-import { added, fromNear, split, total } from "./sources.js";
+import { added, split, total } from "./sources.js";
 
 export function summary(status, members) {
   head(status);
@@ -13,7 +13,7 @@ export function summary(status, members) {
   saved(total(served), upstream, plural(loads.length, "member"));
   setText(byId("served"), bytes(total(served)));
   split(byId("served-split"), served);
-  setText(byId("served-remark"), total(served) > 0 ? `${fromNear(served)} from caches and peers` : "nothing yet");
+  setText(byId("served-remark"), byId("served-split").title);
   cache(status.cache);
 }
 
@@ -49,7 +49,7 @@ function saved(served, upstream, who) {
     served === 0 && upstream === 0
       ? "no requests yet"
       : spared >= 0
-        ? `${bytes(spared)}; ${bytes(upstream)} came from upstream for ${who}`
+        ? `clients of ${who} got ${bytes(served)}, for which upstream sent ${bytes(upstream)}`
         : `${bytes(upstream)} prefetched for ${who}`;
   setText(byId("saved-remark"), words);
 }
@@ -57,5 +57,5 @@ function saved(served, upstream, who) {
 function cache({ used_bytes: used, quota_bytes: quota, contents, chunks }) {
   setText(byId("cache"), bytes(used));
   byId("cache-meter").firstElementChild.style.width = quota > 0 ? `${Math.min(100, (100 * used) / quota)}%` : "0";
-  setText(byId("cache-remark"), `${share(used, quota)} of ${bytes(quota)} · ${plural(contents, "content")}, ${plural(chunks, "chunk")}`);
+  setText(byId("cache-remark"), `${share(used, quota)} of ${bytes(quota)} · ${plural(contents, "blob or file", "blobs and files")}, ${plural(chunks, "chunk")}`);
 }

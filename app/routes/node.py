@@ -11,6 +11,7 @@ from app.consent import Access
 from app.doctor.watch import MirroringFaults
 from app.hub.hub import Hub
 from app.observability.copies import Copies
+from app.observability.history import History
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.transfers import Transfers
@@ -44,6 +45,7 @@ class Node:
     items: Items
     cluster_items: ClusterItems
     copies: Copies
+    history: History
     loads: Loads
     recent_errors: RecentErrors
     transfers: Transfers

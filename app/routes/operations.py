@@ -17,6 +17,7 @@ from app.api.models import (
     Preheat,
     PreheatRequest,
     Purge,
+    SampleList,
     Status,
     TransferList,
 )
@@ -93,6 +94,11 @@ async def list_contents(request: Request, *, limit: int, after: str | None) -> C
 async def list_transfers(request: Request) -> TransferList:
     """Current and recent transfers to clients."""
     return await transfers_of(node_of(request))
+
+
+async def get_history(request: Request) -> SampleList:
+    """The bytes sent to clients over the last minutes."""
+    return SampleList(samples=list(node_of(request).history))
 
 
 async def list_images(request: Request) -> ImageList:

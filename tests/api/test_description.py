@@ -45,6 +45,7 @@ ROUTES = {
     "/api/v1/contents": {"get"},
     "/api/v1/contents/{key}": {"delete"},
     "/api/v1/transfers": {"get"},
+    "/api/v1/history": {"get"},
     "/api/v1/images": {"get"},
     "/api/v1/events": {"get"},
     "/api/v1/preheat": {"post"},

@@ -76,6 +76,7 @@ READS = [
     ("/api/v1/contents?limit=7&after=url:ff", "operations.list_contents", {"limit": 7, "after": "url:ff"}),
     ("/api/v1/items", "operations.list_items", {"all_nodes": False, "limit": 1000}),
     ("/api/v1/transfers", "operations.list_transfers", {}),
+    ("/api/v1/history", "operations.get_history", {}),
     ("/api/v1/images", "operations.list_images", {}),
     ("/api/v1/events", "operations.stream_events", {}),
     ("/api/v1/preheat/01JW", "operations.get_preheat", {"id_": "01JW"}),

@@ -101,6 +101,23 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
     page.wait_until(lambda: int(page.run(painted)) > 3, "drawing the chart")
 
 
+def test_chart_begins_before_the_page_was_opened(browser: Browser, cluster: Cluster, origin: Origin) -> None:
+    [node] = cluster(1)
+    url = origin.at("/early.bin", file(bytes(MIB), ETag='"1"'))
+    assert node.ask(f"/blobs/{url}").status == 200
+    node.program.wait_until(lambda: f'"upstream":{MIB}'.encode() in node.ask("/api/v1/history").body, "taking a sample")
+    browser.open(f"http://{node.netloc}/")
+    # The row in the middle of the chart crosses an area in the colour of upstream.
+    is_painted = """(() => {
+        const canvas = document.querySelector('#chart canvas');
+        if (canvas === null) return false;
+        const colour = getComputedStyle(document.querySelector('#legend [data-source=upstream]')).backgroundColor;
+        const row = canvas.getContext('2d').getImageData(0, canvas.height / 2, canvas.width, 1).data;
+        return row.some((_, at) => at % 4 === 0 && `rgb(${row.slice(at, at + 3).join(', ')})` === colour);
+    })()"""
+    browser.wait_until(lambda: browser.run(is_painted), "drawing the earlier download")
+
+
 def _contains(page: Browser, selector: str, text: str) -> bool:
     return text in page.text(selector)
 
@@ -204,7 +221,7 @@ def test_keyboard_control(page: Browser) -> None:
     assert themes == [("light", "light"), ("dark", "dark"), ("system", "light dark")]
     page.run("document.querySelector('[name=scope]:checked').focus()")
     page.press("ArrowRight")
-    assert page.run("document.querySelector('[name=scope]:checked').value") == "node"
+    assert page.run("document.querySelector('[name=scope]:checked').value") == "cluster"
 
 
 def test_theme_is_remembered(page: Browser, nodes: list[Node]) -> None:

@@ -15,6 +15,7 @@ from app.api.models import (
     Preheat,
     PreheatRequest,
     Purge,
+    SampleList,
     Status,
     TransferList,
 )
@@ -79,6 +80,12 @@ async def purge_content(request: Request, key: str, all_nodes: bool = False) -> 
 async def list_transfers(request: Request) -> TransferList | Response:
     """List transfers to this node's clients."""
     return await operations.list_transfers(request)
+
+
+@router.api_route("/api/v1/history", methods=["GET", "HEAD"], response_model=SampleList)
+async def get_history(request: Request) -> SampleList | Response:
+    """Get the bytes sent to clients over the last ten minutes."""
+    return await operations.get_history(request)
 
 
 @router.api_route("/api/v1/images", methods=["GET", "HEAD"], response_model=ImageList)

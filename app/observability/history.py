@@ -1,0 +1,33 @@
+"""The recent values of the counters of served bytes, so that the page's chart begins before the page was opened."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from app.api.models import BytesBySource, Sample
+from app.concurrency.tasks import Tasks
+from app.observability.metrics import Metrics, value_of
+
+SAMPLE_SECONDS = 2.0
+SAMPLES_MAX = 300
+
+
+class History:
+    """Samples of the last ten minutes."""
+
+    def __init__(self, metrics: Metrics, tasks: Tasks, clock: Callable[[], float] = time.monotonic) -> None:
+        self._metrics = metrics
+        self._clock = clock
+        self._samples: deque[tuple[float, BytesBySource]] = deque(maxlen=SAMPLES_MAX)
+        tasks.create_task(self._record(), name="history of served bytes")
+
+    def __iter__(self) -> Iterator[Sample]:
+        now = self._clock()
+        return (Sample(age_seconds=round(now - at, 3), served=served) for at, served in self._samples)
+
+    async def _record(self) -> None:
+        while True:
+            served = {kind.value: value_of(counter) for kind, counter in self._metrics.served.items()}
+            self._samples.append((self._clock(), BytesBySource(**served)))
+            await asyncio.sleep(SAMPLE_SECONDS)
