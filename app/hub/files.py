@@ -6,6 +6,8 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
+from cachetools import LRUCache
+
 from app.cache.hashing import pieces_of
 from app.cache.open_file import Slice
 from app.consent import Access
@@ -17,7 +19,7 @@ from app.content.names import Resolution
 from app.content.validator import Validator
 from app.errors import PeerdError, Unobtainable, UpstreamUnavailable
 from app.hub.listing import ListedFile
-from app.hub.memory import FILES_REMEMBERED, Latest
+from app.hub.memory import FILES_REMEMBERED
 from app.hub.response import HubResponse
 from app.hub.source import HubSource
 from app.hub.target import Target
@@ -46,7 +48,7 @@ class HubFiles:
         self._source = source
         self._library = library
         self._access = access
-        self._git_hashes: Latest[Digest, str] = Latest(FILES_REMEMBERED)
+        self._git_hashes: LRUCache[Digest, str] = LRUCache(FILES_REMEMBERED)
 
     def location(self, file: HubFile) -> FileAtUrl:
         """Where the hub has a file."""
@@ -94,7 +96,7 @@ class HubFiles:
             return False
         if (known := self._git_hashes.get(digest)) is None:
             try:
-                known = self._git_hashes.put(digest, await self._git_hash(await self.find(file), listed))
+                known = self._git_hashes[digest] = await self._git_hash(await self._find(file), listed)
             except (PeerdError, OSError, EOFError):
                 return False
         return known == listed.etag

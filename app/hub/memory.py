@@ -6,11 +6,12 @@ not decide who may read them.
 
 import asyncio
 import contextlib
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 from urllib.parse import unquote
+
+from cachetools import LRUCache, TTLCache
 
 from app.cache.entry import Entry
 from app.cache.layout import Meta
@@ -30,9 +31,6 @@ from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
 from app.reading.documents import Documents, bytes_of
 from app.reading.library import Library
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 FILES_REMEMBERED = 4096
 """For how many files the hub's response stays in memory, with about 500 bytes each. A full cache may evict it from the
@@ -59,27 +57,6 @@ class Stored:
         return document if isinstance(document, dict) else {}
 
 
-class Latest(Generic[K, V]):
-    """The values that were used last."""
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._values: OrderedDict[K, V] = OrderedDict()
-
-    def get(self, key: K) -> V | None:
-        """The value, unless it was dropped."""
-        if key in self._values:
-            self._values.move_to_end(key)
-        return self._values.get(key)
-
-    def put(self, key: K, value: V) -> V:
-        """Keep a value, and return it."""
-        self._values[key] = value
-        if len(self._values) > self._limit:
-            self._values.popitem(last=False)
-        return value
-
-
 class HubMemory:
     """Methods with a `credential` return what the hub has said to it within the time to live, and raise its errors.
 
@@ -104,9 +81,9 @@ class HubMemory:
         self._delegate = delegate
         self._ttl_seconds = ttl_seconds
         self._hash = KeyedHash()
-        self._files: Latest[Digest, HubResponse] = Latest(FILES_REMEMBERED)
-        self._listings: Latest[Digest, Listing] = Latest(LISTINGS_REMEMBERED)
-        self._unlisted: Latest[bytes, tuple[float, type[Unlisted]]] = Latest(FILES_REMEMBERED)
+        self._files: LRUCache[Digest, HubResponse] = LRUCache(FILES_REMEMBERED)
+        self._listings: LRUCache[Digest, Listing] = LRUCache(LISTINGS_REMEMBERED)
+        self._unlisted: TTLCache[bytes, type[Unlisted]] = TTLCache(FILES_REMEMBERED, ttl_seconds)
 
     async def resolve(self, request: HubRequest, delegate: Delegate) -> Resolution:
         """Answer another node, which asks this one as a delegate."""
@@ -197,25 +174,25 @@ class HubMemory:
         if (listing := self._listings.get(found.digest)) is not None or entry is None:
             return listing
         try:
-            return self._listings.put(found.digest, Listing(parsed(bytes_of(entry))))
+            listing = self._listings[found.digest] = Listing(parsed(bytes_of(entry)))
         except ValueError:
             return None
+        return listing
 
     async def _listing(self, target: Target, credential: str | None, delegate: Delegate) -> Resolution:
-        tree, is_private, clock = target.tree, credential is not None, asyncio.get_running_loop().time
-        seal = self._hash.of(repr((str(tree), credential)))
-        until, kind = self._unlisted.get(seal) or (0.0, Unlisted)
-        if clock() < until:
+        tree, is_private = target.tree, credential is not None
+        request_hash = self._hash.of(repr((str(tree), credential)))
+        if (kind := self._unlisted.get(request_hash)) is not None:
             raise kind("the hub has recently given this credential no list of files")
 
         async def ask() -> Resolution:
             try:
                 listing = await self._source.listing(tree, credential)
             except Unlisted as error:
-                self._unlisted.put(seal, (clock() + self._ttl_seconds, type(error)))
+                self._unlisted[request_hash] = type(error)
                 raise
             data = listing.to_bytes()
-            self._listings.put(Digest.of(data), listing)
+            self._listings[Digest.of(data)] = listing
             return self._keep(data, LISTING_TYPE, is_private=is_private)
 
         async def usable(found: Resolution) -> bool:
@@ -272,7 +249,7 @@ class HubMemory:
                 raise HubRefused(response)
             data = response.to_bytes()
             if not response.body:
-                self._files.put(Digest.of(data), response)
+                self._files[Digest.of(data)] = response
             return self._keep(data, MEDIA_TYPE, is_private=is_private)
 
         async def usable(found: Resolution) -> bool:
@@ -310,7 +287,8 @@ class HubMemory:
         response = HubResponse.from_bytes(head)
         if len(head) < entry.meta.size:
             return Stored(response, entry, len(head))
-        return Stored(self._files.put(found.digest, response))
+        self._files[found.digest] = response
+        return Stored(response)
 
     # Names and documents
 

@@ -14,10 +14,11 @@ that are not cached, because it is unknown whether two of them are copies of eac
 
 import hashlib
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
+
+from cachetools import FIFOCache
 
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.location import BlobInRegistry, Location
@@ -126,20 +127,14 @@ class Copies:
     def __init__(self, name: Callable[[Location], str] = name_of, *, clock: Callable[[], float] = time.time) -> None:
         self._name = name
         self._clock = clock
-        self._known: OrderedDict[tuple[str, str], _Sum] = OrderedDict()
+        self._known: FIFOCache[tuple[str, str], _Sum] = FIFOCache(CONTENTS_MAX)
 
     def came_in(self, content: Content, span: ByteRange) -> None:
         """Record bytes of a blob that upstream sent, even if their chunk was not completed."""
         if content.location is None:
             return
         identity = _cut(self._name(content.location)), str(content.digest or content.key)
-        known = self._known.get(identity)
-        if known is None:
-            known = self._known[identity] = _Sum(content.size)
-            if len(self._known) > CONTENTS_MAX:
-                self._known.popitem(last=False)
-        else:
-            self._known.move_to_end(identity)
+        known = self._known[identity] = self._known.pop(identity, _Sum(content.size))  # Now it is the newest.
         touched = span.chunks(piece_size(content.size))
         known.count += len(span)
         known.pieces |= (1 << len(touched)) - 1 << touched.start
@@ -149,7 +144,7 @@ class Copies:
         """Return all records, the most recent first."""
         return [
             Received(name, _hashed(text), one.size, one.count, one.pieces, int(one.at))
-            for (name, text), one in reversed(self._known.items())
+            for (name, text), one in reversed(list(self._known.items()))
         ]
 
 

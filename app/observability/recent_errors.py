@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from cachetools import FIFOCache
+
 from app.observability.logs import remove_secrets
 
 REMEMBERED_MAX = 20
@@ -25,7 +27,7 @@ class RecentErrors(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
-        self._by_message: dict[str, LoggedError] = {}
+        self._by_message: FIFOCache[str, LoggedError] = FIFOCache(REMEMBERED_MAX)
 
     @contextmanager
     def listening(self) -> Iterator[None]:
@@ -45,8 +47,6 @@ class RecentErrors(logging.Handler):
         message = message[:MESSAGE_LENGTH_MAX]
         known = self._by_message.pop(message, None)
         self._by_message[message] = LoggedError(record.created, message, known.count + 1 if known else 1)
-        if len(self._by_message) > REMEMBERED_MAX:
-            del self._by_message[next(iter(self._by_message))]
 
     def newest_first(self) -> list[LoggedError]:
         """Return the collected messages, the latest first."""

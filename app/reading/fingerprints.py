@@ -6,7 +6,8 @@ those in /etc/shadow.
 
 import asyncio
 import hashlib
-from collections import OrderedDict
+
+from cachetools import LRUCache
 
 from app.content.keyed_hash import KeyedHash
 
@@ -21,7 +22,7 @@ class Fingerprints:
 
     def __init__(self) -> None:
         self._hash = KeyedHash()
-        self._known: OrderedDict[bytes, str] = OrderedDict()
+        self._known: LRUCache[bytes, str] = LRUCache(REMEMBERED_MAX)
         self._accepted, self._doubtful = asyncio.Lock(), asyncio.Lock()
 
     async def of(self, secret: str, host: str, *, is_accepted: bool = True) -> str:
@@ -34,9 +35,6 @@ class Fingerprints:
             async with self._accepted if is_accepted else self._doubtful:
                 if key not in self._known:
                     self._known[key] = await asyncio.to_thread(_stretched, secret, host)
-                    if len(self._known) > REMEMBERED_MAX:
-                        self._known.popitem(last=False)
-        self._known.move_to_end(key)
         return self._known[key]
 
 

@@ -1,7 +1,8 @@
 """Remembers the sizes of blobs from recently read manifests, so that upstream need not be asked for them."""
 
-from collections import OrderedDict
 from collections.abc import Iterable
+
+from cachetools import LRUCache
 
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
@@ -16,15 +17,12 @@ class KnownSizes:
     """
 
     def __init__(self) -> None:
-        self._sizes: OrderedDict[tuple[str, str, Digest], int] = OrderedDict()
+        self._sizes: LRUCache[tuple[str, str, Digest], int] = LRUCache(SIZES_MAX)
 
     def learn(self, registry: str, repository: str, descriptors: Iterable[BlobDescriptor]) -> None:
         """Store the sizes from a manifest of this repository."""
         for one in descriptors:
             self._sizes[registry, repository, one.digest] = one.size
-            self._sizes.move_to_end((registry, repository, one.digest))
-        while len(self._sizes) > SIZES_MAX:
-            self._sizes.popitem(last=False)
 
     def get(self, registry: str, repository: str, digest: Digest) -> int | None:
         """The size of a blob, if a manifest named it."""
