@@ -1,0 +1,39 @@
+"""Serves the files of the status page and of the API's documentation."""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from starlette.exceptions import HTTPException
+from starlette.responses import FileResponse, Response
+
+APP = Path(__file__).parent.parent
+
+_MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".png": "image/png", ".svg": "image/svg+xml"}
+_NOT_SERVED = ("README.md", "SHA256SUMS")
+
+
+class Site:
+    """A page, and the files in and below its folder. Its links are relative, so that a proxy may add a path prefix.
+
+    The files are listed once, so that no spelling of a path can reach others. `policy` is the page's
+    Content-Security-Policy, and `headers` are sent with all responses.
+    """
+
+    def __init__(self, page: Path, policy: str, headers: Mapping[str, str]) -> None:
+        self._page = page
+        self._policy = policy
+        self._headers = headers
+        found = (path for path in page.parent.rglob("*") if path.is_file() and path != page)
+        self._files = {path.name: path for path in found if path.name not in _NOT_SERVED}
+
+    def page(self) -> Response:
+        """The page itself."""
+        headers = {**self._headers, "Content-Security-Policy": self._policy}
+        return FileResponse(self._page, media_type="text/html", headers=headers)
+
+    def file(self, name: str) -> Response:
+        """One of its files. Raises HTTPException with 404 if there is none."""
+        if (path := self._files.get(name)) is None:
+            raise HTTPException(404, f"/{self._page.stem} has no file {name!r}")
+        headers = {**self._headers, "X-Content-Type-Options": "nosniff"}
+        return FileResponse(path, media_type=_MEDIA_TYPES.get(path.suffix, "text/plain"), headers=headers)
