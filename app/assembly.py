@@ -42,7 +42,7 @@ from app.observability.transfers import Transfers
 from app.operations.items import ClusterItems, Items
 from app.operations.labelling import LabellingAccess
 from app.operations.loads import Loads, reported_load_of
-from app.operations.other_nodes import NoOtherNodes, OtherNode, OtherNodes
+from app.operations.other_nodes import OtherNode
 from app.operations.preheat import Preheats
 from app.operations.puller import Puller
 from app.operations.purge import Purger, Purges
@@ -156,9 +156,7 @@ async def running(
         await stack.enter_async_context(store.running())
 
         purger = Purger(cache, core.resolver, threads=threads, registry_hosts=registry_hosts)
-        others: OtherNodes = NoOtherNodes()
-        if gossip is not None:
-            others = await stack.enter_async_context(RemoteNodes(gossip, client))
+        others = await stack.enter_async_context(RemoteNodes(gossip, client))
         preheats = Preheats(
             OtherNode(settings.node_name, settings.zone or ""),
             Puller(

@@ -45,31 +45,3 @@ class OtherNodes(Protocol):
 
     async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
         """Return a node's images, files and models; None if its version cannot list them."""
-
-
-class NoOtherNodes:
-    """Used if there are no other nodes."""
-
-    def live(self) -> Sequence[OtherNode]:
-        """Return no nodes."""
-        return ()
-
-    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:  # noqa: ARG002
-        """There is no node to ask."""
-        raise LookupError(name)
-
-    async def pull(self, name: str, order: PullOrder) -> None:  # noqa: ARG002
-        """There is no node to ask."""
-        raise LookupError(name)
-
-    async def progress(self, name: str, identity: str) -> PullProgress:  # noqa: ARG002
-        """There is no node to ask."""
-        raise LookupError(name)
-
-    async def load(self, name: str) -> Load:
-        """There is no node to ask."""
-        raise LookupError(name)
-
-    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:  # noqa: ARG002
-        """There is no node to ask."""
-        raise LookupError(name)

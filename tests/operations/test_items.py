@@ -14,7 +14,8 @@ from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
 from app.observability.labels import NAME_LENGTH_MAX, Label, Labels
 from app.operations.items import CLUSTER_ITEMS_MAX, NODES_AT_ONCE, ClusterItems, Items
-from app.operations.other_nodes import ItemsRequest, NoOtherNodes, OtherNode
+from app.operations.other_nodes import ItemsRequest, OtherNode
+from tests.operations.other_nodes import NoOtherNodes
 
 
 def add(labels: Labels, *many: Label) -> None:

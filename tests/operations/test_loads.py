@@ -13,8 +13,9 @@ from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, PIE
 from app.operations import loads
 from app.operations.documents import COUNT_MAX, Load
 from app.operations.loads import Loads
-from app.operations.other_nodes import NoOtherNodes, OtherNode
+from app.operations.other_nodes import OtherNode
 from app.swarm.protocol import DOCUMENT_SIZE_MAX
+from tests.operations.other_nodes import NoOtherNodes
 
 IDLE = Load(0, 100, 0, 0, 0, 0, 0, 0, 0)
 LAYER = Received("reg.test/app", "0" * 32, 100, 60, 1, 1000)

@@ -13,9 +13,10 @@ from app.errors import BadRequest, SourceUnavailable
 from app.operations import preheat as preheats
 from app.operations.documents import PullOrder, PullProgress
 from app.operations.jobs import RUNNING_MAX, TooManyJobs
-from app.operations.other_nodes import NoOtherNodes, OtherNode
+from app.operations.other_nodes import OtherNode
 from app.operations.preheat import NodePreheat, Preheat, Preheats, choose
 from app.operations.puller import Puller, PullJob
+from tests.operations.other_nodes import NoOtherNodes
 
 GOOD, BAD = "host/good:1", "host/bad:1"
 

@@ -24,9 +24,9 @@ Document = TypeVar("Document")
 
 
 class RemoteNodes:
-    """The other live nodes. `async with` stops its threads."""
+    """The other live nodes; there are none without `gossip`. `async with` stops its threads."""
 
-    def __init__(self, gossip: Members, client: PeerClient) -> None:
+    def __init__(self, gossip: Members | None, client: PeerClient) -> None:
         self._gossip = gossip
         self._client = client
         self._threads = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="order")
@@ -39,6 +39,8 @@ class RemoteNodes:
 
     def live(self) -> Sequence[OtherNode]:
         """Return the live nodes that have a peer listener."""
+        if self._gossip is None:
+            return []
         return [
             OtherNode(member.name, member.zone)
             for member, state in self._gossip.members()
@@ -86,7 +88,7 @@ class RemoteNodes:
     async def _ask(
         self, name: str, read: Callable[[bytes], Document], send: Callable[..., bytes], path: str, *body: bytes
     ) -> Document:
-        member = self._gossip.member(name)
+        member = self._gossip.member(name) if self._gossip else None
         if member is None:
             raise SourceUnavailable(f"{name} is no longer a member")
         try:

@@ -1,0 +1,29 @@
+"""The base of test doubles for other nodes."""
+
+from collections.abc import Sequence
+
+from app.api.models import ItemList
+from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.other_nodes import ItemsRequest, OtherNode
+
+
+class NoOtherNodes:
+    """Subclasses override the methods of `OtherNodes` that their tests need."""
+
+    def live(self) -> Sequence[OtherNode]:
+        return ()
+
+    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
+        raise LookupError(name)
+
+    async def pull(self, name: str, order: PullOrder) -> None:
+        raise LookupError(name)
+
+    async def progress(self, name: str, identity: str) -> PullProgress:
+        raise LookupError(name)
+
+    async def load(self, name: str) -> Load:
+        raise LookupError(name)
+
+    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+        raise LookupError(name)
