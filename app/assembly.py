@@ -4,7 +4,7 @@ import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -54,7 +54,6 @@ from app.reading.resolver import Resolver
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
 from app.routes.responses import Shortcut
-from app.server.certificates import Certificates
 from app.server.for_clients import serve_clients
 from app.server.for_peers import serve_peers
 from app.server.handover import Handover, Inherited
@@ -77,6 +76,8 @@ from app.upstream import RegistryNames, UpstreamSource
 from peerd_gossip import Gossip, key_hash
 
 log = logging.getLogger("peerd")
+
+_RANDOM = random.Random()  # noqa: S311 -- for load balancing, not for secrets
 
 
 @asynccontextmanager
@@ -133,7 +134,7 @@ async def running(
 
         store = store_for(settings, threads.upstream, store_changed)
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
-        client = _peer_client(stack, settings, certificates)
+        client = stack.enter_context(closing(PeerClient(settings.node_name, certificates)))
         registry_hosts = RegistryNames(config).origins()
         core: _Core = _core(
             settings,
@@ -168,7 +169,7 @@ async def running(
             ),
             others,
             tasks=await stack.enter_async_context(Tasks()),
-            rng=_chance(),
+            rng=_RANDOM,
         )
         transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
         node = Node(
@@ -282,17 +283,21 @@ def _core(
     download = Limit(settings.download_limit, OwnSchedule(), tasks, waited=metrics.download_waited.inc)
     schedule = OwnSchedule()
     keeper: Keeper = schedule
-    peers = _peers(gossip, client, threads, metrics, download) if gossip else None
-    catalogues: list[Catalogue] = [store] if peers is None else [store, peers]
+    catalogues: list[Catalogue] = [store]
     asker: Asker = InOrder([shared, InRuns(upstream)])
     delegate: NameDelegate | Nobody = Nobody()
-    leases, announce, witnesses = Leases(), None, None
-    if peers is not None:
+    leases, peers, announce, witnesses = Leases(), None, None, None
+    if gossip is not None:
+        conduct, knowledge = Conduct(time.monotonic, _RANDOM), Knowledge(_RANDOM)
+        peers = Peers(
+            gossip, client, conduct, knowledge, executor=threads.peers, metrics=metrics, received=download.charge
+        )
+        catalogues.append(peers)
         asker = swarm = Swarm(
-            peers, [shared], upstream, leases, chunk_size=settings.chunk_size, rng=_chance(), metrics=metrics
+            peers, [shared], upstream, leases, chunk_size=settings.chunk_size, rng=_RANDOM, metrics=metrics
         )
         delegate = NameDelegate(swarm.roster, client, threads.peers)
-        announce = ReplacedNotifier(peers.gossip, swarm.roster, client, threads.peers, tasks).tell
+        announce = ReplacedNotifier(gossip, swarm.roster, client, threads.peers, tasks).tell
         witnesses = NodeWitnesses(peers, swarm.roster, client, threads.peers)
         keeper = SharedSchedule(swarm.roster, posting(client, threads.peers), schedule)
     limits = Limits(download, Limit(settings.cluster_upstream_limit, keeper, tasks, waited=metrics.upstream_waited.inc))
@@ -390,29 +395,6 @@ def _warn(settings: Settings, metrics: Metrics) -> None:
     if not settings.http_addr.is_loopback:
         log.warning("other hosts can reach --http-addr %s, and read all that this node may read", settings.http_addr)
         metrics.node_door_exposed.set(1)
-
-
-def _peer_client(stack: AsyncExitStack, settings: Settings, certificates: Certificates | None) -> PeerClient:
-    client = PeerClient(settings.node_name, certificates)
-    stack.callback(client.close)
-    return client
-
-
-def _chance() -> random.Random:
-    """A random generator for load balancing, not for secrets."""
-    return random.Random()  # noqa: S311
-
-
-def _peers(gossip: Gossip, client: PeerClient, threads: Threads, metrics: Metrics, download: Limit) -> Peers:
-    return Peers(
-        gossip,
-        client,
-        Conduct(time.monotonic, _chance()),
-        Knowledge(_chance()),
-        executor=threads.peers,
-        metrics=metrics,
-        received=download.charge,
-    )
 
 
 def _announced_in(gossip: Gossip | None) -> Callable[[str], bool]:

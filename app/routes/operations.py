@@ -25,8 +25,7 @@ from app.client.model_reference import Selection
 from app.operations.jobs import TooManyJobs
 from app.operations.targets import parse_target
 from app.routes.error_responses import problem
-from app.routes.gauges import refresh
-from app.routes.node import node_of
+from app.routes.node import Node, node_of
 from app.routes.snapshots import content_of, images_of, members_of, preheat_of, purge_of, status_of, transfers_of
 from peerd_gossip import MemberState
 
@@ -51,12 +50,38 @@ async def get_readiness(request: Request) -> Response:
 async def get_metrics(request: Request, *, accept: str | None) -> Response:
     """Metrics, in Prometheus' text format or OpenMetrics."""
     node = node_of(request)
-    refresh(node)
+    _refresh_gauges(node)
     try:
         encode, media_type = choose_encoder(accept or "")
     except TypeError:  # The requested version is in quotes, or not a number.
         encode, media_type = choose_encoder("")
     return Response(encode(node.metrics.registry), media_type=media_type)
+
+
+def _refresh_gauges(node: Node) -> None:
+    """Update the metrics that are read from the node at each scrape, instead of being counted as things happen."""
+    metrics = node.metrics
+    metrics.cache_bytes.set(node.cache.used_bytes)
+    metrics.cache_limit.set(node.cache.limit)
+    metrics.cache_disk_full.set(node.cache.room.spare < 0)
+    metrics.tasks.set(len(asyncio.all_tasks()))
+    if node.certificates is not None:
+        node.certificates.refresh()
+        metrics.certificate_expiry.set(node.certificates.expires_at)
+    if node.gossip is None:
+        metrics.set_members([("alive", 1), ("failed", 0), ("left", 0)])
+        return
+    seen = node.gossip.statistics()
+    metrics.set_members((state.value, seen.members.get(state, 0)) for state in MemberState)
+    metrics.index_keys.set(seen.index_keys)
+    for counter, value in (
+        (metrics.gossip_bytes.labels("sent"), seen.bytes_sent),
+        (metrics.gossip_bytes.labels("received"), seen.bytes_received),
+        (metrics.gossip_deltas.labels("sent"), seen.deltas_sent),
+        (metrics.gossip_deltas.labels("received"), seen.deltas_received),
+        *((metrics.filters_refused.labels(reason), count) for reason, count in seen.refused.items()),
+    ):
+        counter.inc(max(0.0, value - counter._value.get()))  # noqa: SLF001 -- no public way to read one
 
 
 async def get_status(request: Request) -> Status:
