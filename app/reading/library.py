@@ -40,7 +40,7 @@ UNCACHED_MAX = 32
 for chunks."""
 
 UNCACHED_WAIT_SECONDS = 10.0
-"""How long a client waits for one of these places. Others may read slowly, or not at all, for hours."""
+"""How long a client waits for one of these slots. Others may read slowly, or not at all, for hours."""
 
 
 class Readable(Protocol):
@@ -102,7 +102,7 @@ class Library:
         self._upstream = upstream
         self._pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], Stat] = SingleFlight()
-        self._passings = asyncio.Semaphore(UNCACHED_MAX)
+        self._uncached_slots = asyncio.Semaphore(UNCACHED_MAX)
 
     # Blobs and files
 
@@ -137,7 +137,7 @@ class Library:
         access = (keys[-1], location, location.authorization)
         stat = await self._asking.ask(access, lambda: self._look_up_digest(location, digest, keys, reported))
         if stat.encoding is None:
-            return self._shelve(keys[-1], digest, stat, location)
+            return self._create_entry(keys[-1], digest, stat, location)
         # Nothing tells whether the digest is that of the encoded or of the decoded bytes.
         if isinstance(location, FileAtUrl):
             return await self._find_by_url(replace(location, digest=None))
@@ -233,7 +233,7 @@ class Library:
         )
         if key is None:
             return Found(Content(ContentKey("passing"), None, stat.size or 0, stat, location), None)
-        return self._shelve(key, None, stat, location)
+        return self._create_entry(key, None, stat, location)
 
     async def _find_by_url(self, location: FileAtUrl) -> Found:
         version = await self.resolve(location)
@@ -249,7 +249,7 @@ class Library:
     def _may_ask(self, location: Location) -> bool:
         return self._pull_through or isinstance(location, FileAtUrl)
 
-    def _shelve(self, key: ContentKey, digest: Digest | None, stat: Stat, location: Location) -> Found:
+    def _create_entry(self, key: ContentKey, digest: Digest | None, stat: Stat, location: Location) -> Found:
         """Create a cache entry.
 
         There is none if the size is unknown or too large. If the disk fails, the entry is temporary.
@@ -298,7 +298,7 @@ class Library:
                     await self._reader.proofs.prove(found.content, found.entry)
                 yield reading
             return
-        async with self._passing(found.content, wanted) as passing:
+        async with self._uncached(found.content, wanted) as passing:
             yield passing
 
     async def at_rest(self, found: Found) -> None:
@@ -307,7 +307,7 @@ class Library:
             await self._reader.flights.at_rest(found.entry)
 
     @asynccontextmanager
-    async def _passing(self, content: Content, wanted: Sequence[ByteRange]) -> AsyncIterator[UncachedResponse]:
+    async def _uncached(self, content: Content, wanted: Sequence[ByteRange]) -> AsyncIterator[UncachedResponse]:
         location, stat = content.location, content.stat
         if location is None:
             raise ContentUnknown("this request may not use upstream")
@@ -318,7 +318,7 @@ class Library:
             hull = ByteRange(kept_from, max((part.stop for part in wanted), default=stat.size))
             span = hull if stat.ranged else ByteRange(0, stat.size)
         # Not a TaskGroup, which would wrap errors of the code that reads, so that the route could not recognize them.
-        async with self._place(), Tasks() as tasks:
+        async with self._uncached_slot(), Tasks() as tasks:
             passing = UncachedResponse(
                 span, folder=self.cache.layout.scratch, room=self.cache.limit, kept_from=kept_from, in_order=in_order
             )
@@ -332,16 +332,16 @@ class Library:
                 self._came_in(SourceKind.UPSTREAM, passing.progress())
 
     @asynccontextmanager
-    async def _place(self) -> AsyncIterator[None]:
+    async def _uncached_slot(self) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(UNCACHED_WAIT_SECONDS):
-                await self._passings.acquire()
+                await self._uncached_slots.acquire()
         except TimeoutError as error:
             raise Unobtainable(f"{UNCACHED_MAX} clients are reading files that cannot be cached") from error
         try:
             yield
         finally:
-            self._passings.release()
+            self._uncached_slots.release()
 
     def _fetch_for(
         self, content: Content, location: Location, span: ByteRange | None

@@ -163,10 +163,10 @@ class Manifests:
             raise ContentUnknown(
                 f"no node has {digest}, and this node does not fetch from registries (--no-pull-through)"
             )
-        told = await delegate.manifest(location)
-        if told is not None:
+        delegated = await delegate.manifest(location)
+        if delegated is not None:
             try:
-                found = self._keep(location, digest, *told)
+                found = self._keep(location, digest, *delegated)
             except (DigestMismatch, NotAnImage) as error:
                 log.warning("%s: another node sent something else (%s); upstream is asked", location, error)
             else:

@@ -81,7 +81,7 @@ async def get_manifest(
     location = ManifestInRegistry(registry, repository, references.tag_or_digest(reference), authorization)
     staleness = _staleness(cache_control, air_gapped=node.settings.air_gapped)
     try:
-        async with _patience(request, is_last_resort=staleness is Staleness.ALWAYS):
+        async with _mirror_timeout(request, is_last_resort=staleness is Staleness.ALWAYS):
             # Also for HEAD: containerd then pulls the digest from the response, so this node must have its manifest.
             found = await node.access.find_manifest(location, staleness)
     except PeerdError as error:
@@ -145,7 +145,7 @@ async def get_blob(
     wanted = Digest.parse(digest)
     registry, repository = _image(request, name, ns or oci_namespace)
     location = BlobInRegistry(registry, repository, wanted, authorization)
-    async with _patience(request):
+    async with _mirror_timeout(request):
         found = await node.access.find(location)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
     if is_ollama(request.scope["headers"]):
@@ -195,7 +195,7 @@ async def _list(
         error = Unobtainable("only the registry has lists, and this node does not ask it (--no-pull-through)")
         return _list_failed(request, location, error)
     try:
-        async with _patience(request):
+        async with _mirror_timeout(request):
             page = await node.access.list_page(location)
     except PeerdError as failure:
         return _list_failed(request, location, failure)
@@ -246,7 +246,7 @@ def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
 
 
 @asynccontextmanager
-async def _patience(request: Request, *, is_last_resort: bool = False) -> AsyncIterator[None]:
+async def _mirror_timeout(request: Request, *, is_last_resort: bool = False) -> AsyncIterator[None]:
     """Limit the time to find the content, if the client can fall back to the registry. Raises Unobtainable."""
     is_limited = falls_back(request.scope["headers"]) and not is_last_resort
     seconds = node_of(request).settings.mirror_timeout if is_limited else None

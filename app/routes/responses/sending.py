@@ -102,22 +102,22 @@ def broken_off(transfer: Transfer, error: Exception) -> BodyBrokenOff:
 
 
 async def first_slice(
-    slices: AsyncGenerator[Slice, None], progress: Callable[[], int], patience_seconds: float | None
+    slices: AsyncGenerator[Slice, None], progress: Callable[[], int], timeout_seconds: float | None
 ) -> Slice | None:
-    """Wait for the first bytes. Raises Unobtainable if there is no progress for `patience_seconds`."""
-    if patience_seconds is None:
+    """Wait for the first bytes. Raises Unobtainable if there is no progress for `timeout_seconds`."""
+    if timeout_seconds is None:
         return await anext(slices, None)
     try:
         async with asyncio.timeout(None) as limit:
-            with _Patience(limit, progress, patience_seconds).extended():
+            with _ProgressTimeout(limit, progress, timeout_seconds).extended():
                 return await anext(slices, None)
     except TimeoutError as error:
         if not limit.expired():
             raise
-        raise Unobtainable(f"no source made progress for {patience_seconds:g} s") from error
+        raise Unobtainable(f"no source made progress for {timeout_seconds:g} s") from error
 
 
-class _Patience:
+class _ProgressTimeout:
     """Ends a time limit when there was no progress for `seconds`.
 
     It checks immediately before it ends the limit, because received data does not always wake the event loop. This is an
@@ -137,7 +137,7 @@ class _Patience:
     @contextmanager
     def extended(self) -> Iterator[None]:
         """Check for progress periodically within this block."""
-        self._look_again()
+        self._check()
         try:
             yield
         finally:
@@ -145,7 +145,7 @@ class _Patience:
                 self._timer.cancel()
                 self._timer = None
 
-    def _look_again(self) -> None:
+    def _check(self) -> None:
         if self._limit.expired():  # The limit has cancelled the reader, which has not run since.
             return
         now, at = self._progress(), self._loop.time()
@@ -154,7 +154,7 @@ class _Patience:
         elif at >= self._seen_at + self._seconds:
             self._limit.reschedule(at)
             return
-        self._timer = self._loop.call_later(self._seconds / 10, self._look_again)
+        self._timer = self._loop.call_later(self._seconds / 10, self._check)
 
 
 class Opener(Protocol):
@@ -212,7 +212,7 @@ class FoundContent:
                 ranges=ranges,
                 headers=dict(self.headers),
                 media_type=self.media_type,
-                patience_seconds=self.timeout_seconds if falls_back(scope["headers"]) else None,
+                timeout_seconds=self.timeout_seconds if falls_back(scope["headers"]) else None,
                 transfer=transfer,
                 transfers=self.transfers,
                 life=stack,
@@ -226,7 +226,7 @@ async def _answer(
     ranges: Sequence[ByteRange] | None,
     headers: dict[str, str],
     media_type: str,
-    patience_seconds: float | None,
+    timeout_seconds: float | None,
     transfer: Transfer,
     transfers: Transfers,
     life: AsyncExitStack,
@@ -243,7 +243,7 @@ async def _answer(
     parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
     if wanted:
         slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
-        first = await first_slice(slices, readable.progress, patience_seconds)
+        first = await first_slice(slices, readable.progress, timeout_seconds)
         parts = itertools.chain([slices], (readable.slices(part) for part in wanted[1:]))
     if first is not None:
         headers["Cache-Status"] = CACHE_STATUS[first.kind]
