@@ -8,7 +8,7 @@ import asyncio
 import logging
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -31,7 +31,7 @@ from app.errors import SourceError
 from app.hub.listing import LISTING_TYPE
 from app.hub.response import MEDIA_TYPE
 from app.observability.labels import Label, Labels, content_id
-from app.operations.other_nodes import ItemsRequest, OtherNodes
+from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNodes
 
 log = logging.getLogger(__name__)
 
@@ -41,12 +41,16 @@ CLUSTER_SECONDS = 20.0
 CLUSTER_ITEMS_MAX = 100_000
 """Limit for the items of all nodes together; each node gets an equal share."""
 
-NODE_ITEMS_MAX = 4000
+NODE_ITEMS_MAX = 3000
 """Limit for the items that a node sends to another, so that they fit into a response of 4 MiB."""
 
 NODES_AT_ONCE = 6
 """Fewer than there are threads for orders, so that a purge or a preheat need not wait."""
 
+PARTS_PER_ITEM = 5
+"""A list names at most this many parts for each item that it may have, by the last PART_DIGITS of their IDs."""
+
+PART_DIGITS = 16
 MISSING_NAMES_MAX = 10
 
 Kind = Literal["image", "file", "model", "blob"]
@@ -119,11 +123,11 @@ class Items:
         self._manifests = {digest: known for digest, known in self._manifests.items() if digest in held}
         return held
 
-    async def for_client(self, limit: int) -> ItemList:
+    async def for_client(self, limit: int) -> NodeItems:
         """The list for a client of this node."""
         return await self._list(self._known_labels(), limit)
 
-    async def for_other_node(self, request: ItemsRequest) -> ItemList:
+    async def for_other_node(self, request: ItemsRequest) -> NodeItems:
         """The list for the clients of another node, with only those names that the rules of both nodes allow."""
         labels: list[Label] = []
         if request.consent in (Mode.CLUSTER, self.consent):
@@ -157,7 +161,7 @@ class Items:
     def _is_private(self, label: Label) -> bool:
         return label.scope is not None and self._records.get(Name(label.scope)).is_private
 
-    async def _list(self, labels: Sequence[Label], limit: int) -> ItemList:
+    async def _list(self, labels: Sequence[Label], limit: int) -> NodeItems:
         held = {content: one for content, one in self.held().items() if one.count or not one.size}
         manifests = await self._read_manifests(content for content, one in held.items() if one.kind == "manifest")
         groups = list(_groups(labels, manifests))
@@ -167,7 +171,9 @@ class Items:
                 groups.append(_Group("file" if one.kind == "file" else "blob", None, content, {content: one.size}))
         found = [(group, parts) for group in groups if (parts := [held[one] for one in group.parts if one in held])]
         found.sort(key=lambda pair: -_last_read(pair[1]))
-        return ItemList(items=[_item(*pair) for pair in found[:limit]], total=len(found), nodes=1, missing=[])
+        ends = {one[-PART_DIGITS:]: None for group, _ in found[:limit] for one in group.parts if one != group.id}
+        items = [_item(*pair) for pair in found[:limit]]
+        return NodeItems(items=items, total=len(found), nodes=1, missing=[], parts=list(ends)[: limit * PARTS_PER_ITEM])
 
     async def _read_manifests(self, digests: Iterable[str]) -> dict[str, _Manifest]:
         """Those of these manifests that this node has, and those that they list. Each is parsed only once."""
@@ -273,7 +279,8 @@ class ClusterItems:
     async def _ask_all(self, failed: Sequence[str]) -> ItemList:
         names = [other.name for other in self._others.live()]
         request = ItemsRequest(consent=self._own.consent, limit=max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)))
-        lists = [(await self._own.for_client(CLUSTER_ITEMS_MAX)).items]
+        own = await self._own.for_client(CLUSTER_ITEMS_MAX)
+        lists, parts = [own.items], set(own.parts)
         missing: dict[str, Reason] = dict.fromkeys([*failed, *names], "no_answer")
         pending = iter(names)
 
@@ -288,6 +295,7 @@ class ClusterItems:
                     missing[name] = "older_version"
                     continue
                 lists.append(answer.items[: request.limit])
+                parts.update(answer.parts[: request.limit * PARTS_PER_ITEM])
                 if answer.total > len(lists[-1]):
                     missing[name] = "truncated"
                 else:
@@ -297,7 +305,7 @@ class ClusterItems:
             async with asyncio.timeout(self._seconds), asyncio.TaskGroup() as tasks:
                 for _ in range(NODES_AT_ONCE):
                     tasks.create_task(ask())
-        items = await asyncio.to_thread(_merged, lists)
+        items = await asyncio.to_thread(_merged, lists, parts)
         reasons = [
             MissingNodes(
                 reason=reason,
@@ -309,8 +317,11 @@ class ClusterItems:
         return ItemList(items=items, total=len(items), nodes=len(lists), missing=reasons)
 
 
-def _merged(lists: Iterable[Sequence[Item]]) -> list[Item]:
-    """Combine the lists of nodes. A node counts for all names of content that it has, even if it knows none of them."""
+def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item]:
+    """Combine the lists of nodes. A node counts for all names of content that it has, even if it knows none of them.
+
+    Nodes fetch chunks and manifests for each other without knowing their image or model. Such `parts` get no row.
+    """
     copies: defaultdict[str, list[Item]] = defaultdict(list)
     names: defaultdict[str, dict[str, Kind]] = defaultdict(dict)
     for items in lists:
@@ -329,6 +340,8 @@ def _merged(lists: Iterable[Sequence[Item]]) -> list[Item]:
         }
         # One node may have pulled by tag what another has pulled by digest.
         known = {name: kind for name, kind in names[identity].items() if not name.endswith(f"@{identity}")}
+        if not known and identity[-PART_DIGITS:] in parts:
+            continue
         rows = [{"name": name, "kind": kind} for name, kind in (known or names[identity]).items()]
         merged += [best.model_copy(update=totals | row) for row in rows or [{}]]
     return sorted(merged, key=lambda item: -item.last_read_at.timestamp() if item.last_read_at else 0.0)

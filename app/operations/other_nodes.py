@@ -25,6 +25,12 @@ class ItemsRequest(BaseModel):
     limit: int = Field(ge=1)
 
 
+class NodeItems(ItemList):
+    """The answer. `parts` are the ends of the IDs of the items' layers and files, which other nodes may have alone."""
+
+    parts: list[str]
+
+
 class OtherNodes(Protocol):
     """The other live nodes. All methods except `live` send a request and raise SourceError if there is no answer."""
 
@@ -43,5 +49,5 @@ class OtherNodes(Protocol):
     async def load(self, name: str) -> Load:
         """Return a node's cache size and traffic."""
 
-    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+    async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
         """Return a node's images, files and models; None if its version cannot list them."""

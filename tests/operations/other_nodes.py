@@ -2,9 +2,8 @@
 
 from collections.abc import Sequence
 
-from app.api.models import ItemList
 from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
-from app.operations.other_nodes import ItemsRequest, OtherNode
+from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 
 
 class NoOtherNodes:
@@ -25,5 +24,5 @@ class NoOtherNodes:
     async def load(self, name: str) -> Load:
         raise LookupError(name)
 
-    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+    async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
         raise LookupError(name)

@@ -7,14 +7,14 @@ from typing import cast
 
 import pytest
 
-from app.api.models import Item, ItemList
+from app.api.models import Item
 from app.cache.layout import Layout
 from app.cli.tables import name_text
 from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
 from app.observability.labels import NAME_LENGTH_MAX, Label, Labels
 from app.operations.items import CLUSTER_ITEMS_MAX, NODES_AT_ONCE, ClusterItems, Items
-from app.operations.other_nodes import ItemsRequest, OtherNode
+from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 from tests.operations.other_nodes import NoOtherNodes
 
 
@@ -59,8 +59,8 @@ def test_names_cannot_control_the_terminal() -> None:
     assert name_text("[red]\x1b[2J\x9b\u202e\n").plain == "[red]?[2J???"
 
 
-def listed(*items: Item, total: int | None = None) -> ItemList:
-    return ItemList(items=list(items), total=total or len(items), nodes=1, missing=[])
+def listed(*items: Item, total: int | None = None) -> NodeItems:
+    return NodeItems(items=list(items), total=total or len(items), nodes=1, missing=[], parts=["layer"])
 
 
 def item(name: str | None, held: int = 10) -> Item:
@@ -71,7 +71,7 @@ def item(name: str | None, held: int = 10) -> Item:
 class Own:
     consent = "auto"
 
-    async def for_client(self, _limit: int) -> ItemList:
+    async def for_client(self, _limit: int) -> NodeItems:
         return listed(item("r/a:1"), item("r/a:latest"))
 
 
@@ -82,10 +82,10 @@ class Thousand(NoOtherNodes):
         self.requested = self.running = self.running_max = 0
 
     def live(self) -> Sequence[OtherNode]:
-        names = ["silent", "refusing", "full", "by-digest", *(f"old-{number}" for number in range(20))]
-        return [OtherNode(name, "") for name in (*names, *(f"partial-{number}" for number in range(975)))]
+        names = ["silent", "refusing", "full", "by-digest", "home", *(f"old-{number}" for number in range(20))]
+        return [OtherNode(name, "") for name in (*names, *(f"partial-{number}" for number in range(974)))]
 
-    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+    async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
         self.requested += request.limit
         self.running += 1
         self.running_max = max(self.running_max, self.running)
@@ -94,6 +94,7 @@ class Thousand(NoOtherNodes):
         if name == "refusing":
             raise SourceUnavailable("refused")
         answers = {"full": listed(item("r/a:1"), total=5000), "by-digest": listed(item("r/a@d"))}
+        answers["home"] = listed(item(None).model_copy(update={"kind": "blob", "id": "layer"}))
         return None if name.startswith("old") else answers.get(name, listed(item(None, 5)))
 
 
@@ -103,8 +104,8 @@ async def test_thousand_nodes() -> None:
     found, same = await asyncio.gather(*(cluster.for_client(10, ["failed"]) for _ in range(2)))
     assert found == same
     assert [(one.name, one.nodes, one.complete_nodes, one.held_bytes) for one in found.items] == [
-        ("r/a:1", 978, 3, 10),
-        ("r/a:latest", 978, 3, 10),
+        ("r/a:1", 977, 3, 10),
+        ("r/a:latest", 977, 3, 10),
     ]
     assert [(one.reason, one.count, len(one.names)) for one in found.missing] == [
         ("no_answer", 3, 3),

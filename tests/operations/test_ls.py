@@ -153,6 +153,7 @@ def test_cluster(world: World, tmp_path: Path) -> None:
 
         listed = json.loads(peerd(nodes[0], "ls", "--cluster", "--json").stdout)
         assert (listed["nodes"], listed["missing"]) == (3, [])
+        assert sorted(one["kind"] for one in listed["items"]) == ["file", "image", "model"]
         rows = {one["kind"]: (one["name"], one["complete_nodes"]) for one in listed["items"]}
         assert (rows["image"], rows["file"]) == (("reg.test/open/app:v1", 2), (url, 1))
         assert [one["size_bytes"] for one in listed["items"] if one["kind"] == "model"] == [120_500]

@@ -51,7 +51,7 @@ def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
     console = Console()
     if not console.is_terminal:  # One line for each row, for grep.
         console.width = _PIPE_WIDTH
-    console.print(_table(listed, is_cluster=cluster) if listed.items else "Nothing is cached.")
+    console.print(_table(listed, is_cluster=cluster) if listed.items else "No images, files or models.")
     if listed.total > len(listed.items):
         click.echo(f"{len(listed.items)} of {listed.total} are shown (--limit).", err=True)
     for missing in listed.missing:
@@ -66,14 +66,14 @@ def _table(listed: ItemList, *, is_cluster: bool) -> Table:
         column.no_wrap = column.header != "name"
     now = datetime.now(UTC)
     for item in listed.items:
-        partial = f" ({item.nodes - item.complete_nodes} partial)" if item.complete_nodes < item.nodes else ""
+        partial = f" (+{item.nodes - item.complete_nodes} partial)" if item.complete_nodes < item.nodes else ""
         read = item.last_read_at
         table.add_row(
             item.kind,
             name_text(item.name or f"{item.id} ({item.source})"),
             "?" if item.size_bytes is None else bytes_text(item.size_bytes),
             _completeness(item),
-            *([f"{item.nodes} of {listed.nodes}{partial}"] if is_cluster else []),
+            *([f"{item.complete_nodes} of {listed.nodes}{partial}"] if is_cluster else []),
             f"{seconds_text(max(0.0, (now - read).total_seconds()))} ago" if read else "-",
         )
     return table

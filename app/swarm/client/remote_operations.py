@@ -8,10 +8,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Self, TypeVar
 
-from app.api.models import ItemList
 from app.errors import SourceLied, SourceUnavailable
 from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
-from app.operations.other_nodes import ItemsRequest, OtherNode
+from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 from app.swarm import protocol
 from app.swarm.client.peer_client import Declined, PeerClient
 from app.swarm.client.peers import Members
@@ -72,13 +71,13 @@ class RemoteNodes:
         """Return a node's cache size and traffic."""
         return await self._ask(name, Load.from_json, self._client.get_document, protocol.LOAD_PATH)
 
-    async def items(self, name: str, request: ItemsRequest) -> ItemList | None:
+    async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
         """Return a node's images, files and models; None if its version cannot list them."""
         body = request.model_dump_json().encode()
         try:
             # Not as an order, whose response may have only 64 KiB.
             return await self._ask(
-                name, ItemList.model_validate_json, self._client.post_question, protocol.ITEMS_PATH, body
+                name, NodeItems.model_validate_json, self._client.post_question, protocol.ITEMS_PATH, body
             )
         except Declined as error:
             if error.answer is not Answer.LACKS:
