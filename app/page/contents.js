@@ -57,7 +57,9 @@ export function contents() {
   filter.addEventListener("input", show);
   return {
     changed(now) {
-      if (now === sign || document.hidden) return;
+      if (document.hidden) return;
+      if (all.length > 0) show(); // The time since the last read grows without a change.
+      if (now === sign) return;
       sign = now;
       ask();
     },

@@ -15,9 +15,9 @@ export class History {
   // `counters` are bytes by source, by node. A new or restarted node begins at its new count.
   add(time, counters) {
     if (this.last !== null && time - this.last.time < SAMPLE_SECONDS * 0.9) return;
-    const before = this.last;
+    // The first sample has the rate 0, because the chart draws each rate back to the sample before it.
+    const before = this.last ?? { time: time - SAMPLE_SECONDS, counters };
     this.last = { time, counters };
-    if (before === null) return;
     this.times.push(time);
     SOURCES.forEach(([source], place) => {
       let grown = 0;
