@@ -16,6 +16,7 @@ import time
 import tracemalloc
 from collections.abc import Callable
 
+from bench.report import check, print_table
 from bench.side_by_side import processes
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
@@ -24,6 +25,7 @@ from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import Answer, Delta, FilterImage, Stamp, decode_frame, encode_frame
 from peerd_gossip.replication.store import FilterStore, image_of
 from peerd_gossip.simulation import SCENARIOS, Cluster
+from peerd_gossip.simulation.scenarios import Outcome
 
 MEMBERS, KEYS, SIZE_LOG2 = 1000, 2000, 15
 LOOKUP_P99_US_MAX = 20.0
@@ -39,6 +41,15 @@ CLUSTERS: list[tuple[str, int, int]] = [
     ("idle", 3000, 200),
 ]
 """Scenario, number of members, number of keys of each member at the start."""
+
+ROWS = {
+    "new_key": ("a member has a new key", "{s to all:.1f} s (99 % after {s to 99 %:.1f} s)", ""),
+    "idle": ("nothing changes", "", "{B/s a node:.0f} bytes/s"),
+    "restart": ("100 members restart", "{s until identical:.1f} s", "{MB a node:.2f} MB"),
+    "partition": ("a partition of 30 s heals", "{s until identical:.1f} s", "{MB a node:.2f} MB"),
+    "busy": ("each member adds 100 keys in 10 s", "{s until identical:.1f} s", "{kB/s a node:.0f} kB/s"),
+}
+"""The row of each scenario in the table, with the names of its figures."""
 
 
 def main() -> int:
@@ -142,31 +153,27 @@ def median(measured: Callable[[], object], times: int) -> float:
 
 
 def row(name: str, value: float, at_most: float, unit: str) -> bool:
-    met = value <= at_most
-    print(f"{'met   ' if met else 'MISSED'} {name} {value:.3g} {unit} (at most {at_most:g} {unit})", flush=True)
-    return met
+    return check(f"{name} in {unit}:", value, at_most=at_most)
 
 
 def clusters(seed: int, up_to: int, without: frozenset[str]) -> bool:
-    met = True
+    met, rows = True, []
     with processes() as pool:
         selected = [case for case in CLUSTERS if case[1] <= up_to and case[0] not in without]
         runs = [(*case, pool.submit(cluster, *case, seed)) for case in selected]
         for scenario, members, _, running in runs:
-            outcome, failed, durations = running.result()
-            met &= not failed
-            print(
-                f"{'MISSED' if failed else 'met   '} {members} members, {scenario}: {outcome} ({durations:.0f} s)",
-                flush=True,
-            )
+            outcome = running.result()
+            met &= not outcome.failures
+            print(f"{'MISSED' if outcome.failures else 'met'}: {members} members, {scenario}: {outcome}", flush=True)
+            event, *cells = ROWS[scenario]
+            rows.append((event, f"{members:,}", *(cell.format_map(outcome.figures) for cell in cells)))
+    print_table(("event", "members", "until all members know", "sent by each member"), rows)
     return met
 
 
-def cluster(scenario: str, members: int, keys: int, seed: int) -> tuple[str, bool, float]:
-    """Run a simulation; returns its result, whether it missed a goal, and its CPU seconds."""
-    began = time.process_time()
-    outcome = SCENARIOS[scenario](Cluster(members, seed=seed, keys=keys))
-    return str(outcome), bool(outcome.failures), time.process_time() - began
+def cluster(scenario: str, members: int, keys: int, seed: int) -> Outcome:
+    """Run a simulation."""
+    return SCENARIOS[scenario](Cluster(members, seed=seed, keys=keys))
 
 
 if __name__ == "__main__":
