@@ -14,6 +14,8 @@ import httpx
 import pytest
 from fastapi import FastAPI
 
+from tests.support.needs import installed
+
 CHROMIUM_OPTIONS = (
     "--headless",
     "--no-sandbox",
@@ -116,8 +118,7 @@ def test_swagger_ui_is_unmodified(root: Path) -> None:
 
 @pytest.mark.system
 def test_browser_without_network_displays_all_operations(served: Any, document: dict[str, Any], tmp_path: Path) -> None:
-    chromium = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
-    assert chromium, "no Chromium: install Debian's package `chromium`, or another one with this name"
+    chromium = shutil.which("chromium-browser") or shutil.which("google-chrome") or installed("chromium", "chromium")
     log = tmp_path / "net.json"
     profile = (f"--user-data-dir={tmp_path / 'profile'}", f"--log-net-log={log}")
     result = subprocess.run(

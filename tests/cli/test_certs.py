@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from app.cli.authority import Credentials, issue, new_authority, trusted_certificates
 from app.doctor.pem import read_certificates, read_key
-from tests.support.program import installed
+from tests.support.needs import installed
 
 Peerd = Callable[..., Any]
 

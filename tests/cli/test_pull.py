@@ -3,7 +3,6 @@
 import json
 import os
 import resource
-import shutil
 import socket
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from app.client.sinks import sink_for
 from app.content.platform import Platform
 from app.demo.image import Document, Image, make_image
 from app.demo.registry import Registry
+from tests.support.needs import installed
 from tests.support.nodes import running_alone
 
 Peerd = Callable[..., Any]
@@ -299,8 +299,7 @@ def docker_registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         "http": {"addr": address},
     }
     (folder / "config.yml").write_text(json.dumps(config))
-    program = shutil.which("docker-registry")
-    assert program, "scripts/test_requirements.sh installs docker-registry"
+    program = installed("docker-registry", "docker-registry")
     with (folder / "log").open("wb") as log:
         process = subprocess.Popen([program, "serve", str(folder / "config.yml")], stdout=log, stderr=log)
     try:

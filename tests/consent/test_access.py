@@ -16,7 +16,7 @@ from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.tables import Figures
 from tests.support.wire import Wire
 
-pytestmark = [pytest.mark.system, pytest.mark.xdist_group("consent")]
+pytestmark = [pytest.mark.system]
 
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 PERMITTED_CLIENTS = ("a user", "another user")

@@ -10,7 +10,7 @@ from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, r
 from tests.containerd.oci import OciImage, build_image
 from tests.support.registry import AUTHORIZATION
 
-pytestmark = [pytest.mark.system, pytest.mark.xdist_group("consent-containerd")]
+pytestmark = [pytest.mark.system]
 
 REPOSITORY = "team/secret"
 LAYER_BYTES = 2_000_000

@@ -15,7 +15,7 @@ from tests.support.origin import Origin, file
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.conversation import Asked, Script, Wire, response
 
-pytestmark = [pytest.mark.system, pytest.mark.xdist_group("consent over time")]
+pytestmark = [pytest.mark.system]
 
 NewFolder = Callable[[], Path]
 

@@ -18,8 +18,6 @@ from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import containerd_2
 from tests.support.registry import PASSWORD, USER
 
-pytestmark = [pytest.mark.xdist_group("containerd-2")]
-
 MIB = 1 << 20
 IMAGES, OLD = "io.containerd.cri.v1.images", "io.containerd.grpc.v1.cri"
 FOLDERS = f"""[plugins."{IMAGES}".registry]

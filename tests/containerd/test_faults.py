@@ -14,9 +14,8 @@ import pytest
 
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.oci import OciImage, build_image
+from tests.support.needs import need_root
 from tests.support.tables import Figures
-
-pytestmark = [pytest.mark.xdist_group("containerd-faults")]
 
 MIB = 1 << 20
 LAYER_BYTES = 20 * MIB
@@ -201,6 +200,7 @@ def test_registry_requires_password(new_folder: NewFolder, image: OciImage, note
 @pytest.fixture
 def small_disk(new_folder: NewFolder) -> Iterator[Path]:
     """A file system of 24 MiB."""
+    need_root()
     disk = new_folder()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={24 * MIB}", "peerd-test", disk], check=True)
     yield disk

@@ -19,8 +19,6 @@ from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
-pytestmark = [pytest.mark.xdist_group("containerd-traps")]
-
 CHUNK_BYTES = 1 << 20
 FORBIDDEN_STATUSES = (403, 408, 429)
 """peerd must not send these: containerd would repeat the request five times immediately or fail, instead of falling back to the registry."""

@@ -9,6 +9,7 @@ from click.testing import CliRunner, Result
 
 from app.cli import main
 from app.containerd.mirrors import install
+from tests.support.needs import need_root
 from tests.support.program import UNPRIVILEGED
 
 
@@ -76,6 +77,7 @@ def test_server_from_options(arguments: list[str], server: str, tmp_path: Path) 
 
 
 def test_unchanged_files_on_read_only_disk(tmp_path: Path) -> None:
+    need_root()
     peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path)
     mount = 'mount --bind "$1" "$1" && mount -o remount,bind,ro "$1" && exec "$2" hosts install --hosts docker.io --hosts-dir "$1"'
     program = Path(sys.executable).with_name("peerd")

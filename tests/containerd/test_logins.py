@@ -19,7 +19,7 @@ from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 from tests.upstream.conversation import Asked, Wire, response
 
-pytestmark = [pytest.mark.xdist_group("containerd-logins"), with_each_release]
+pytestmark = [with_each_release]
 
 USERS = {"pod": "secret", "another-pod": "another"}
 

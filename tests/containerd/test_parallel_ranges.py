@@ -13,8 +13,6 @@ from tests.support import made
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.registry import Registry
 
-pytestmark = [pytest.mark.xdist_group("containerd-parallel")]
-
 MIB = 1 << 20
 SIZE_BYTES = 64 * MIB + 12_345
 PART_BYTES = 4 * MIB

@@ -11,10 +11,8 @@ import pytest
 from tests.containerd.fleet import Fleet, Machine
 from tests.containerd.kubelet import pull_image
 from tests.containerd.oci import OciImage, build_image, image_of, layer, random_layer
-from tests.support.program import installed
+from tests.support.needs import installed
 from tests.support.tables import Figures
-
-pytestmark = [pytest.mark.xdist_group("containerd-pulls")]
 
 MIB = 1 << 20
 LARGE_LAYER_BYTES = 150 * MIB

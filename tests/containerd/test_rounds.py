@@ -13,8 +13,6 @@ from tests.containerd.oci import OciImage, image_of, random_layer
 from tests.containerd.processes import kinds, open_files, resident_bytes, threads
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.xdist_group("containerd-rounds")]
-
 ROUNDS = int(os.environ.get("PEERD_PULL_ROUNDS") or 4)
 """`make soak` runs 20. Each round takes about 8 s on two busy cores."""
 

@@ -12,8 +12,6 @@ from tests.containerd.oci import OciImage, build_image
 from tests.support.nodes import Node, running_nodes
 from tests.support.ports import free_port
 
-pytestmark = [pytest.mark.xdist_group("containerd-api")]
-
 MIB = 1 << 20
 REGISTRY = "registry.test"
 

@@ -5,9 +5,12 @@ import sys
 from pathlib import Path
 
 from tests.docs.markdown import ROOT
+from tests.support.needs import installed, need_user_namespaces
 
 
 def own_namespaces() -> list[str]:
+    need_user_namespaces()
+    installed("ip", "iproute2")
     as_root = [] if os.geteuid() == 0 else ["--map-root-user"]
     return ["unshare", *as_root, "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 

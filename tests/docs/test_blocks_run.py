@@ -14,6 +14,7 @@ import pytest
 
 from tests.docs.markdown import ROOT, Page, pages
 from tests.docs.reader import own_namespaces, reader_environ
+from tests.support.needs import installed
 
 FILE_SIZE = 32_000_000
 # Save the status of the nodes after the blocks of docs/first-steps.md that contain these commands.
@@ -35,6 +36,8 @@ def script(blocks: list[str]) -> str:
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> tuple[subprocess.CompletedProcess[str], Path]:
+    installed("curl", "curl")
+    installed("serf", "serf")
     folder = tmp_path_factory.mktemp("pages")
     statuses = folder / "statuses"
     statuses.mkdir()
@@ -98,6 +101,7 @@ def test_gossip_page_has_a_program() -> None:
 
 @pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS.keys())
 def test_python_blocks(program: str, tmp_path: Path) -> None:
+    installed("serf", "serf")
     (tmp_path / "block.py").write_text(program, encoding="utf-8")
     (tmp_path / "node_b.py").write_text(_NODE_B, encoding="utf-8")
     result = subprocess.run(

@@ -17,8 +17,8 @@ from tests.conftest import Cluster
 from tests.docs.consoles import Line, lines, lines_for
 from tests.docs.markdown import ROOT
 from tests.docs.reader import own_namespaces, reader_environ
+from tests.support.needs import installed
 from tests.support.oci import make_image
-from tests.support.program import installed
 from tests.support.registry import Registry
 
 MIB = 1 << 20
@@ -96,6 +96,8 @@ def test_demo() -> None:
 
 @pytest.mark.parametrize("line", IN_THE_PROJECT, ids=named)
 def test_commands_in_the_project_folder(line: Line) -> None:
+    if line.text.startswith("promtool"):
+        installed("promtool", "prometheus")
     run(line.text, ROOT)
 
 

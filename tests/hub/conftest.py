@@ -81,5 +81,5 @@ def real_model() -> dict[str, bytes]:
     try:
         folder = Client(None, home).call("snapshot_download", repo_id=REAL_MODEL, allow_patterns=wanted)
     except ClientError as error:
-        pytest.skip(f"the Hugging Face Hub cannot be reached: {error}")
+        pytest.skip(f"The model {REAL_MODEL} cannot be downloaded: allow access to the Hugging Face Hub\n{error}")
     return contents(folder)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.cli.authority import issue, new_authority
+from tests.support.needs import need_root
 
 
 @dataclass(frozen=True)
@@ -30,6 +31,7 @@ class Account:
 
         It uses a mount namespace, because the path of the files is fixed: /var/run is a link to /run.
         """
+        need_root()
         script = (
             "mount -t tmpfs none /run && mkdir -p /run/secrets/kubernetes.io && "
             'ln -s "$1" /run/secrets/kubernetes.io/serviceaccount && shift && exec "$@"'

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from tests.kubernetes.fake_server import FakeApiServer
-from tests.kubernetes.kube_apiserver import KubeApiserver, installed, running_kube_apiserver
+from tests.kubernetes.kube_apiserver import KubeApiserver, running_kube_apiserver
 
 
 @pytest.fixture
@@ -17,14 +17,12 @@ def fake_server(tmp_path: Path) -> Iterator[FakeApiServer]:
 
 @pytest.fixture(scope="module")
 def kube_apiserver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KubeApiserver]:
-    if not installed():
-        pytest.skip("kube-apiserver and etcd are not in PATH, so only the fake server is tested")
     with running_kube_apiserver(tmp_path_factory.mktemp("kube-apiserver")) as server:
         yield server
 
 
 @pytest.fixture(params=["fake_server", "kube_apiserver"])
 def server(request: pytest.FixtureRequest) -> FakeApiServer | KubeApiserver:
-    """The fake API server, and a real one if it is installed."""
+    """The fake API server, and a real one."""
     running_server: FakeApiServer | KubeApiserver = request.getfixturevalue(request.param)
     return running_server

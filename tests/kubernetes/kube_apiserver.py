@@ -1,11 +1,9 @@
-"""A real API server, if `kube-apiserver` and `etcd` are installed. Debian 12 has no package of `kube-apiserver`, and building it from its Go
-modules takes ten minutes (`go build k8s.io/kubernetes/cmd/kube-apiserver`).
+"""A real API server, with `kube-apiserver` and `etcd` from conda-forge.
 
 The pod has the permissions in docs/operations.md, and those for the startup taint.
 """
 
 import json
-import shutil
 import ssl
 import urllib.request
 from collections.abc import Iterator
@@ -15,6 +13,7 @@ from typing import Any
 
 from tests.kubernetes.account import Account, server_certificate
 from tests.kubernetes.fake_server import NAMESPACE, TOKEN
+from tests.support.conda_programs import conda_folder
 from tests.support.ports import free_port, listens
 from tests.support.program import running
 
@@ -25,11 +24,6 @@ PERMISSIONS = [
     {"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]},
 ]
 NODE_PERMISSIONS = [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "patch"]}]
-
-
-def installed() -> bool:
-    """Whether both programs are installed."""
-    return shutil.which("kube-apiserver") is not None and shutil.which("etcd") is not None
 
 
 class KubeApiserver:
@@ -133,14 +127,14 @@ def running_kube_apiserver(folder: Path) -> Iterator[KubeApiserver]:
     host, etcd_port, etcd_peer_port, port = "127.0.0.1", *(free_port() for _ in range(3))
     etcd_url, etcd_peer_url = f"http://{host}:{etcd_port}", f"http://{host}:{etcd_peer_port}"
     etcd = [
-        "etcd",
+        conda_folder("etcd") / "etcd",
         *("--data-dir", folder / "etcd"),
         *("--listen-client-urls", etcd_url, "--advertise-client-urls", etcd_url),
         *("--listen-peer-urls", etcd_peer_url, "--initial-advertise-peer-urls", etcd_peer_url),
         *("--initial-cluster", f"default={etcd_peer_url}"),
     ]
     server = [
-        "kube-apiserver",
+        conda_folder("kubernetes-server") / "kube-apiserver",
         *("--etcd-servers", etcd_url),
         *("--bind-address", host, "--advertise-address", "198.18.0.1", "--secure-port", str(port)),
         *("--tls-cert-file", certificate, "--tls-private-key-file", key),

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.program import installed
+from tests.support.needs import installed
 
 SECONDS_MAX = 60.0
 OPTIONS = (

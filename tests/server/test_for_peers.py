@@ -9,7 +9,6 @@ import datetime as dt
 import os
 import random
 import select
-import shutil
 import socket
 import ssl
 import subprocess
@@ -35,6 +34,7 @@ from app.server.sockets import bind
 from app.settings import Address
 from tests.server.serving import send_file, until
 from tests.support.certificates import written
+from tests.support.needs import installed
 
 DATA = os.urandom(5 * PIECE_BYTES + 4321)
 SECONDS_MAX = 30
@@ -186,9 +186,7 @@ async def test_parallel_clients_get_their_own_bytes(tls, file, seed):
 
 async def test_client_can_request_new_keys_during_a_response(file, tmp_path):
     """KeyUpdate (RFC 8446, section 4.6.3), which Python's clients cannot send: `K` is a command of s_client."""
-    openssl = shutil.which("openssl")
-    if openssl is None:
-        pytest.skip("openssl is not installed")
+    openssl = installed("openssl", "openssl")
     files = written(tmp_path / "both", new_authority(days=10, now=dt.datetime.now(dt.UTC)), "node-a")
 
     def read_until_key_update(client: subprocess.Popen[bytes]) -> bytes:

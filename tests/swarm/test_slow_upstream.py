@@ -16,8 +16,6 @@ from tests.support.origin import Origin, file
 from tests.support.virtual_time import in_virtual_time
 from tests.upstream.conversation import Asked, Wire
 
-pytestmark = [pytest.mark.xdist_group("slow registry")]
-
 TYPE = "application/vnd.oci.image.manifest.v1+json"
 MANIFEST = json.dumps({"schemaVersion": 2, "mediaType": TYPE, "layers": []}).encode()
 PATH = f"/v2/team/app/manifests/{Digest.of(MANIFEST)}"

@@ -1,7 +1,6 @@
 """Which certificate chains are accepted. The expected results are those of Go's `crypto/x509`, which a test confirms."""
 
 import json
-import shutil
 import ssl
 import subprocess
 from dataclasses import dataclass, replace
@@ -16,6 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from app.errors import UpstreamUntrusted
 from app.upstream.config import UpstreamConfig
+from tests.support.needs import installed
 from tests.upstream.conversation import upstream
 from tests.upstream.test_connecting import FakeDns, failures, honest, stat_and_fetch
 
@@ -108,9 +108,9 @@ async def test_chain(open_source, tmp_path: Path, case: str) -> None:
             assert [type(error) for error in await failures(source, url)] == [UpstreamUntrusted] * 2
 
 
-@pytest.mark.skipif(shutil.which("go") is None, reason="needs Go")
+@pytest.mark.system
 def test_go_agrees(tmp_path: Path) -> None:
     for case, chain in (ACCEPTED | REFUSED).items():
         write(chain, tmp_path / case)
-    command = ["go", "run", Path(__file__).with_name("verify_chains.go"), *ACCEPTED, *REFUSED]
+    command = [installed("go", "golang-go"), "run", Path(__file__).with_name("verify_chains.go"), *ACCEPTED, *REFUSED]
     assert json.loads(subprocess.run(command, cwd=tmp_path, check=True, capture_output=True).stdout) == [*ACCEPTED]

@@ -9,7 +9,6 @@ import itertools
 import json
 import os
 import random
-import shutil
 import signal
 import subprocess
 import sys
@@ -35,6 +34,7 @@ from peerd_gossip import (
 )
 from peerd_gossip.membership.serf_agent import SerfTiming
 from peerd_gossip.membership.serf_client import SerfClient
+from tests.support.needs import installed
 from tests.support.nodes import running_alone
 
 Until = Callable[..., Awaitable[None]]
@@ -48,9 +48,8 @@ SERF_EXCHANGE_S = (
 
 @pytest.fixture(autouse=True)
 def serf() -> str:
-    found = shutil.which("serf")
-    assert found, "these tests need Debian's package serf: apt-get install serf"
-    return found
+    installed("ss", "iproute2")
+    return installed("serf", "serf")
 
 
 @pytest.fixture
