@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -59,6 +60,11 @@ def test_options_come_from_settings_alone() -> None:
     readers = users_of("environ", "getenv")
     assert readers, "the search finds nothing"
     assert {one for one in readers if not one.startswith(("app/cli/", "app/demo/", "scripts/"))} == set()
+
+
+def test_no_package_has_more_than_15_modules() -> None:
+    sizes = Counter(str(Path(module).parent) for module in MODULES if not module.endswith("/__init__.py"))
+    assert {package: size for package, size in sizes.items() if size > 15} == {}, "group them in subpackages"
 
 
 def test_imports_point_one_way() -> None:

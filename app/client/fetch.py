@@ -14,7 +14,7 @@ import httpx
 
 from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
 from app.client.tally import Tally
-from app.content.content_range import ContentRange
+from app.content.byte_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
 

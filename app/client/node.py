@@ -17,6 +17,7 @@ import httpx
 
 from app.client.requests import RequestGroup
 from app.content.json_text import parsed
+from app.content.retry_after import retry_after_seconds
 from app.errors import BadRequest, PeerdError
 
 # Time-out for a single byte, not for the whole response. A node itself waits at most this long for upstream.
@@ -212,10 +213,9 @@ def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
             reason = "; ".join(str(document[name]) for name in ("detail", "advice") if document.get(name)) or str(
                 document["title"]
             )
-    retry_after = answer.headers.get("Retry-After", "")
     return NodeRefused(
         f"{what} failed with {answer.status_code}: {reason}",
         status=answer.status_code,
         reason=reason,
-        retry_after_seconds=float(retry_after) if retry_after.isdigit() else None,
+        retry_after_seconds=retry_after_seconds(answer.headers),
     )

@@ -21,8 +21,7 @@ from app.content.digest import Digest
 from app.content.image_walk import ImageBlob, ImageWalk, skipped_layer
 from app.content.json_text import parsed
 from app.content.location import BlobInRegistry, FileAtUrl, Requested
-from app.content.manifest_document import ACCEPT, DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, plain_type
-from app.content.platform import Platform
+from app.content.manifest_document import ACCEPT, DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, plain_type
 from app.content.reference import FileReference, ImageReference
 from app.errors import ContentChanged, DigestMismatch, Unobtainable
 

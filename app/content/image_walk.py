@@ -6,8 +6,7 @@ from typing import Final
 
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
-from app.content.manifest_document import Index, NotAnImage, read_document
-from app.content.platform import Platform
+from app.content.manifest_document import Index, NotAnImage, Platform, read_document
 from app.content.reference import ImageReference
 
 INDEX_DEPTH_MAX: Final = 3

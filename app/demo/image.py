@@ -10,8 +10,7 @@ import tarfile
 from dataclasses import dataclass, field
 
 from app.content.digest import Digest
-from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES, BlobDescriptor
-from app.content.platform import Platform
+from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES, BlobDescriptor, Platform
 
 _CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 _LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"

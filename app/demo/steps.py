@@ -15,8 +15,8 @@ from typing import Final
 from app.client.pull import pull_image
 from app.client.reference import ImageReference
 from app.client.tally import Tally
-from app.content.content_range import ContentRange
-from app.content.platform import Platform
+from app.content.byte_range import ContentRange
+from app.content.manifest_document import Platform
 from app.demo.image import Document, Image
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry

@@ -20,6 +20,7 @@ from kubernetes.config.incluster_config import InClusterConfigLoader
 from pydantic import BaseModel, Field, ValidationError
 
 from app import __version__
+from app.content.retry_after import retry_after_seconds
 from app.kubernetes.events import Event, Unavailable
 from app.kubernetes.pod import SERVICE_ACCOUNT, Pod
 
@@ -154,8 +155,7 @@ class ApiServer:
                 raise Unavailable(f"{reply.status}, but the body is not a Kubernetes object") from error
             document = _Document(metadata=_Metadata(), message=reply.reason or "")
         if reply.status in (401, 408, 429) or reply.status >= 500:
-            seconds = reply.headers.get("Retry-After", "")  # The API server never sends a date.
-            raise Unavailable(f"{reply.status} {document.message}", float(seconds) if seconds.isdecimal() else 0.0)
+            raise Unavailable(f"{reply.status} {document.message}", retry_after_seconds(reply.headers) or 0.0)
         return reply.status, document
 
 

@@ -20,7 +20,7 @@ from app.content.digest import Digest
 from app.content.image_walk import ImageWalk, skipped_layer
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location
-from app.content.platform import Platform
+from app.content.manifest_document import Platform
 from app.content.reference import FileReference, ImageReference, ModelReference, parse_reference
 from app.content.source import Content
 from app.content.url_digest import digest_in_url

@@ -15,7 +15,7 @@ from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse, Response
 
-from app.content.content_range import ContentRange
+from app.content.byte_range import ContentRange
 from app.errors import (
     BadRequest,
     ContentChanged,

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.content.platform import Platform
+from app.content.manifest_document import Platform
 from app.demo.image import Image, make_image
 from app.demo.registry import Registry
 from app.demo.steps import Row, SentBlob, Step, problems_in

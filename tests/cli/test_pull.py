@@ -17,7 +17,7 @@ import pytest
 
 from app.client.fetch import WriteFailed
 from app.client.sinks import sink_for
-from app.content.platform import Platform
+from app.content.manifest_document import Platform
 from app.demo.image import Document, Image, make_image
 from app.demo.registry import Registry
 from tests.support.needs import installed

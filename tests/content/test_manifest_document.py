@@ -16,10 +16,10 @@ from app.content.manifest_document import (
     Index,
     Manifest,
     NotAnImage,
+    Platform,
     children,
     read_document,
 )
-from app.content.platform import Platform
 
 OCI_INDEX, DOCKER_LIST = INDEX_TYPES
 OCI_MANIFEST, DOCKER_MANIFEST = MANIFEST_TYPES

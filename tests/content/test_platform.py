@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.content.platform import Platform
+from app.content.manifest_document import Platform
 from app.errors import BadRequest
 
 

@@ -4,8 +4,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from app.content.byte_range import ByteRange
-from app.content.content_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.errors import BadRequest, RangeNotSatisfiable
 from app.routes.responses.http_range import RANGES_MAX, parse_range, resolve
 

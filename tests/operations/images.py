@@ -5,8 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES
-from app.content.platform import Platform
+from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES, Platform
 from app.demo.image import Document, Image
 from app.demo.registry import Registry
 from tests.support.made import content

@@ -14,7 +14,7 @@ from app.client.node import NodeRefused
 from app.client.pull import pull_image
 from app.client.tally import Tally
 from app.content.image_walk import INDEX_DEPTH_MAX
-from app.content.platform import Platform
+from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from tests.conftest import Cluster
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer, push_nested

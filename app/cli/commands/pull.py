@@ -21,7 +21,7 @@ from app.client.node import Node
 from app.client.pull import Pulled, pull_file, pull_image
 from app.client.sinks import STANDARD_OUTPUT
 from app.client.tally import Tally
-from app.content.platform import Platform
+from app.content.manifest_document import Platform
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference, parse_reference
 from app.errors import PeerdError
 

@@ -4,8 +4,7 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeVar
 
-from app.content.byte_range import ByteRange
-from app.content.content_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 
 T = TypeVar("T")
 

@@ -14,8 +14,7 @@ from typing import Any, Literal, Protocol
 from starlette.responses import Response
 
 from app.cache.open_file import Slice
-from app.content.byte_range import ByteRange
-from app.content.content_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
 from app.errors import PeerdError, Unobtainable

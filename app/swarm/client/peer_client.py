@@ -14,8 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from app.content import manifest_document
-from app.content.byte_range import ByteRange
-from app.content.content_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.content.key import ContentKey
 from app.content.source import Abandoned, Sink
 from app.errors import SourceLied, SourceUnavailable

@@ -22,8 +22,7 @@ from app.cache.hashing import checksum_of, hash_of
 from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.containerd.store import SharedBlobs
-from app.content.byte_range import ByteRange
-from app.content.content_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.content.key import ContentKey, common_name
 from app.content.names import Name
 from app.content.source import SourceKind

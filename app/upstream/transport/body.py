@@ -6,8 +6,7 @@ receive these bytes directly, and a misplaced byte would be a corrupt disk in a 
 
 from collections.abc import Callable, Mapping
 
-from app.content.byte_range import ByteRange
-from app.content.content_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import Sink, Stat
 from app.content.validator import Validator
 from app.errors import ContentChanged, PeerdError, RangesUnsupported, SourceLied, SourceUnavailable
