@@ -1854,7 +1854,6 @@ components:
                 title: Forbidden
                 status: 403
                 detail: "10.0.0.7 is not a public address; to allow it, use --upstream-allow 10.0.0.7:443"
-                advice: to allow this host, use --upstream-allow or --registry
     UpstreamNotFound:
       description: Upstream responded 404.
       headers: *common_headers
