@@ -19,7 +19,7 @@ from app.consent import Access, Gate, Mode, Outages, Records
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs, store_for
 from app.containerd.store.inventory import Change
-from app.content.source import Asker, Catalogue, Nobody
+from app.content.source import Asker, Catalogue, NoDelegate
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
@@ -66,7 +66,7 @@ from app.swarm.client import PeerClient, Peers, RemoteNodes
 from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.guides import find_guide
 from app.swarm.joining import joined
-from app.swarm.policy import Admission, Conduct, Knowledge, Leases
+from app.swarm.policy import Admission, Bitfields, Leases, Ranking
 from app.swarm.replaced import ReplacedNotifier, replaced_route
 from app.swarm.server import MembersOnly, OrderRoutes, PeerListener
 from app.swarm.shared_schedule import SharedSchedule, posting, schedule_route
@@ -257,7 +257,7 @@ class _Core:
     access: Access
     own_access: Access
     hubs: Mapping[str, Hub]
-    delegate: NameDelegate | Nobody
+    delegate: NameDelegate | NoDelegate
     leases: Leases
     schedule: Keeper
     labels: Labels
@@ -285,12 +285,12 @@ def _core(
     keeper: Keeper = schedule
     catalogues: list[Catalogue] = [store]
     asker: Asker = InOrder([shared, InRuns(upstream)])
-    delegate: NameDelegate | Nobody = Nobody()
+    delegate: NameDelegate | NoDelegate = NoDelegate()
     leases, peers, announce, witnesses = Leases(), None, None, None
     if gossip is not None:
-        conduct, knowledge = Conduct(time.monotonic, _RANDOM), Knowledge(_RANDOM)
+        ranking, bitfields = Ranking(time.monotonic, _RANDOM), Bitfields(_RANDOM)
         peers = Peers(
-            gossip, client, conduct, knowledge, executor=threads.peers, metrics=metrics, received=download.charge
+            gossip, client, ranking, bitfields, executor=threads.peers, metrics=metrics, received=download.charge
         )
         catalogues.append(peers)
         asker = swarm = Swarm(

@@ -70,7 +70,7 @@ def update(fleet: Fleet, name: str, *, mirrored: bool) -> list[float]:
     for machine in fleet.machines:
         os.sync()  # No pull includes the write-back of an earlier one.
         seconds.append(machine.pull(name, mirrored=mirrored))
-        fleet.wait_until_told()
+        fleet.wait_until_advertised()
     fleet.forget()
     return seconds
 

@@ -45,9 +45,12 @@ SUGGESTIONS = {
 
 NAMES = {
     "believed": "trusted, or cached",
+    "conduct": "behaviour, or ranking",
     "lessee": "lease holder",
+    "patience": "time-out, or retry policy",
     "shun": "avoid, or ban",
     "somebody": "node, peer or client",
+    "told": "notified, sent or announced",
     "under_way": "in flight, or in progress",
 }
 """Words that must not be part of a name, in snake case, and what to write instead."""

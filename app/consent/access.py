@@ -20,7 +20,7 @@ from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Loca
 from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
 from app.content.signatures import canonical_url, is_signed
-from app.content.source import Delegate, ManifestStat, Nobody, Stat
+from app.content.source import Delegate, ManifestStat, NoDelegate, Stat
 from app.content.url_digest import is_at_registry
 from app.errors import (
     ContentUnknown,
@@ -109,8 +109,8 @@ class Access:
         is a manifest. They never count for tags.
         """
         self._check_registry(location.registry)
-        alone = location.subject is None or self.gate.mode is Mode.UPSTREAM
-        return await self._upstream.list_page(location, alone=alone)
+        client_only = location.subject is None or self.gate.mode is Mode.UPSTREAM
+        return await self._upstream.list_page(location, client_only=client_only)
 
     def reading(self, found: Found, wanted: Sequence[ByteRange]) -> AbstractAsyncContextManager[Readable]:
         """Read ranges of content that `find` has admitted."""
@@ -179,7 +179,7 @@ class Access:
         return replace(subject, is_trusted=True, is_open_in_outage=self.gate.mode is Mode.CLUSTER)
 
     async def _manifest_stat(self, location: ManifestInRegistry, identity: Identity) -> ManifestStat:
-        ask = partial(self._upstream.manifest_stat, alone=not identity.is_node)
+        ask = partial(self._upstream.manifest_stat, client_only=not identity.is_node)
         try:
             stat = await ask(location)
         except (ContentUnknown, SourceLied, UpstreamRefused) as error:
@@ -203,7 +203,7 @@ class Access:
 
         async def ask(identity: Identity) -> Version[Found]:
             asked = replace(location, authorization=identity.authorization)
-            request = partial(self._upstream.stat, asked, alone=not identity.is_node)
+            request = partial(self._upstream.stat, asked, client_only=not identity.is_node)
             stat = await self._stats.ask((asked, identity), request)
             if _is_page(stat):
                 raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {location}")
@@ -276,7 +276,7 @@ class Access:
             asked = replace(location, authorization=identity.authorization)
             if mode is Mode.UPSTREAM:
                 seconds = min(library.resolver.ttl_seconds, self.gate.ttl_seconds)
-                return await version_of(asked, await library.resolve(asked, Nobody(), ttl_seconds=seconds))
+                return await version_of(asked, await library.resolve(asked, NoDelegate(), ttl_seconds=seconds))
             return await version_of(asked, await library.resolve(asked))
 
         async def last_known(identity: Identity) -> Version[Found] | None:

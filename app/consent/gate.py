@@ -101,7 +101,7 @@ class Subject(Generic[T]):
         is_trusted: whether the host's consent is enough to make the content public under all names.
         is_open_in_outage: whether all clients get it during an outage.
         silent_seconds: how long to wait for upstream before `last_known` is served.
-        patience_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
+        timeout_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
     """
 
     location: Requested
@@ -116,7 +116,7 @@ class Subject(Generic[T]):
     is_trusted: bool = True
     is_open_in_outage: bool = False
     silent_seconds: float = SILENT_SECONDS
-    patience_seconds: float | None = None
+    timeout_seconds: float | None = None
 
 
 class Witnesses(Protocol):
@@ -440,7 +440,7 @@ class Gate:
             found.append(
                 Substitute(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
             )
-        if (seconds := subject.patience_seconds) is not None:
+        if (seconds := subject.timeout_seconds) is not None:
             found.append(Substitute(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False))
         return found[0] if found else None
 

@@ -289,7 +289,7 @@ class Delegate(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Nobody:
+class NoDelegate:
     """A `Delegate` that always returns None, for nodes without peers and for the delegates themselves.
 
     All instances are equal, so that concurrent requests are combined.

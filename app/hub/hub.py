@@ -206,7 +206,7 @@ class Hub:
             last_known,
         )
         try:
-            return await self._gate.admit(replace(subject, patience_seconds=seconds))
+            return await self._gate.admit(replace(subject, timeout_seconds=seconds))
         except (Unlisted, HubRefused, UpstreamUnavailable, UpstreamForbidden, SourceLied):
             return None
 

@@ -22,7 +22,7 @@ from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
 from app.content.location import HubRequest
 from app.content.names import Name, Resolution
-from app.content.source import Delegate, Nobody
+from app.content.source import Delegate, NoDelegate
 from app.content.validator import Validator
 from app.errors import BadRequest, SourceLied, UpstreamUnavailable
 from app.hub.listing import LISTING_TYPE, ListedFile, Listing, commit_in
@@ -208,7 +208,7 @@ class HubMemory:
         self, target: Target, credential: str | None, listed: ListedFile | None = None
     ) -> tuple[Stored, Resolution]:
         """The response for a target at a commit. `listed` saves a request for a small file."""
-        for delegate in (self._delegate, Nobody()):
+        for delegate in (self._delegate, NoDelegate()):
             found = await self._response(target, credential, delegate, listed)
             if (stored := await self._read(found, is_private=credential is not None)) is not None:
                 return stored, found
@@ -310,7 +310,7 @@ class HubMemory:
                 name,
                 request,
                 ask,
-                delegate=delegate if credential is None else Nobody(),
+                delegate=delegate if credential is None else NoDelegate(),
                 credential=credential,
                 usable=usable,
                 ttl_seconds=ttl_seconds,

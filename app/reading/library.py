@@ -25,7 +25,7 @@ from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.signatures import is_signed
-from app.content.source import Catalogue, Content, Delegate, Nobody, SourceKind, Stat, Upstream
+from app.content.source import Catalogue, Content, Delegate, NoDelegate, SourceKind, Stat, Upstream
 from app.errors import ContentUnknown, SourceError, Unobtainable
 from app.fetching.uncached import UncachedResponse
 from app.reading.fingerprints import Fingerprints
@@ -207,7 +207,7 @@ class Library:
             name,
             location,
             ask_upstream,
-            delegate=Nobody() if is_personal or replaced.is_restless(name) else delegate or self._delegate,
+            delegate=NoDelegate() if is_personal or replaced.is_restless(name) else delegate or self._delegate,
             credential=repr((location.authorization, signature)) if is_personal or signature else None,
             usable=is_current,
             ttl_seconds=ttl_seconds,

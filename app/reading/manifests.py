@@ -27,7 +27,7 @@ from app.content.manifest_document import (
     manifest_type,
 )
 from app.content.names import Name, Resolution
-from app.content.source import Catalogue, Delegate, ManifestStat, Nobody, SourceKind, Upstream
+from app.content.source import Catalogue, Delegate, ManifestStat, NoDelegate, SourceKind, Upstream
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
 from app.reading.documents import Documents, bytes_of
 from app.reading.known_sizes import KnownSizes
@@ -85,7 +85,7 @@ class Manifests:
         if location.authorization is not None:
             if (public := await self._resolver.fresh(name)) is not None:
                 return public
-            delegate = Nobody()
+            delegate = NoDelegate()
 
         async def ask_upstream() -> Resolution:
             stat = await self._upstream.manifest_stat(location)

@@ -32,7 +32,7 @@ from app.consent import Access
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
-from app.content.source import Named, Nobody
+from app.content.source import Named, NoDelegate
 from app.errors import ContentUnknown, PeerdError, SourceError, SourceUnavailable
 from app.hub.hub import Hub
 from app.reading.library import Library
@@ -240,8 +240,8 @@ class NameRoutes:
         size = await self._access.public_size(location, self._delegate(question))
         return b"" if size is None else b"%d" % size
 
-    def _delegate(self, question: _Question) -> NameDelegate | Nobody:
-        return replace(self._further, hops=min(question.hops, HOPS)) if question.hops > 0 else Nobody()
+    def _delegate(self, question: _Question) -> NameDelegate | NoDelegate:
+        return replace(self._further, hops=min(question.hops, HOPS)) if question.hops > 0 else NoDelegate()
 
 
 def _answering(

@@ -82,27 +82,27 @@ class Registry:
         roots = self._roots(location)
         return self._url(self._api_roots.known(roots) or roots[0], location)
 
-    async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
+    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
         """The current manifest of `location`, by HEAD, or by GET if the response to HEAD does not describe one.
 
         A registry that `is_trusted` does not accept must send the manifest: it could name the digest of one that it
-        does not have. `alone` as in `ask`.
+        does not have. `client_only` as in `ask`.
         """
         if self.is_trusted(location.registry):
-            answer = await self._ask_for_document("HEAD", location, alone=alone)
+            answer = await self._ask_for_document("HEAD", location, client_only=client_only)
             # A registry without HEAD answers 405 or 400, and the proxies of Harbor and Nexus 404 until the first GET.
             if answer.status == 200 and (stat := _stat_of_headers(answer.headers)) is not None:
                 return stat
-        body, media_type = await self.manifest(location, alone=alone)
+        body, media_type = await self.manifest(location, client_only=client_only)
         algorithm = location.reference.algorithm if isinstance(location.reference, Digest) else "sha256"
         return ManifestStat(Digest.of(body, algorithm), media_type, len(body), body)
 
-    async def manifest(self, location: ManifestInRegistry, *, alone: bool = False) -> tuple[bytes, str]:
-        """The bytes of a manifest and its media type. The caller must check the digest. `alone` as in `ask`.
+    async def manifest(self, location: ManifestInRegistry, *, client_only: bool = False) -> tuple[bytes, str]:
+        """The bytes of a manifest and its media type. The caller must check the digest. `client_only` as in `ask`.
 
         Raises SourceLied for status 200 without a manifest.
         """
-        answer = await self._ask_for_document("GET", location, alone=alone)
+        answer = await self._ask_for_document("GET", location, client_only=client_only)
         if 400 <= answer.status < 500 and answer.status not in (404, 408, 410):
             # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. That is no outage.
             raise UpstreamRefused(refusal_text(answer, str(location)), status=answer.status)
@@ -119,9 +119,9 @@ class Registry:
             )
         return body, media_type
 
-    async def list_page(self, location: ListInRegistry, *, alone: bool) -> ListPage:
-        """A page of a list. `alone` as in `ask`. Raises ContentUnknown if the registry has no such list."""
-        answer = await self._ask_for_document("GET", location, alone=alone)
+    async def list_page(self, location: ListInRegistry, *, client_only: bool) -> ListPage:
+        """A page of a list. `client_only` as in `ask`. Raises ContentUnknown if the registry has no such list."""
+        answer = await self._ask_for_document("GET", location, client_only=client_only)
         body = _document(answer, location)
         if not _has_field(body, "tags" if location.subject is None else "manifests"):
             # Many servers send a web page for any path that they do not know.
@@ -130,20 +130,22 @@ class Registry:
         return ListPage(body, following[1] if following else None, answer.headers.get("OCI-Filters-Applied"))
 
     async def _ask_for_document(
-        self, method: str, location: ManifestInRegistry | ListInRegistry, *, alone: bool
+        self, method: str, location: ManifestInRegistry | ListInRegistry, *, client_only: bool
     ) -> Answer:
         headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
         send = partial(self._client.send, method, headers=headers, body_bytes_max=DOCUMENT_SIZE_MAX)
-        _, answer = await self.ask(location, send, self._retries.begin(), alone=alone)
+        _, answer = await self.ask(location, send, self._retries.begin(), client_only=client_only)
         return answer
 
-    async def ask(self, location: _InRegistry, send: Send, budget: RetryBudget, *, alone: bool) -> tuple[Hop, Answer]:
+    async def ask(
+        self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
+    ) -> tuple[Hop, Answer]:
         """Send a request to the registry's API, after finding its URL if necessary. Raises as `exchange.ask`.
 
-        `alone`: use only the client's credential, or none if it sent none, to find out what upstream would give to it.
+        `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give to it.
         """
         roots = self._roots(location)
-        ask_at = partial(self._ask_at, alone=alone)
+        ask_at = partial(self._ask_at, client_only=client_only)
         root = self._api_roots.known(roots)
         if root is None:
             # Only for blobs, which are large: Artifactory answers 400 to a request for a range of a manifest.
@@ -173,21 +175,21 @@ class Registry:
         return hop, answer
 
     async def _ask_at(
-        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, alone: bool
+        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, client_only: bool
     ) -> tuple[Hop, Answer]:
-        """Use the client's credential first, if it sent one, and this node's if that is refused, unless `alone`."""
+        """Use the client's credential first, if it sent one, and this node's if that is refused, unless `client_only`."""
         repository = normal_repository(location.registry, location.repository)
-        scope = LoginScope(location.registry, url, repository, location.authorization, alone)
+        scope = LoginScope(location.registry, url, repository, location.authorization, client_only)
         ask_as_client = partial(self._ask_as, scope, send, budget)
         # Remember a 401 for the whole repository: containerd's first request for each layer has no credential. Lists are
         # exempt, because a registry may refuse them to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
-            key = url.origin, url.target.rsplit("/", 2)[0], alone
+            key = url.origin, url.target.rsplit("/", 2)[0], client_only
             return await self._retries.gates.unless_failed(key, UpstreamRefused, ask_as_client)
         try:
             return await ask_as_client()
         except UpstreamRefused:
-            if location.authorization is not None and not alone:
+            if location.authorization is not None and not client_only:
                 with contextlib.suppress(UpstreamRefused):
                     return await self._ask_as(replace(scope, client_credential=None), send, budget)
             raise

@@ -132,20 +132,20 @@ class UpstreamSource:
             return iter(())
         return self._retries.attempts(content.location.host, partial(self.fetch, content, content.location), chunk)
 
-    async def stat(self, location: Location, *, alone: bool = False) -> Stat:
+    async def stat(self, location: Location, *, client_only: bool = False) -> Stat:
         """Request size and validator of a blob or file from upstream. Raises UpstreamError, ContentUnknown or SourceLied.
 
-        `alone`: use only the client's credential, never this node's, and ignore remembered 404 responses.
+        `client_only`: use only the client's credential, never this node's, and ignore remembered 404 responses.
         """
-        if alone:
-            return await self._stat(location, alone=True)
+        if client_only:
+            return await self._stat(location, client_only=True)
         key = request_hash(location)
-        return await self._gates.unless_failed(key, ContentUnknown, lambda: self._stat(location, alone=False))
+        return await self._gates.unless_failed(key, ContentUnknown, lambda: self._stat(location, client_only=False))
 
-    async def _stat(self, location: Location, *, alone: bool) -> Stat:
+    async def _stat(self, location: Location, *, client_only: bool) -> Stat:
         async def ask_for(headers: Mapping[str, str]) -> Answer:
             send = partial(self._client.peek, headers=headers)
-            return await self._ask(location, send, self._retries.begin(), alone=alone)
+            return await self._ask(location, send, self._retries.begin(), client_only=client_only)
 
         asked_at = self._replicas.clock()
         stat = await probe_file(ask_for, str(location))
@@ -153,10 +153,10 @@ class UpstreamSource:
             return replace(stat, validator=self._replicas.canonical_validator(location.canonical_url, stat, asked_at))
         return stat
 
-    async def manifest_stat(self, location: ManifestInRegistry, *, alone: bool = False) -> ManifestStat:
-        """The current manifest of `location`; `alone` and errors as in `stat`."""
-        if alone:
-            return await self._registry.manifest_stat(location, alone=True)
+    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
+        """The current manifest of `location`; `client_only` and errors as in `stat`."""
+        if client_only:
+            return await self._registry.manifest_stat(location, client_only=True)
         key = ("HEAD", request_hash(location))
         return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest_stat(location))
 
@@ -282,8 +282,8 @@ class UpstreamSource:
                 raise
             raise SourceUnavailable(str(error)) from error
 
-    async def _ask(self, location: Location, send: Send, budget: RetryBudget, *, alone: bool = False) -> Answer:
-        """Request a blob or file, and remember its location. `alone` as in `stat`."""
+    async def _ask(self, location: Location, send: Send, budget: RetryBudget, *, client_only: bool = False) -> Answer:
+        """Request a blob or file, and remember its location. `client_only` as in `stat`."""
         first = self._url(location)
         if isinstance(location, FileAtUrl):
             # The node's credentials are never used for a file. The client must answer a challenge of its origin itself.
@@ -291,7 +291,7 @@ class UpstreamSource:
             hop = Hop(first, location.authorization)
             last, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)
         else:
-            last, answer = await self._registry.ask(location, send, budget, alone=alone)
+            last, answer = await self._registry.ask(location, send, budget, client_only=client_only)
         self._locations.remember(location, first, last, answer.status)
         return answer
 

@@ -77,13 +77,13 @@ def test_containerd_content_requires_consent(fleet: Fleet, image: OciImage) -> N
     """Only B's containerd has the image. The caches of both nodes are empty."""
     a, b = fleet.machines
     pull_with_login(b, image)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     for machine in fleet.machines:
         for content in machine.contents():
             if content["source"] != "containerd":
                 machine.node.ask(f"/api/v1/contents/{content['key']}", method="DELETE")
     a.containerd.remove_images()
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     for machine in fleet.machines:
         for path in paths(image):
             assert machine.node.ask(path).status == 404

@@ -116,7 +116,7 @@ def test_consent_while_upstream_is_unreachable(
     for one in (node, forgetful_node):
         assert one.ask(secret, headers=user).body == data
         assert one.ask(public).body == data
-    with private.registry.program.away(), registry.program.away():
+    with private.registry.program.stopped(), registry.program.stopped():
         forgetful_node.program.wait_until(
             lambda: forgetful_node.ask(secret, headers=user).status == 404, "in need of consent again"
         )

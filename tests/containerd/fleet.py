@@ -157,7 +157,7 @@ class Fleet:
     registry: RegistryHost
     machines: Sequence[Machine]
 
-    def wait_until_told(self) -> None:
+    def wait_until_advertised(self) -> None:
         """Wait until each node knows as many keys of every other node as that node has."""
 
         def is_consistent() -> bool:
@@ -173,7 +173,7 @@ class Fleet:
         """Remove all images and content from all machines."""
         for machine in self.machines:
             machine.forget()
-        self.wait_until_told()
+        self.wait_until_advertised()
 
 
 @contextmanager

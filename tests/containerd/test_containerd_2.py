@@ -97,7 +97,7 @@ def test_second_and_third_pull_come_from_peers(fleet: Fleet) -> None:
     first, *others = fleet.machines
     pull(first, name, image)
     for machine in others:
-        fleet.wait_until_told()
+        fleet.wait_until_advertised()
         from_registry, from_peers = fleet.registry.sent(image), uploaded_bytes(fleet)
         pull(machine, name, image)
         assert fleet.registry.sent(image) - from_registry <= 0.05 * size
@@ -108,7 +108,7 @@ def test_pull_without_credential_gets_no_bytes(fleet: Fleet) -> None:
     image = build_image(seed="secret", layers=1, layer_size=MIB)
     name = fleet.registry.publish(image, "team/secret")
     pull(fleet.machines[0], name, image)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     for machine in fleet.machines:
         machine.containerd.remove_images()
         served = machine.served()
@@ -124,9 +124,9 @@ def existing_image(fleet: Fleet) -> tuple[OciImage, str]:
     image = build_image(seed="existing_image", layers=2, layer_size=4 * MIB)
     name = fleet.registry.publish(image, "team/held")
     first = fleet.machines[0]
-    with first.node.program.away():
+    with first.node.program.stopped():
         first.pull(name, "--user", CREDENTIALS, mirrored=False)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     return image, name
 
 

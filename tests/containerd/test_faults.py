@@ -64,7 +64,7 @@ def a(fleet: Fleet, b: Machine, image: OciImage) -> Machine:
     a = fleet.machines[0]
     a.pull(NAME)
     assert a.has(image)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     return a
 
 
@@ -174,7 +174,7 @@ def test_layer_in_containerd_of_peer_is_corrupt(
     if when == "after it was sent":
         b.pull(NAME)
         b.forget()
-        fleet.wait_until_told()
+        fleet.wait_until_advertised()
     corrupt(a.containerd.blob_file(image.layers[0]))
     note(b, b.pull(NAME))
 
@@ -184,7 +184,7 @@ def test_layer_in_cache_of_peer_is_corrupt(fleet: Fleet, b: Machine, image: OciI
     assert a.node.ask(f"/v2/{REPOSITORY}/blobs/{layer}?ns={REGISTRY_NAME}").correct
     (file,) = (found for found in a.cache_dir.rglob("data") if found.stat().st_size == len(image.blobs[layer]))
     corrupt(file)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     note(b, b.pull(NAME))
 
 

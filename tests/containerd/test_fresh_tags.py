@@ -200,10 +200,10 @@ def test_pull_by_tag_from_another_node_while_the_registry_is_stopped(site: Site)
     images = [site.push(entrance, "before the outage") for entrance in entrances]
     for entrance in entrances:
         pull(first, entrance)
-    site.fleet.wait_until_told()
+    site.fleet.wait_until_advertised()
     site.relays.stop()
     try:
-        with site.fleet.registry.program.away():
+        with site.fleet.registry.program.stopped():
             assert [pull(second, entrance) for entrance in entrances] == [str(image.config) for image in images]
     finally:
         site.relays.start()
@@ -218,8 +218,8 @@ def test_imported_image_is_pulled_by_tag_under_its_own_name_only(site: Site, tmp
     image = build_image(seed="imported", layers=2, layer_size=20_000)
     first.containerd.import_image(image.save(tmp_path / "image.tar", f"{REGISTRY_NAME}/imported:1"))
     first.node.program.wait_until(lambda: any(one["key"] == str(image.target) for one in first.contents()), "sharing")
-    site.fleet.wait_until_told()
-    with site.fleet.registry.program.away():
+    site.fleet.wait_until_advertised()
+    with site.fleet.registry.program.stopped():
         for name in (
             f"other/blobs/{image.layers[0]}?ns={REGISTRY_NAME}",
             f"imported/blobs/{image.layers[0]}?ns=containerd",

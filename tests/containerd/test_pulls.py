@@ -40,7 +40,7 @@ def test_ctr_pulls_from_peers(fleet: Fleet, make_image: Callable[[str], OciImage
     name = fleet.registry.publish(image, "team/ctr")
     a.pull(name)
     assert a.has(image)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     request_count = len(fleet.registry.log())
     for machine in (b, c):
         machine.pull(name)
@@ -59,7 +59,7 @@ def test_kubelet_pulls_from_peers(fleet: Fleet, make_image: Callable[[str], OciI
     assert pull_image(a.containerd.socket, name) == str(image.config)
     assert a.has(image)
     assert sum(a.served().values()) - before > 24 * MIB, "containerd uses the mirror in its config_path"
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     request_count = len(fleet.registry.log())
     for machine in (b, c):
         assert pull_image(machine.containerd.socket, name) == str(image.config)
@@ -84,9 +84,9 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     image = build_image(seed=f"before {registry_state}", layers=2, layer_size=5 * MIB)
     name = fleet.registry.publish(image, f"team/before-{registry_state}")
     pull_before_peerd_starts(a, name)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     before = a.node.metric("peerd_uploaded_bytes_total")
-    away = fleet.registry.program.away() if registry_state == "stopped" else fleet.registry.host.unplugged()
+    away = fleet.registry.program.stopped() if registry_state == "stopped" else fleet.registry.host.unplugged()
     with away:
         b.pull(name)
     assert b.has(image)
@@ -103,7 +103,7 @@ def test_first_pull_from_containerd_of_peer_takes_nothing_from_registry(fleet: F
     image = build_image(seed=f"first {holder}", layers=1, layer_size=LARGE_LAYER_BYTES)
     name = fleet.registry.publish(image, f"team/first-{holder}")
     pull_before_peerd_starts(a, name)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     before = fleet.registry.sent(image)
     b.pull(name)
     assert b.has(image)
@@ -115,7 +115,7 @@ def test_deleted_image_is_withdrawn(fleet: Fleet, figures: Figures) -> None:
     image = build_image(seed="deleted", layers=2, layer_size=MIB)
     name = fleet.registry.publish(image, "team/deleted")
     pull_before_peerd_starts(a, name)
-    fleet.wait_until_told()
+    fleet.wait_until_advertised()
     held = b.node.members()["a"]["keys"]
     a.containerd.ctr("images", "rm", name)
     deleted = time.monotonic()

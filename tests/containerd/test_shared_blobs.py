@@ -20,7 +20,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.source import Content, SourceKind, Stat
 from app.errors import Unobtainable
-from tests.content.core import CHUNK, UPSTREAM, FakeSource, Heart, heart, pattern, read
+from tests.content.core import CHUNK, UPSTREAM, FakeSource, RunningCore, pattern, read, running_core
 
 MIB = 1 << 20
 
@@ -55,14 +55,14 @@ async def test_checksums_are_dropped_with_blob() -> None:
 @asynccontextmanager
 async def shared(
     folder: Path, data: bytes, *, verified: bool = True, upstream: bool = True
-) -> AsyncIterator[tuple[Heart, ContainerdStore, Entry, Path]]:
+) -> AsyncIterator[tuple[RunningCore, ContainerdStore, Entry, Path]]:
     """A node that shares one blob of containerd, and can also get it from upstream; the blob's entry and file."""
     blob = SharedBlob(Digest.of(data), len(data), "application/vnd.oci.image.layer.v1.tar+gzip")
     file = folder / "content" / "blobs" / "sha256" / blob.digest.hex
     file.parent.mkdir(parents=True)
     file.write_bytes(data)
     listener = SimpleNamespace(held=lambda _keys: None, gone=lambda _keys: None)
-    async with heart(folder / "cache", [FakeSource(data)] if upstream else []) as it:
+    async with running_core(folder / "cache", [FakeSource(data)] if upstream else []) as it:
         store = ContainerdStore(
             socket=folder / "none.sock",
             namespace="k8s.io",

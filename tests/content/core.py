@@ -80,7 +80,7 @@ class Counts:
 
 
 @dataclass
-class Heart:
+class RunningCore:
     """The parts of the cache, connected as in `app/assembly.py`."""
 
     cache: ChunkCache
@@ -137,7 +137,7 @@ async def ignore(_event: object) -> None:
 
 
 @asynccontextmanager
-async def heart(
+async def running_core(
     root: Path,
     sources: Sequence[Source] | Asker,
     *,
@@ -150,7 +150,7 @@ async def heart(
     listener: HeldListener = NO_LISTENER,
     on_committed: Callable[[Content, Fill], None] | None = None,
     find_guide: Callable[[Content], Awaitable[Guide | None]] | None = None,
-) -> AsyncIterator[Heart]:
+) -> AsyncIterator[RunningCore]:
     clock = clock or Clock()
     asker: Asker = InOrder(sources) if isinstance(sources, Sequence) else sources
     counts = Counts()
@@ -184,7 +184,7 @@ async def heart(
         )
         prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch, pause=pause, on_end=scattered.end)
         reader = Reader(cache, flights, proofs, prefetcher, scattered, Replaced(clock, ignore))
-        yield Heart(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
+        yield RunningCore(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
 
 
 async def read(reading: Reading, wanted: ByteRange | None = None, *, slowly: bool = False) -> bytes:
@@ -219,10 +219,10 @@ def no_file_left_open() -> Iterator[None]:
 
 
 @dataclass
-class Conduct:
+class Behaviour:
     """How one offer behaves: `then` sends bytes or fails. Most faults occur after `right` correct bytes."""
 
-    then: Callable[["Conduct", bytes, ByteRange, Sink], None]
+    then: Callable[["Behaviour", bytes, ByteRange, Sink], None]
     right: int = 1 << 30
     name: str = ""
 
@@ -230,7 +230,7 @@ class Conduct:
         return f"{self.name or self.then.__name__}({self.right})"
 
 
-def good(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def good(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """Sends all requested bytes, in pieces."""
     for start in range(span.start, span.stop, 300):
         sink.write(data[start : min(start + 300, span.stop)])
@@ -239,7 +239,7 @@ def good(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
 @dataclass
 class FakeOffer:
     source: "FakeSource"
-    conduct: Conduct
+    behaviour: Behaviour
     content: Content
     chunk: int
 
@@ -249,7 +249,7 @@ class FakeOffer:
 
     @property
     def name(self) -> str:
-        return repr(self.conduct)
+        return repr(self.behaviour)
 
     @property
     def trusted(self) -> bool:
@@ -260,46 +260,46 @@ class FakeOffer:
         if self.source.gate is not None:
             await self.source.gate.wait()
         await asyncio.get_running_loop().run_in_executor(
-            self.source.executor, self.conduct.then, self.conduct, self.source.data, span, sink
+            self.source.executor, self.behaviour.then, self.behaviour, self.source.data, span, sink
         )
 
 
 class FakeSource:
-    """Upstream or peers, with one offer for each of `conducts`. `fetched` lists the requested chunks and ranges."""
+    """Upstream or peers, with one offer for each of `behaviours`. `fetched` lists the requested chunks and ranges."""
 
     def __init__(
         self,
         data: bytes,
-        conducts: Sequence[Conduct] = (Conduct(good),),
+        behaviours: Sequence[Behaviour] = (Behaviour(good),),
         *,
         kind: SourceKind = SourceKind.UPSTREAM,
         gate: asyncio.Event | None = None,
         executor: ThreadPoolExecutor | None = None,
     ) -> None:
         self.data = data
-        self.conducts = list(conducts)
+        self.behaviours = list(behaviours)
         self.kind = kind
         self.gate = gate
         self.executor = executor
         self.fetched: list[tuple[int, ByteRange]] = []
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
-        for conduct in list(self.conducts):
-            yield FakeOffer(self, conduct, content, chunk)
+        for behaviour in list(self.behaviours):
+            yield FakeOffer(self, behaviour, content, chunk)
 
 
-def ignores_ranges(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def ignores_ranges(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """Ignores ranges: it can only be read from the beginning."""
     if not span.covers(len(data)):
         raise RangesUnsupported("responds with the whole file")
-    good(conduct, data, span, sink)
+    good(behaviour, data, span, sink)
 
 
-def dies(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def dies(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """The connection breaks after `right` bytes."""
-    if span.start + conduct.right < span.stop:
-        if conduct.right:
-            good(conduct, data, ByteRange(span.start, span.start + conduct.right), sink)
+    if span.start + behaviour.right < span.stop:
+        if behaviour.right:
+            good(behaviour, data, ByteRange(span.start, span.start + behaviour.right), sink)
         raise SourceUnavailable("connection reset")
-    good(conduct, data, span, sink)
+    good(behaviour, data, span, sink)
     raise SourceUnavailable("connection reset at the very end")

@@ -1,4 +1,4 @@
-"""Faults of sources, for use in `Conduct`."""
+"""Faults of sources, for use in `Behaviour`."""
 
 from app.cache.hashing import checksum_of
 from app.content.byte_range import ByteRange
@@ -11,50 +11,50 @@ from app.errors import (
     UpstreamRefused,
     UpstreamUnavailable,
 )
-from tests.content.core import CHUNK, Conduct, dies, good, ignores_ranges
+from tests.content.core import CHUNK, Behaviour, dies, good, ignores_ranges
 
 
-def _begin(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
-    count = min(conduct.right, len(span))
+def _begin(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+    count = min(behaviour.right, len(span))
     if count:
-        good(conduct, data, ByteRange(span.start, span.start + count), sink)
+        good(behaviour, data, ByteRange(span.start, span.start + count), sink)
 
 
-def short(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def short(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """Ends without an error before all bytes are sent."""
-    _begin(conduct, data, span, sink)
+    _begin(behaviour, data, span, sink)
 
 
-def long(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def long(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """Sends more bytes than requested."""
-    good(conduct, data, span, sink)
+    good(behaviour, data, span, sink)
     sink.write(b"and then some")
 
 
-def wrong_content_range(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def wrong_content_range(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """The response headers name another range, so the source fails before the first byte."""
     raise SourceLied("responds with another range")
 
 
-def breaks_ranges_off(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def breaks_ranges_off(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """Ignores ranges, and the connection breaks while it sends the whole file."""
     if not span.covers(len(data)):
         raise RangesUnsupported("responds with the whole file")
-    dies(conduct, data, span, sink)
+    dies(behaviour, data, span, sink)
 
 
-def changed(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def changed(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """After `right` bytes, upstream has another version of the file."""
-    _begin(conduct, data, span, sink)
+    _begin(behaviour, data, span, sink)
     raise ContentChanged("another ETag")
 
 
-def refused(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def refused(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     raise UpstreamRefused("401", status=401)
 
 
-def unavailable(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
-    _begin(conduct, data, span, sink)
+def unavailable(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+    _begin(behaviour, data, span, sink)
     raise UpstreamUnavailable("503", retry_after_seconds=1.0)
 
 
@@ -67,34 +67,34 @@ def _spoilt(data: bytes) -> bytes:
     return bytes(byte ^ 0x5A for byte in data)
 
 
-def honest(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def honest(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends the checksum first, then correct bytes."""
     _expect_checksums(data, span, sink)
-    good(conduct, data, span, sink)
+    good(behaviour, data, span, sink)
 
 
-def honest_and_dies(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def honest_and_dies(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     _expect_checksums(data, span, sink)
-    dies(conduct, data, span, sink)
+    dies(behaviour, data, span, sink)
 
 
-def rotten(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def rotten(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends the correct checksum, and wrong bytes after the first `right` ones."""
     _expect_checksums(data, span, sink)
-    count = min(conduct.right, len(span) - 1)
+    count = min(behaviour.right, len(span) - 1)
     if count:
-        good(conduct, data, ByteRange(span.start, span.start + count), sink)
+        good(behaviour, data, ByteRange(span.start, span.start + count), sink)
     sink.write(_spoilt(data[span.start + count : span.stop]))
 
 
-def says_no_checksum(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def says_no_checksum(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends wrong bytes and no checksum."""
     sink.write(_spoilt(data[span.start : span.stop]))
 
 
-def consistent_liar(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def consistent_liar(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends wrong bytes with their checksum: only the digest of the whole blob reveals it."""
-    honest(conduct, _spoilt(data), span, sink)
+    honest(behaviour, _spoilt(data), span, sink)
 
 
 UPSTREAM_FAULTS = (

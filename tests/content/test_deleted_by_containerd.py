@@ -10,14 +10,14 @@ from app.containerd.store.inventory import Inventory
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry
 from app.content.manifest_document import BlobDescriptor
-from app.content.source import Content, Nobody, SourceKind, Stat, Upstream
+from app.content.source import Content, NoDelegate, SourceKind, Stat, Upstream
 from app.errors import Unobtainable
 from app.fetching.in_order import InOrder
 from app.reading.known_sizes import KnownSizes
 from app.reading.library import Library
 from app.reading.resolver import Resolver
 from tests.containerd.test_shared_blobs import shared
-from tests.content.core import CHUNK, UPSTREAM, Conduct, FakeSource, pattern
+from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, pattern
 from tests.content.faults import consistent_liar
 
 
@@ -54,7 +54,7 @@ async def test_open_blob_that_cannot_be_hashed_any_more_is_replaced_by_upstream(
 async def test_deleted_blob_is_not_replaced_by_unverified_chunks_of_peers(tmp_path: Path) -> None:
     data = pattern(5 * CHUNK)
     async with shared(tmp_path, data, verified=False) as (core, _, entry, file):
-        liar = FakeSource(data, [Conduct(consistent_liar)], kind=SourceKind.PEER)
+        liar = FakeSource(data, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
         core.flights._asker = InOrder([liar])
         content = Content(entry.meta.key, Digest.of(data), len(data), Stat(len(data), None), UPSTREAM)
         file.unlink()
@@ -77,7 +77,7 @@ async def test_deleted_blob_is_looked_up_anew(tmp_path: Path) -> None:
             cast("Resolver", None),
             [],
             cast("Upstream", None),
-            delegate=Nobody(),
+            delegate=NoDelegate(),
             known_sizes=sizes,
             pull_through=True,
             came_in=lambda _kind, _count: None,

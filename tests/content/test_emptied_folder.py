@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.content.core import FakeSource, heart, pattern
+from tests.content.core import FakeSource, pattern, running_core
 
 CHUNK = 4096
 
@@ -14,7 +14,7 @@ CHUNK = 4096
 @pytest.mark.parametrize("deleted", ["*", "**/data"], ids=["all files", "only data files"])
 async def test_deleted_files_are_fetched_and_cached_again(deleted: str, tmp_path: Path) -> None:
     data = pattern(3 * CHUNK + 1)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         for _ in range(2):
             content, entry = core.content(data)
             assert await core.read(content, entry) == data

@@ -19,7 +19,7 @@ from app.cache.open_file import OpenFile
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.source import Content, SourceKind, Stat
-from tests.content.core import UPSTREAM, Conduct, FakeSource, Heart, dies, good, heart, pattern
+from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, dies, good, pattern, running_core
 from tests.content.faults import rotten
 
 ROUNDS = int(os.environ.get("PEERD_EVENT_ROUNDS") or 20)
@@ -60,7 +60,7 @@ class Disk:
             raise OSError(error, "the disk fails")
 
 
-async def disturb(core: Heart, disk: Disk, rng: random.Random) -> None:
+async def disturb(core: RunningCore, disk: Disk, rng: random.Random) -> None:
     """Let something happen to the cache."""
     match rng.choice(("disk", "disk works", "purge", "evict", "empty the folder", "recheck")):
         case "disk":
@@ -79,7 +79,7 @@ async def disturb(core: Heart, disk: Disk, rng: random.Random) -> None:
     await asyncio.sleep(rng.random() * 0.003)
 
 
-async def send(core: Heart, connection: socket.socket, data: bytes, wanted: ByteRange) -> None:
+async def send(core: RunningCore, connection: socket.socket, data: bytes, wanted: ByteRange) -> None:
     """Send a range as the server does: the socket refers to the pages of the cache's files."""
     content = Content(ContentKey("url:test"), None, len(data), Stat(len(data), None), UPSTREAM)
     meta = Meta(content.key, len(data), CHUNK, source="test")
@@ -100,10 +100,13 @@ async def read_during_events(folder: Path, disk: Disk, rng: random.Random) -> No
     received: list[tuple[socket.socket, bytes]] = []
     for _ in range(2):
         disk.error = 0
-        peer = FakeSource(data, [Conduct(rotten)], kind=SourceKind.PEER)
-        upstream = FakeSource(data, [Conduct(dies, right=rng.randrange(CHUNK)), Conduct(good)])
+        peer = FakeSource(data, [Behaviour(rotten)], kind=SourceKind.PEER)
+        upstream = FakeSource(data, [Behaviour(dies, right=rng.randrange(CHUNK)), Behaviour(good)])
         quota = rng.choice((2, 100)) * CHUNK
-        async with heart(folder, [peer, upstream], quota=quota, chunk_size=CHUNK) as core, asyncio.TaskGroup() as tasks:
+        async with (
+            running_core(folder, [peer, upstream], quota=quota, chunk_size=CHUNK) as core,
+            asyncio.TaskGroup() as tasks,
+        ):
             for _ in range(CLIENTS):
                 start = rng.choice((0, rng.randrange(SIZE)))
                 wanted = ByteRange(start, rng.choice((SIZE, rng.randrange(start, SIZE) + 1)))

@@ -21,7 +21,7 @@ from app.errors import NotNow, PeerdError, RangesUnsupported, SourceUnavailable,
 from app.fetching import flights
 from app.fetching.fill import Fill
 from app.fetching.flights import ASIDE_CHUNKS, UNWATCHED_ATTEMPTS_MAX
-from tests.content.core import CHUNK, Conduct, FakeSource, dies, good, heart, ignores_ranges, pattern, read
+from tests.content.core import CHUNK, Behaviour, FakeSource, dies, good, ignores_ranges, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest, says_no_checksum
 
 DATA = pattern(6 * CHUNK + 100)
@@ -30,7 +30,7 @@ DATA = pattern(6 * CHUNK + 100)
 def sends_wrong_bytes_and_waits(may_end: threading.Event):
     """A peer that sends a checksum and bytes that do not match it, and then waits for `may_end`."""
 
-    def then(conduct, data, span, sink) -> None:
+    def then(behaviour, data, span, sink) -> None:
         sink.expect_checksum(checksum_of(b"something else"))
         sink.write(bytes(len(span) - 1))
         may_end.wait(10)
@@ -41,7 +41,7 @@ def sends_wrong_bytes_and_waits(may_end: threading.Event):
 
 async def test_concurrent_readers_share_one_fetch_per_chunk(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         got = await asyncio.gather(*(core.read(content, entry) for _ in range(10)))
         assert set(got) == {DATA}
@@ -53,27 +53,27 @@ async def test_concurrent_readers_share_one_fetch_per_chunk(tmp_path: Path) -> N
 
 async def test_chunk_is_cached_if_upstream_fails_after_its_last_byte(tmp_path: Path) -> None:
     data = DATA[:CHUNK]
-    upstream = FakeSource(data, [Conduct(dies), Conduct(good)])
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(data, [Behaviour(dies), Behaviour(good)])
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(data, digest=Digest.of(data))
         assert await core.read(content, entry) == data
         assert entry.whole
         assert len(upstream.fetched) == 1
 
 
-def is_not_ready(conduct, data, span, sink) -> None:
+def is_not_ready(behaviour, data, span, sink) -> None:
     raise NotNow("another node may have it by now")
 
 
 async def test_postponed_chunk_is_not_requested_from_the_next_source(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(is_not_ready), Conduct(good)])
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(is_not_ready), Behaviour(good)])
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         fill = core.flights.join(content, entry, 0, awaited=False)
         await fill.ended()
         assert isinstance(fill.error, NotNow)
         assert len(upstream.fetched) == 1
-        upstream.conducts = [Conduct(good)]
+        upstream.behaviours = [Behaviour(good)]
         assert (await core.flights.landed(content, entry, 0)).done
         await core.assert_nothing_is_left_behind()
 
@@ -90,13 +90,16 @@ class BrokenListener:
 
 
 async def test_failing_listener_does_not_lose_the_chunk(tmp_path: Path) -> None:
-    def peer(_conduct: Conduct, data: bytes, _span: ByteRange, sink: Sink) -> None:
+    def peer(_behaviour: Behaviour, data: bytes, _span: ByteRange, sink: Sink) -> None:
         sink.expect_checksum(checksum_of(data))
         sink.write(data)
 
     data, size = pattern(mmap.PAGESIZE), mmap.PAGESIZE  # The disk frees whole pages.
-    async with heart(
-        tmp_path, [FakeSource(data, [Conduct(peer)], kind=SourceKind.PEER)], chunk_size=size, listener=BrokenListener()
+    async with running_core(
+        tmp_path,
+        [FakeSource(data, [Behaviour(peer)], kind=SourceKind.PEER)],
+        chunk_size=size,
+        listener=BrokenListener(),
     ) as core:
         content, entry = core.content(data)
         await core.flights.join(content, entry, 0).ended()
@@ -107,7 +110,7 @@ async def test_failing_listener_does_not_lose_the_chunk(tmp_path: Path) -> None:
 async def test_cancelled_reader_does_not_affect_others(tmp_path: Path) -> None:
     gate = asyncio.Event()
     upstream = FakeSource(DATA, gate=gate)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         leaving = asyncio.create_task(core.read(content, entry))
         remaining = asyncio.create_task(core.read(content, entry))
@@ -125,7 +128,7 @@ async def test_cancelled_reader_does_not_affect_others(tmp_path: Path) -> None:
 async def test_chunk_of_a_cancelled_reader_is_cached(tmp_path: Path) -> None:
     gate = asyncio.Event()
     upstream = FakeSource(DATA, gate=gate)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         leaving = asyncio.create_task(core.read(content, entry, ByteRange(0, 10)))
         while not upstream.fetched:
@@ -142,8 +145,8 @@ async def test_chunk_of_a_cancelled_reader_is_cached(tmp_path: Path) -> None:
 async def test_next_source_resumes_at_the_same_byte(tmp_path: Path) -> None:
     from tests.content.faults import dies
 
-    upstream = FakeSource(DATA, [Conduct(dies, right=300), Conduct(good)])
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(dies, right=300), Behaviour(good)])
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         assert await core.read(content, entry, ByteRange(0, CHUNK)) == DATA[:CHUNK]
         assert upstream.fetched == [(0, ByteRange(0, CHUNK)), (0, ByteRange(300, CHUNK))]
@@ -152,8 +155,8 @@ async def test_next_source_resumes_at_the_same_byte(tmp_path: Path) -> None:
 
 
 async def test_prefetch_ends_after_too_many_interrupted_upstream_requests(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(dies, right=1)] * CHUNK)
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(dies, right=1)] * CHUNK)
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         fill = core.flights.join(content, entry, 0, awaited=False)
         await fill.ended()
@@ -163,8 +166,8 @@ async def test_prefetch_ends_after_too_many_interrupted_upstream_requests(tmp_pa
 
 
 async def test_file_is_not_prefetched_from_an_upstream_that_interrupts_each_response(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(dies, right=1)] * CHUNK)
-    async with heart(tmp_path, [upstream], prefetch=True) as core:
+    upstream = FakeSource(DATA, [Behaviour(dies, right=1)] * CHUNK)
+    async with running_core(tmp_path, [upstream], prefetch=True) as core:
         content, entry = core.content(DATA)
         assert core.prefetcher.read(content, entry, 0, whole=True)
         await core.settled()
@@ -173,27 +176,27 @@ async def test_file_is_not_prefetched_from_an_upstream_that_interrupts_each_resp
 
 async def test_prefetch_may_ask_peers_repeatedly(tmp_path: Path) -> None:
     """A node with the lease for a chunk repeats its requests while other nodes wait for it."""
-    peers = FakeSource(DATA, [Conduct(dies, right=0)] * (UNWATCHED_ATTEMPTS_MAX + 1), kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers, FakeSource(DATA)]) as core:
+    peers = FakeSource(DATA, [Behaviour(dies, right=0)] * (UNWATCHED_ATTEMPTS_MAX + 1), kind=SourceKind.PEER)
+    async with running_core(tmp_path, [peers, FakeSource(DATA)]) as core:
         fill = core.flights.join(*core.content(DATA), 0, awaited=False)
         await fill.ended()
         assert fill.done
 
 
 async def test_bytes_of_peers_do_not_count_as_upstream(tmp_path: Path) -> None:
-    upstream, peers = FakeSource(DATA), FakeSource(DATA, [Conduct(honest)], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    upstream, peers = FakeSource(DATA), FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA)
         assert await core.read(content, entry, ByteRange(0, CHUNK)) == DATA[:CHUNK]
-        peers.conducts = []
+        peers.behaviours = []
         assert await core.read(content, entry, ByteRange(CHUNK, 2 * CHUNK)) == DATA[CHUNK : 2 * CHUNK]
         await core.settled()
         assert core.counts.from_upstream == [ByteRange(CHUNK, 2 * CHUNK)]
 
 
 async def test_peer_without_checksum_is_rejected(tmp_path: Path) -> None:
-    peer = FakeSource(DATA, [Conduct(says_no_checksum)], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peer]) as core:
+    peer = FakeSource(DATA, [Behaviour(says_no_checksum)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [peer]) as core:
         content, entry = core.content(DATA)
         with pytest.raises(Unobtainable):
             await core.read(content, entry)
@@ -203,16 +206,16 @@ async def test_peer_without_checksum_is_rejected(tmp_path: Path) -> None:
 async def test_verified_chunk_is_refetched_only_with_the_same_checksum(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
     peers = FakeSource(DATA, [], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         assert entry.verified
         core.cache._drop(entry, range(2, 3))
-        peers.conducts, upstream.conducts = [Conduct(consistent_liar)], []
+        peers.behaviours, upstream.behaviours = [Behaviour(consistent_liar)], []
         with pytest.raises(Unobtainable):
             await core.read(content, entry, ByteRange(2 * CHUNK, 3 * CHUNK))
         assert core.counts.corrupt == dict.fromkeys(SourceKind, 0) | {SourceKind.PEER: 1}
-        peers.conducts.append(Conduct(honest))
+        peers.behaviours.append(Behaviour(honest))
         assert await core.read(content, entry, ByteRange(2 * CHUNK, 3 * CHUNK)) == DATA[2 * CHUNK : 3 * CHUNK]
 
 
@@ -221,15 +224,15 @@ async def test_next_fetch_does_not_overwrite_bytes_being_sent(tmp_path: Path) ->
     from tests.content.faults import dies
 
     may_end = threading.Event()
-    upstream = FakeSource(DATA, [Conduct(dies, right=600)])
+    upstream = FakeSource(DATA, [Behaviour(dies, right=600)])
     peers = FakeSource(DATA, [], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA)
         with core.reader.reading(content, entry) as reading:
             slices = reading.slices(ByteRange(0, CHUNK))
             shown = await anext(slices)
             await core.settled()
-            peers.conducts, upstream.conducts = [Conduct(sends_wrong_bytes_and_waits(may_end))], [Conduct(good)]
+            peers.behaviours, upstream.behaviours = [Behaviour(sends_wrong_bytes_and_waits(may_end))], [Behaviour(good)]
             other = asyncio.create_task(core.read(content, entry, ByteRange(0, CHUNK)))
             while not peers.fetched:
                 await asyncio.sleep(0.001)
@@ -249,14 +252,14 @@ async def test_refused_credential_does_not_affect_another(tmp_path: Path) -> Non
         def offers(self, content, chunk):
             for offer in super().offers(content, chunk):
                 if content.location.authorization != "right":
-                    offer.conduct = Conduct(refuse)
+                    offer.behaviour = Behaviour(refuse)
                 yield offer
 
-    def refuse(conduct, data, span, sink) -> None:
+    def refuse(behaviour, data, span, sink) -> None:
         raise UpstreamRefused("403", status=403)
 
     upstream = Signed(DATA, gate=gate)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         wrong, entry = core.content(DATA, location=FileAtUrl("http://upstream.test/", None, "wrong"))
         right, _ = core.content(DATA, location=FileAtUrl("http://upstream.test/", None, "right"))
         refused = asyncio.create_task(core.read(wrong, entry))
@@ -272,12 +275,12 @@ async def test_refused_credential_does_not_affect_another(tmp_path: Path) -> Non
 
 
 async def test_clients_with_one_credential_share_a_refusal(tmp_path: Path) -> None:
-    def refuse(conduct, data, span, sink) -> None:
+    def refuse(behaviour, data, span, sink) -> None:
         raise UpstreamRefused("403", status=403)
 
     gate = asyncio.Event()
-    upstream = FakeSource(DATA, [Conduct(refuse)], gate=gate)
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(refuse)], gate=gate)
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         clients = [asyncio.create_task(core.read(content, entry, ByteRange(0, 10))) for _ in range(5)]
         while not upstream.fetched:
@@ -293,7 +296,7 @@ async def test_clients_with_one_credential_share_a_refusal(tmp_path: Path) -> No
 async def test_quota_includes_chunks_in_flight(tmp_path: Path) -> None:
     gate = asyncio.Event()
     upstream = FakeSource(DATA, gate=gate)
-    async with heart(tmp_path, [upstream], quota=8 * CHUNK) as core:
+    async with running_core(tmp_path, [upstream], quota=8 * CHUNK) as core:
         old, old_entry = core.content(DATA)
         gate.set()
         await core.read(old, old_entry)
@@ -326,10 +329,10 @@ def full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("full_disk")
-@pytest.mark.parametrize("conduct", [good, ignores_ranges])
-async def test_full_disk_stops_only_caching(tmp_path: Path, conduct) -> None:
-    upstream = FakeSource(DATA, [Conduct(conduct)] * 3)
-    async with heart(tmp_path, [upstream]) as core:
+@pytest.mark.parametrize("behaviour", [good, ignores_ranges])
+async def test_full_disk_stops_only_caching(tmp_path: Path, behaviour) -> None:
+    upstream = FakeSource(DATA, [Behaviour(behaviour)] * 3)
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         assert not entry.has(0)
@@ -341,7 +344,7 @@ async def test_full_disk_stops_only_caching(tmp_path: Path, conduct) -> None:
 async def test_full_disk_causes_no_second_fetch_for_verification(tmp_path: Path) -> None:
     data = pattern(4 * ASIDE_CHUNKS * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(data, digest=Digest.of(data))
         assert await core.read(content, entry) == data
         assert len(upstream.fetched) == entry.meta.chunks
@@ -353,7 +356,9 @@ async def test_full_disk_keeps_only_the_latest_chunks_in_memory(
 ) -> None:
     caplog.set_level("ERROR")  # Captured warnings refer to errors, and these to the chunks.
     data, in_memory = pattern(4 * ASIDE_CHUNKS * CHUNK), WeakSet[Fill]()
-    async with heart(tmp_path, [FakeSource(data)], on_committed=lambda _content, fill: in_memory.add(fill)) as core:
+    async with running_core(
+        tmp_path, [FakeSource(data)], on_committed=lambda _content, fill: in_memory.add(fill)
+    ) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         await core.settled()
@@ -363,7 +368,7 @@ async def test_full_disk_keeps_only_the_latest_chunks_in_memory(
 @pytest.mark.usefixtures("full_disk")
 async def test_chunk_fetched_again_is_held_for_its_full_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(flights, "ASIDE_CHUNKS", 1)
-    async with heart(tmp_path, [FakeSource(DATA)]) as core:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, entry = core.content(DATA)
         for index, seconds in ((0, 0.05), (1, 60), (0, 60)):
             monkeypatch.setattr(flights, "ASIDE_SECONDS", seconds)
@@ -382,8 +387,8 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("impatient")
 async def test_one_pass_serves_all_readers(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(ignores_ranges)])
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(ignores_ranges)])
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         wanted = [ByteRange(start, len(DATA)) for start in range(0, len(DATA), 700)]
         got = await asyncio.gather(*(core.read(content, entry, wanted_range) for wanted_range in wanted))
@@ -399,8 +404,8 @@ async def test_one_pass_serves_all_readers(tmp_path: Path) -> None:
 async def test_seeking_back_to_an_evicted_chunk_starts_another_pass(tmp_path: Path) -> None:
     """The cache is too small to keep the chunks that the first pass received."""
     data = pattern(40 * CHUNK)
-    upstream = FakeSource(data, [Conduct(ignores_ranges)])
-    async with heart(tmp_path, [upstream], quota=4 * CHUNK) as core:
+    upstream = FakeSource(data, [Behaviour(ignores_ranges)])
+    async with running_core(tmp_path, [upstream], quota=4 * CHUNK) as core:
         content, entry = core.content(data)
         for start in (30, 2, 35, 0, 20):
             wanted = ByteRange(start * CHUNK, start * CHUNK + 1500)
@@ -412,14 +417,14 @@ async def test_seeking_back_to_an_evicted_chunk_starts_another_pass(tmp_path: Pa
 async def test_pass_skips_a_chunk_that_another_source_is_writing(tmp_path: Path) -> None:
     """With two writers, wrong bytes of one could be stored with the correct checksum of the other."""
     may_end = threading.Event()
-    upstream = FakeSource(DATA, [Conduct(ignores_ranges)])
-    peers = FakeSource(DATA, [Conduct(sends_wrong_bytes_and_waits(may_end))], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(ignores_ranges)])
+    peers = FakeSource(DATA, [Behaviour(sends_wrong_bytes_and_waits(may_end))], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA)
         slow = asyncio.create_task(core.read(content, entry, ByteRange(CHUNK, 2 * CHUNK)))
         while not peers.fetched:
             await asyncio.sleep(0.001)
-        peers.conducts = []
+        peers.behaviours = []
         assert await core.read(content, entry, ByteRange(2 * CHUNK, len(DATA))) == DATA[2 * CHUNK :]
         assert not entry.has(1)
         may_end.set()
@@ -432,19 +437,19 @@ async def test_reader_does_not_wait_for_a_pass_of_another_source(tmp_path: Path)
     """If that pass fails, a source that has the chunk would count as tried."""
     may_end = threading.Event()
 
-    def breaks_off(conduct, data, span, sink) -> None:
+    def breaks_off(behaviour, data, span, sink) -> None:
         if span.covers(len(data)):
             may_end.wait(10)
             raise SourceUnavailable("connection reset")
         raise RangesUnsupported("responds with the whole file")
 
-    upstream = FakeSource(DATA, [Conduct(breaks_off)])
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(breaks_off)])
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         broken = asyncio.create_task(core.read(content, entry, ByteRange(0, CHUNK)))
         while len(upstream.fetched) < 2:
             await asyncio.sleep(0.001)
-        upstream.conducts = [Conduct(ignores_ranges)]
+        upstream.behaviours = [Behaviour(ignores_ranges)]
         assert await core.read(content, entry, ByteRange(CHUNK, len(DATA))) == DATA[CHUNK:]
         may_end.set()
         with pytest.raises(PeerdError):
@@ -456,8 +461,8 @@ async def test_reader_does_not_wait_for_a_pass_of_another_source(tmp_path: Path)
 async def test_pass_waits_for_a_slow_reader(tmp_path: Path) -> None:
     """Another pass would receive the file from its beginning again, every few chunks."""
     data = pattern(40 * CHUNK)
-    upstream = FakeSource(data, [Conduct(ignores_ranges)])
-    async with heart(tmp_path, [upstream], quota=16 * CHUNK) as core:
+    upstream = FakeSource(data, [Behaviour(ignores_ranges)])
+    async with running_core(tmp_path, [upstream], quota=16 * CHUNK) as core:
         content, entry = core.content(data)
         got = b""
         with core.reader.reading(content, entry) as reading:
@@ -477,17 +482,17 @@ async def test_pass_is_not_repeated_after_its_reader_has_left(tmp_path: Path) ->
     """A client may have given up because upstream stalled. Another pass would receive the file again for nobody."""
     is_reading, may_break = threading.Event(), threading.Event()
 
-    def stalls(conduct, data, span, sink) -> None:
+    def stalls(behaviour, data, span, sink) -> None:
         if not span.covers(len(data)):
-            ignores_ranges(conduct, data, span, sink)
-        good(conduct, data, ByteRange(0, CHUNK), sink)
+            ignores_ranges(behaviour, data, span, sink)
+        good(behaviour, data, ByteRange(0, CHUNK), sink)
         is_reading.wait(10)
-        good(conduct, data, ByteRange(CHUNK, 5 * CHUNK + 600), sink)
+        good(behaviour, data, ByteRange(CHUNK, 5 * CHUNK + 600), sink)
         may_break.wait(10)
         raise SourceUnavailable("connection reset")
 
-    upstream = FakeSource(DATA, [Conduct(stalls)] * 2)
-    async with heart(tmp_path, [upstream]) as core:
+    upstream = FakeSource(DATA, [Behaviour(stalls)] * 2)
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         with core.reader.reading(content, entry) as reading, pytest.raises(TimeoutError):
             async with asyncio.timeout(0.5), aclosing(reading.slices(ByteRange(0, 6 * CHUNK))) as slices:
@@ -507,17 +512,17 @@ async def test_reader_continues_after_a_pass_breaks_while_it_sends(tmp_path: Pat
     """A slow client does not wait for bytes at that moment, but needs the rest of the chunk."""
     may_break, half = threading.Event(), 5 * CHUNK + 600
 
-    def breaks_once(conduct, data, span, sink) -> None:
+    def breaks_once(behaviour, data, span, sink) -> None:
         if may_break.is_set() or not span.covers(len(data)):
-            ignores_ranges(conduct, data, span, sink)
+            ignores_ranges(behaviour, data, span, sink)
             return
-        good(conduct, data, ByteRange(0, half - 300), sink)
+        good(behaviour, data, ByteRange(0, half - 300), sink)
         time.sleep(0.05)  # Then the next bytes are released immediately.
-        good(conduct, data, ByteRange(half - 300, half), sink)
+        good(behaviour, data, ByteRange(half - 300, half), sink)
         may_break.wait(10)
         raise SourceUnavailable("connection reset")
 
-    async with heart(tmp_path, [FakeSource(DATA, [Conduct(breaks_once)] * 2)]) as core:
+    async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(breaks_once)] * 2)]) as core:
         content, entry = core.content(DATA)
         got = b""
         with core.reader.reading(content, entry) as reading:
@@ -535,19 +540,19 @@ async def test_reader_continues_after_a_pass_breaks_while_it_sends(tmp_path: Pat
 @pytest.mark.usefixtures("impatient")
 async def test_pass_with_other_bytes_does_not_change_verified_content(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         for index in range(entry.meta.chunks):
             core.cache._drop(entry, range(index, index + 1))
-        upstream.data, upstream.conducts = pattern(len(DATA), seed=7), [Conduct(ignores_ranges)]
+        upstream.data, upstream.behaviours = pattern(len(DATA), seed=7), [Behaviour(ignores_ranges)]
         with pytest.raises(PeerdError):
             await core.read(content, entry)
         assert not entry.present
 
 
 async def test_empty_file_has_no_bytes(tmp_path: Path) -> None:
-    async with heart(tmp_path, [FakeSource(b"")]) as core:
+    async with running_core(tmp_path, [FakeSource(b"")]) as core:
         content, entry = core.content(b"")
         with core.reader.reading(content, entry) as reading:
             assert await read(reading) == b""

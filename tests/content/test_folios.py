@@ -14,7 +14,7 @@ from app.cache.layout import Meta
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from tests.content.core import Conduct, FakeSource, dies, good, heart, pattern
+from tests.content.core import Behaviour, FakeSource, dies, good, pattern, running_core
 
 MIB = 1 << 20
 PAGE = mmap.PAGESIZE
@@ -83,13 +83,13 @@ def test_chunk_is_writable_only_after_its_folios_are_punched(tmp_path: Path) -> 
 async def test_failed_fetch_resumes_at_the_same_byte(tmp_path: Path) -> None:
     data = pattern(4000)
     source = FakeSource(data)
-    async with heart(tmp_path, [source], chunk_size=2000) as core:
+    async with running_core(tmp_path, [source], chunk_size=2000) as core:
         content, entry = core.content(data)
         await core.read(content, entry, ByteRange(2000, 4000))
-        source.conducts = [Conduct(dies, right=600)]
+        source.behaviours = [Behaviour(dies, right=600)]
         assert await core.read(content, entry, ByteRange(0, 300)) == data[:300]
         await core.settled()
-        source.conducts = [Conduct(good)]
+        source.behaviours = [Behaviour(good)]
         source.fetched.clear()
         assert await core.read(content, entry, ByteRange(0, 2000)) == data[:2000]
         assert source.fetched == [(0, ByteRange(600, 2000))]
@@ -100,7 +100,7 @@ async def test_fetch_without_file_descriptors_pins_nothing(tmp_path: Path, monke
         raise OSError(errno.EMFILE, "Too many open files")
 
     data = pattern(4000)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=2000) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=2000) as core:
         content, entry = core.content(data)
         with monkeypatch.context() as patch:
             patch.setattr(Entry, "file", fail)
@@ -117,7 +117,7 @@ async def test_partly_evicted_file_becomes_complete_again(
     monkeypatch.setattr(folios, "FOLIO_BYTES", 2 * PAGE)
     data = pattern(64 * PAGE)
     source = FakeSource(data)
-    async with heart(tmp_path, [source], quota=2 * len(data), chunk_size=chunk_size) as core:
+    async with running_core(tmp_path, [source], quota=2 * len(data), chunk_size=chunk_size) as core:
         assert await core.read(*core.content(data)) == data
         await core.settled()
         core.cache.make_room(len(data) * 3 // 2)
@@ -133,7 +133,7 @@ async def test_uncacheable_chunk_does_not_evict_others(tmp_path: Path, monkeypat
     """Chunks of 5000 bytes share folios with both neighbours, and so do their groups."""
     monkeypatch.setattr(folios, "FOLIO_BYTES", 2 * PAGE)
     data = pattern(64 * PAGE)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=5000) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=5000) as core:
         content, entry = core.content(data)
         await core.read(content, entry)
         await core.settled()
@@ -156,7 +156,7 @@ async def test_verified_file_in_an_unmovable_folder_is_not_overwritten(tmp_path:
     data, other = pattern(4000), pattern(4000, seed=1)
     digest = Digest.of(data)
     source = FakeSource(data)
-    async with heart(tmp_path, [source], chunk_size=2000) as core:
+    async with running_core(tmp_path, [source], chunk_size=2000) as core:
         obstacle = core.cache.layout.content(ContentKey.of_digest(digest))
         obstacle.mkdir(parents=True)
         (obstacle / "file").touch()

@@ -15,7 +15,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.settings.values import Reserve
-from tests.content.core import CHUNK, FakeSource, Heart, heart, pattern
+from tests.content.core import CHUNK, FakeSource, RunningCore, pattern, running_core
 
 pytestmark = pytest.mark.usefixtures("small_folios")
 
@@ -28,7 +28,7 @@ CAPACITY = 1000 * CHUNK
 class SharedDisk:
     """A disk of 1,000 chunks, of which other programs use `others` bytes."""
 
-    core: Heart | None = None
+    core: RunningCore | None = None
     others: int = 0
     reports_freed_space: bool = True
     inodes: int = 0
@@ -46,7 +46,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> SharedDisk:
     return shared
 
 
-async def read_all(core: Heart, data: bytes) -> None:
+async def read_all(core: RunningCore, data: bytes) -> None:
     assert await core.read(*core.content(data, digest=Digest.of(data))) == data
     await core.settled()
 
@@ -81,7 +81,7 @@ def test_entries_go_when_inodes_are_short(inodes: int, free: int, entries: int, 
 async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, disk: SharedDisk) -> None:
     disk.others = 700 * CHUNK
     data = pattern(400 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await read_all(disk.core, data)
         assert 200 * CHUNK <= disk.measure().free <= 220 * CHUNK
 
@@ -89,7 +89,7 @@ async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, dis
 async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.cache.chunk_cache.STEP_BYTES", 10 * CHUNK)
     data = pattern(300 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await read_all(disk.core, data)
         disk.others = 690 * CHUNK
         async with asyncio.timeout(20):
@@ -102,7 +102,7 @@ async def test_loan_is_returned_after_use(tmp_path: Path, disk: SharedDisk, capl
     disk.others = 910 * CHUNK
     data = pattern(200 * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
+    async with running_core(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
         cache = disk.core.cache
         await read_all(disk.core, data)
         assert len(upstream.fetched) == 200
@@ -116,7 +116,7 @@ async def test_loan_is_returned_after_use(tmp_path: Path, disk: SharedDisk, capl
 
 async def test_space_that_is_freed_late_causes_no_more_evictions(tmp_path: Path, disk: SharedDisk) -> None:
     data = pattern(300 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await read_all(disk.core, data)
         disk.others, disk.reports_freed_space = 505 * CHUNK, False
         for _ in range(20):
@@ -126,7 +126,7 @@ async def test_space_that_is_freed_late_causes_no_more_evictions(tmp_path: Path,
 
 async def test_oldest_entries_give_their_inodes_back(tmp_path: Path, disk: SharedDisk) -> None:
     disk.inodes = 400
-    async with heart(tmp_path, [], quota=GIB, min_free=FIFTH) as disk.core:
+    async with running_core(tmp_path, [], quota=GIB, min_free=FIFTH) as disk.core:
         cache, keys = disk.core.cache, [ContentKey(f"url:{number}") for number in range(100)]
         for key in keys:
             disk.core.clock.now += 1
@@ -138,7 +138,7 @@ async def test_oldest_entries_give_their_inodes_back(tmp_path: Path, disk: Share
 async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: SharedDisk) -> None:
     data = pattern(300 * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
+    async with running_core(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
         content, entry = disk.core.content(data)
         await disk.core.read(content, entry, ByteRange(0, 1))
         disk.others = 750 * CHUNK
@@ -149,7 +149,7 @@ async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: Sha
 
 async def test_only_files_that_fit_together_are_prefetched(tmp_path: Path) -> None:
     data = pattern(40 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=100 * CHUNK, prefetch=True) as core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=100 * CHUNK, prefetch=True) as core:
         files = [core.content(data, digest=Digest.of(data), host=host) for host in "abc"]
         assert [core.prefetcher.read(*file, 0, whole=True) for file in files] == [True, True, False]
 
@@ -157,7 +157,7 @@ async def test_only_files_that_fit_together_are_prefetched(tmp_path: Path) -> No
 async def test_evicted_chunks_are_not_prefetched_again(tmp_path: Path) -> None:
     data = pattern(100 * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream], prefetch=True) as core:
+    async with running_core(tmp_path, [upstream], prefetch=True) as core:
         content, entry = core.content(data)
         with core.reader.reading(content, entry):
             await core.read(content, entry, ByteRange(0, 1))

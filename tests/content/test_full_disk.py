@@ -16,7 +16,7 @@ from app.content.key import ContentKey
 from app.content.source import Content, Stat
 from app.errors import SourceUnavailable
 from app.fetching.uncached import UncachedResponse
-from tests.content.core import CHUNK, FakeSource, heart, pattern, read
+from tests.content.core import CHUNK, FakeSource, pattern, read, running_core
 
 DATA = pattern(2 * CHUNK)
 
@@ -43,7 +43,7 @@ async def test_uncacheable_response_is_aborted(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("nearly_full_disk")
 async def test_document_is_not_cached(tmp_path: Path) -> None:
     digest = Digest.of(DATA)
-    async with heart(tmp_path, []) as core:
+    async with running_core(tmp_path, []) as core:
         with pytest.raises(OSError, match="File too large"):
             store(core.cache, Meta(ContentKey.of_digest(digest), len(DATA), CHUNK, digest, kind="manifest"), DATA)
         assert core.cache.get(ContentKey.of_digest(digest)) is None
@@ -55,7 +55,7 @@ async def test_blob_is_fetched_once_without_any_free_space(tmp_path: Path, monke
     monkeypatch.setattr(Layout, "disk", lambda _layout: Disk(1 << 40, 0))
     data = pattern(60 * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(data, digest=Digest.of(data))
         with core.reader.reading(content, entry) as reading:
             assert await read(reading, slowly=True) == data
@@ -66,7 +66,7 @@ async def test_document_is_served_without_any_free_space(tmp_path: Path, monkeyp
     """Other programs have filled the disk, and the cache is empty."""
     monkeypatch.setattr(Layout, "disk", lambda _layout: Disk(1 << 40, 0))
     digest = Digest.of(DATA)
-    async with heart(tmp_path, []) as core:
+    async with running_core(tmp_path, []) as core:
         core.cache.make_room(CHUNK)
         meta = Meta(ContentKey.of_digest(digest), len(DATA), CHUNK, digest, kind="manifest")
         entry = store_aside(core.cache, meta, DATA)
@@ -77,7 +77,7 @@ async def test_document_is_served_without_any_free_space(tmp_path: Path, monkeyp
 async def test_free_space_is_measured_for_each_chunk_only_if_it_is_short(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with heart(tmp_path, []) as core:
+    async with running_core(tmp_path, []) as core:
         free = [1 << 40, 0]
         monkeypatch.setattr(Layout, "disk", lambda _layout: Disk(1 << 40, free.pop()))
         core.cache.make_room(CHUNK)

@@ -18,7 +18,7 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.content.source import Content, Sink, SourceKind, Stat
-from tests.content.core import CHUNK, UPSTREAM, Conduct, FakeSource, good, heart, pattern
+from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, good, pattern, running_core
 
 CHUNKS = 200
 QUOTA = 250 * CHUNK
@@ -32,7 +32,7 @@ def short_poll_interval(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small_folios")
 async def test_old_owner_continues_reading_while_the_new_one_evicts(tmp_path: Path) -> None:
     data, other = pattern(CHUNKS * CHUNK), pattern(CHUNKS * CHUNK, seed=1)
-    async with heart(tmp_path, [FakeSource(data)], quota=QUOTA) as old:
+    async with running_core(tmp_path, [FakeSource(data)], quota=QUOTA) as old:
         content, entry = old.content(data)
         await old.read(content, entry, ByteRange(0, len(data) // 2))
         await old.settled()
@@ -40,7 +40,7 @@ async def test_old_owner_continues_reading_while_the_new_one_evicts(tmp_path: Pa
             async with aclosing(reading.slices()) as slices:
                 parts = [await anext(slices)]
                 old.cache.hand_over()
-                async with heart(tmp_path, [FakeSource(other)], quota=QUOTA) as new:
+                async with running_core(tmp_path, [FakeSource(other)], quota=QUOTA) as new:
                     assert new.cache.used_bytes == len(data) // 2
                     other_content = Content(ContentKey("url:other"), None, len(other), Stat(len(other), None), UPSTREAM)
                     new_entry = new.cache.create(Meta(other_content.key, len(other), CHUNK, source="x"))
@@ -55,7 +55,7 @@ async def test_old_owner_keeps_only_files_in_use_open(tmp_path: Path) -> None:
     """The disk frees a deleted file only when no process has it open."""
     data = pattern(4 * CHUNK)
     async with AsyncExitStack() as old_process:
-        old = await old_process.enter_async_context(heart(tmp_path, [FakeSource(data)]))
+        old = await old_process.enter_async_context(running_core(tmp_path, [FakeSource(data)]))
         idle = old.content(data)
         assert await old.read(*idle) == data
         await old.settled()
@@ -118,16 +118,16 @@ async def test_chunk_fetched_by_both_owners_is_not_overwritten(tmp_path: Path) -
     """The old owner's client has the first bytes in its socket while a peer sends wrong ones to the new owner."""
     data, may_continue = pattern(4 * CHUNK), threading.Event()
 
-    def pauses(_conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+    def pauses(_behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
         half = span.start + len(span) // 2
         for start in range(span.start, half, CHUNK // 8):
             sink.write(data[start : start + CHUNK // 8])
             time.sleep(0.03)  # Slow bytes are released immediately.
         may_continue.wait(20)
-        good(_conduct, data, ByteRange(half, span.stop), sink)
+        good(_behaviour, data, ByteRange(half, span.stop), sink)
 
     async with AsyncExitStack() as old_process:
-        old = await old_process.enter_async_context(heart(tmp_path, [FakeSource(data, [Conduct(pauses)])]))
+        old = await old_process.enter_async_context(running_core(tmp_path, [FakeSource(data, [Behaviour(pauses)])]))
         content, entry = old.content(data)
         reading = old_process.enter_context(old.reader.reading(content, entry))
         slices = await old_process.enter_async_context(aclosing(reading.slices(ByteRange(0, CHUNK))))
@@ -135,7 +135,7 @@ async def test_chunk_fetched_by_both_owners_is_not_overwritten(tmp_path: Path) -
         old.cache.hand_over()
         assert not is_owned(tmp_path)
         liar = FakeSource(bytes(len(data)), kind=SourceKind.PEER)
-        async with heart(tmp_path, [liar, FakeSource(data)]) as new:
+        async with running_core(tmp_path, [liar, FakeSource(data)]) as new:
             assert is_owned(tmp_path)
             new_entry = new.cache.get(content.key)
             assert new_entry is not None

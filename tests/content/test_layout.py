@@ -9,7 +9,7 @@ from app.cache.layout import Layout, Meta
 from app.cache.ownership import owned
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from tests.content.core import heart
+from tests.content.core import running_core
 
 
 def test_cache_of_the_former_format_is_deleted(tmp_path: Path) -> None:
@@ -36,7 +36,7 @@ async def test_only_damaged_entries_are_deleted(tmp_path: Path) -> None:
     damaged, foreign = (tmp_path / "v2" / "contents" / name for name in (f"ab/{'ab' * 32}", "en/guide"))
     for folder in (damaged, foreign):
         folder.mkdir(parents=True)
-    async with heart(tmp_path, []):
+    async with running_core(tmp_path, []):
         assert foreign.exists()
         assert not damaged.exists()
 

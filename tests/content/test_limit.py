@@ -11,7 +11,7 @@ from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.source import SourceKind, Want
 from app.fetching.limit import BURST_SECONDS, RETRY_SECONDS_MAX, Booking, Keeper, Limit, Limits, OwnSchedule, Schedule
-from tests.content.core import CHUNK, Conduct, FakeSource, heart, ignores_ranges, pattern
+from tests.content.core import CHUNK, Behaviour, FakeSource, ignores_ranges, pattern, running_core
 from tests.support.virtual_time import in_virtual_time
 
 MIB = 1 << 20
@@ -114,7 +114,7 @@ async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
     tmp_path: Path, which: str, is_promised: bool
 ) -> None:
     upstream, gate = FakeSource(pattern(CHUNK)), Gate()
-    async with limited(which, gate) as limits, heart(tmp_path, [upstream], limits=limits) as core:
+    async with limited(which, gate) as limits, running_core(tmp_path, [upstream], limits=limits) as core:
         content, entry = core.content(upstream.data)
         fill = core.flights.join(content, entry, 0, awaited=False)
         await gate.asked.wait()
@@ -130,7 +130,7 @@ async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
 @pytest.mark.parametrize("which", ["download", "upstream"])
 async def test_content_of_this_node_is_not_limited(tmp_path: Path, which: str) -> None:
     source = FakeSource(pattern(3 * CHUNK), kind=SourceKind.CONTAINERD)
-    async with limited(which, Gate()) as limits, heart(tmp_path, [source], limits=limits) as core:
+    async with limited(which, Gate()) as limits, running_core(tmp_path, [source], limits=limits) as core:
         assert await core.read(*core.content(source.data)) == source.data
 
 
@@ -144,8 +144,8 @@ class OnlyUrgent:
 @pytest.mark.parametrize("which", ["download", "upstream"])
 async def test_run_takes_over_a_chunk_that_waits(tmp_path: Path, which: str) -> None:
     """Otherwise an upstream without ranges would send the file once more for that chunk."""
-    upstream = FakeSource(pattern(3 * CHUNK + 1), [Conduct(ignores_ranges)])
-    async with limited(which, OnlyUrgent()) as limits, heart(tmp_path, [upstream], limits=limits) as core:
+    upstream = FakeSource(pattern(3 * CHUNK + 1), [Behaviour(ignores_ranges)])
+    async with limited(which, OnlyUrgent()) as limits, running_core(tmp_path, [upstream], limits=limits) as core:
         content, entry = core.content(upstream.data)
         starved = core.flights.join(content, entry, 1, awaited=False)
         assert await core.read(content, entry, ByteRange(3 * CHUNK, 3 * CHUNK + 1)) == upstream.data[-1:]

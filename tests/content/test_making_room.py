@@ -16,7 +16,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.source import Content, Stat
 from app.fetching import flights as flight
-from tests.content.core import UPSTREAM, Clock, FakeSource, Heart, heart, pattern
+from tests.content.core import UPSTREAM, Clock, FakeSource, RunningCore, pattern, running_core
 from tests.support.disks import memory_disk
 
 CHUNK = 4096
@@ -26,7 +26,7 @@ RECHECK_SECONDS = 700.0
 """After this time without a check, a chunk is hashed before it is read."""
 
 
-def read_another_file(core: Heart, chunks: int) -> None:
+def read_another_file(core: RunningCore, chunks: int) -> None:
     """Fetch another file of this many chunks, for which the cache must evict others."""
     size = chunks * CHUNK
     other = Content(ContentKey("url:other"), None, size, Stat(size, None), UPSTREAM)
@@ -38,7 +38,7 @@ def read_another_file(core: Heart, chunks: int) -> None:
 async def test_chunk_evicted_after_a_shared_check_is_fetched_again(tmp_path: Path) -> None:
     """The second reader resumes after the first one, and the chunk may have been evicted meanwhile."""
     data, clock, wanted = pattern(4 * CHUNK), Clock(), ByteRange(0, CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=4 * CHUNK, chunk_size=CHUNK, clock=clock) as core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=4 * CHUNK, chunk_size=CHUNK, clock=clock) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         await core.settled()
@@ -63,7 +63,7 @@ async def test_caching_resumes_after_the_disk_was_full(tmp_path: Path, monkeypat
         reserve(file, offset, count)
 
     monkeypatch.setattr(flight, "ASIDE_SECONDS", 0.05)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         with monkeypatch.context() as patch:
             patch.setattr(OpenFile, "reserve", full)
@@ -80,7 +80,7 @@ async def test_caching_resumes_after_the_disk_was_full(tmp_path: Path, monkeypat
 async def test_file_purged_while_being_read_stays_within_the_quota(tmp_path: Path) -> None:
     quota = 80 * CHUNK
     data = pattern(10 * quota)
-    async with heart(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         got, held_bytes_max = 0, 0
         with core.reader.reading(content, entry) as reading:
@@ -97,7 +97,7 @@ async def test_file_purged_while_being_read_stays_within_the_quota(tmp_path: Pat
 async def test_large_file_stays_within_the_quota_without_holes(tmp_path: Path) -> None:
     quota = 80 * CHUNK
     data = pattern(4 * quota)
-    async with heart(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         assert os.fstat(entry.file().fileno()).st_blocks * 512 <= quota + CHUNK
@@ -107,7 +107,7 @@ async def test_large_file_stays_within_the_quota_without_holes(tmp_path: Path) -
 async def test_new_files_stay_within_the_quota_without_holes(tmp_path: Path) -> None:
     """Space is only freed with a whole file."""
     data, quota = pattern(60 * CHUNK), 80 * CHUNK
-    async with heart(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         await core.read(content, entry)
         await core.settled()
@@ -120,7 +120,7 @@ async def test_new_files_stay_within_the_quota_without_holes(tmp_path: Path) -> 
 async def test_cached_reads_do_not_wait_for_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """statvfs blocks while a disk is busy or a network file system is unreachable."""
     data = pattern(4 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         await core.read(content, entry)
         await core.settled()
@@ -138,7 +138,7 @@ async def test_cache_on_a_smaller_disk_keeps_the_latest_file(tmp_path: Path) -> 
     with memory_disk(tmp_path, disk_bytes) as root:
         for number in range(3):
             data = pattern(file_bytes, number)
-            async with heart(root, [FakeSource(data)], quota=10 << 30, chunk_size=1 << 20) as core:
+            async with running_core(root, [FakeSource(data)], quota=10 << 30, chunk_size=1 << 20) as core:
                 content, entry = core.content(data, digest=Digest.of(data))
                 assert await core.read(content, entry) == data
                 await core.settled()

@@ -15,7 +15,7 @@ from app.content.key import ContentKey
 from app.content.source import SourceKind
 from app.errors import DigestMismatch
 from app.fetching import proofs as proof
-from tests.content.core import CHUNK, Conduct, FakeSource, good, heart, pattern, read
+from tests.content.core import CHUNK, Behaviour, FakeSource, good, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest
 
 DATA = pattern(6 * CHUNK + 100)
@@ -23,7 +23,7 @@ DIGEST = Digest.of(DATA)
 
 
 async def test_verified_blob_is_found_by_its_digest(tmp_path: Path) -> None:
-    async with heart(tmp_path, [FakeSource(DATA)]) as core:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         assert await core.read(content, entry) == DATA
         assert core.cache.get(ContentKey.of_digest(DIGEST)) is entry
@@ -34,14 +34,14 @@ async def test_verified_blob_is_found_by_its_digest(tmp_path: Path) -> None:
 
 async def test_blob_with_a_sha512_digest_is_verified(tmp_path: Path) -> None:
     digest = Digest.of(DATA, "sha512")
-    async with heart(tmp_path, [FakeSource(DATA)]) as core:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, entry = core.content(DATA, digest=digest)
         assert await core.read(content, entry) == DATA
         assert entry.verified
 
 
 async def test_response_with_a_wrong_digest_is_aborted(tmp_path: Path) -> None:
-    async with heart(tmp_path, [FakeSource(pattern(len(DATA), seed=9))]) as core:
+    async with running_core(tmp_path, [FakeSource(pattern(len(DATA), seed=9))]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         got = bytearray()
         with core.reader.reading(content, entry) as reading, pytest.raises(DigestMismatch):
@@ -53,9 +53,9 @@ async def test_response_with_a_wrong_digest_is_aborted(tmp_path: Path) -> None:
 
 
 async def test_after_a_wrong_digest_only_upstream_is_used(tmp_path: Path) -> None:
-    peers = FakeSource(DATA, [Conduct(consistent_liar)], kind=SourceKind.PEER)
+    peers = FakeSource(DATA, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         with pytest.raises(DigestMismatch):
             await core.read(content, entry)
@@ -66,13 +66,13 @@ async def test_after_a_wrong_digest_only_upstream_is_used(tmp_path: Path) -> Non
 
 
 async def test_peers_are_used_again_a_minute_after_a_wrong_digest(tmp_path: Path) -> None:
-    peers = FakeSource(DATA, [Conduct(consistent_liar)], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers]) as core:
+    peers = FakeSource(DATA, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [peers]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         with pytest.raises(DigestMismatch):
             await core.read(content, entry)
         core.clock.now += 61
-        peers.conducts = [Conduct(honest)]
+        peers.behaviours = [Behaviour(honest)]
         content, entry = core.content(DATA, digest=DIGEST)
         assert await core.read(content, entry) == DATA
 
@@ -80,8 +80,8 @@ async def test_peers_are_used_again_a_minute_after_a_wrong_digest(tmp_path: Path
 async def test_concurrent_readers_share_one_failed_verification(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    peers = FakeSource(DATA, [Conduct(consistent_liar)], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers]) as core:
+    peers = FakeSource(DATA, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [peers]) as core:
         suspected, suspect = [], core.reader.flights.suspect
         monkeypatch.setattr(core.reader.flights, "suspect", lambda key: (suspected.append(key), suspect(key)))
         content, entry = core.content(DATA, digest=DIGEST)
@@ -92,7 +92,7 @@ async def test_concurrent_readers_share_one_failed_verification(
 
 
 async def test_single_chunk_is_sent_only_after_verification(tmp_path: Path) -> None:
-    async with heart(tmp_path, [FakeSource(b"wrong")]) as core:
+    async with running_core(tmp_path, [FakeSource(b"wrong")]) as core:
         content, entry = core.content(b"right", digest=Digest.of(b"right"))
         with core.reader.reading(content, entry) as reading, pytest.raises(DigestMismatch):
             await anext(reading.slices())
@@ -100,7 +100,7 @@ async def test_single_chunk_is_sent_only_after_verification(tmp_path: Path) -> N
 
 async def test_reading_a_footer_fetches_only_its_chunk(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         await core.reader.flights.landed(content, entry, 6)
         wanted = ByteRange(len(DATA) - 10, len(DATA))
@@ -111,7 +111,7 @@ async def test_reading_a_footer_fetches_only_its_chunk(tmp_path: Path) -> None:
 
 async def test_reading_to_the_end_also_fetches_the_beginning(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         assert await core.read(content, entry, ByteRange(CHUNK, len(DATA))) == DATA[CHUNK:]
         assert {chunk for chunk, _ in upstream.fetched} == set(range(7))
@@ -126,14 +126,14 @@ async def test_cancelled_reader_does_not_break_verification(tmp_path: Path, monk
         may_continue.wait(10)
         return update(running, part)
 
-    async with heart(tmp_path, [FakeSource(DATA)]) as core:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         for index in range(entry.meta.chunks):
             await core.flights.landed(content, entry, index)
         await core.settled()
         assert entry.verified
     # A new cache, in which no chunk is hashed yet.
-    async with heart(tmp_path / "again", [FakeSource(DATA)]) as core:
+    async with running_core(tmp_path / "again", [FakeSource(DATA)]) as core:
         monkeypatch.setattr(proof, "_update", slow_update)
         content, entry = core.content(DATA, digest=DIGEST)
         leaving = asyncio.create_task(core.proofs.prove(content, entry))
@@ -150,15 +150,15 @@ async def test_cancelled_reader_does_not_break_verification(tmp_path: Path, monk
 async def test_refetched_chunk_is_hashed_again(tmp_path: Path) -> None:
     """A chunk is hashed, evicted, and fetched again with wrong bytes, which the verification must notice."""
     upstream, peers = FakeSource(DATA), FakeSource(DATA, [], kind=SourceKind.PEER)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         for index in range(3):
             await core.flights.landed(content, entry, index)
         await core.settled()
         core.cache._drop(entry, range(1, 2))
-        peers.conducts = [Conduct(consistent_liar)]
+        peers.behaviours = [Behaviour(consistent_liar)]
         await core.flights.landed(content, entry, 1)
-        peers.conducts = []
+        peers.behaviours = []
         with pytest.raises(DigestMismatch):
             await core.proofs.prove(content, entry)
         assert not entry.verified
@@ -167,14 +167,14 @@ async def test_refetched_chunk_is_hashed_again(tmp_path: Path) -> None:
 async def test_client_that_received_wrong_bytes_is_aborted(tmp_path: Path) -> None:
     """The cached blob is correct in the end, but this client has already received wrong bytes."""
     peers, upstream = FakeSource(DATA, [], kind=SourceKind.PEER), FakeSource(DATA)
-    async with heart(tmp_path, [peers, upstream]) as core:
+    async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
-        peers.conducts = [Conduct(consistent_liar)]
+        peers.behaviours = [Behaviour(consistent_liar)]
         with core.reader.reading(content, entry) as reading:
             slices = reading.slices()
             await anext(slices)
             await core.settled()
-            peers.conducts = []
+            peers.behaviours = []
             for index in range(entry.meta.chunks):
                 if entry.has(index):
                     core.cache._drop(entry, range(index, index + 1))
@@ -185,7 +185,7 @@ async def test_client_that_received_wrong_bytes_is_aborted(tmp_path: Path) -> No
 
 async def test_only_the_corrupt_chunk_is_fetched_again(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         await core.read(content, entry, ByteRange(CHUNK, len(DATA) - 1))
         await core.settled()
@@ -201,7 +201,7 @@ async def test_only_the_corrupt_chunk_is_fetched_again(tmp_path: Path) -> None:
 async def test_file_larger_than_the_cache_is_verified_while_streaming(tmp_path: Path) -> None:
     data = pattern(60 * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream], quota=8 * CHUNK) as core:
+    async with running_core(tmp_path, [upstream], quota=8 * CHUNK) as core:
         content, entry = core.content(data, digest=Digest.of(data))
         with core.reader.reading(content, entry) as reading:
             assert await read(reading) == data
@@ -211,7 +211,7 @@ async def test_file_larger_than_the_cache_is_verified_while_streaming(tmp_path: 
 
 async def test_verification_succeeds_despite_eviction(tmp_path: Path) -> None:
     data = pattern(12 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=2 * CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], quota=2 * CHUNK) as core:
         content, entry = core.content(data, digest=Digest.of(data))
         await core.read(content, entry, ByteRange(6 * CHUNK, 7 * CHUNK))
         await core.proofs.prove(content, entry)
@@ -221,7 +221,7 @@ async def test_verification_succeeds_despite_eviction(tmp_path: Path) -> None:
 async def test_wrong_blob_of_one_host_does_not_affect_another(tmp_path: Path) -> None:
     """A host that sends wrong bytes for a digest must not affect clients that request the digest from another host."""
     wrong_upstream = FakeSource(pattern(len(DATA), seed=5))
-    async with heart(tmp_path, [wrong_upstream]) as core:
+    async with running_core(tmp_path, [wrong_upstream]) as core:
         content, entry = core.content(DATA, digest=DIGEST, host="lying.test")
         await core.read(content, entry, ByteRange(0, 2 * CHUNK))
         honest_content, honest_entry = core.content(DATA, digest=DIGEST, host="honest.test")
@@ -234,7 +234,7 @@ async def test_wrong_blob_of_one_host_does_not_affect_another(tmp_path: Path) ->
 
 
 async def test_purged_entry_leaves_no_running_verification(tmp_path: Path) -> None:
-    async with heart(tmp_path, [FakeSource(DATA, [Conduct(good)])]) as core:
+    async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(good)])]) as core:
         content, entry = core.content(DATA, digest=DIGEST)
         await core.read(content, entry, ByteRange(0, 10))
         await core.settled()

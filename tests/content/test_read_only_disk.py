@@ -8,7 +8,7 @@ import pytest
 
 from app.cache.chunk_cache import TRUST_SECONDS
 from app.content.byte_range import ByteRange
-from tests.content.core import CHUNK, FakeSource, heart, pattern
+from tests.content.core import CHUNK, FakeSource, pattern, running_core
 
 
 async def test_cached_chunks_of_a_read_only_disk_are_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -21,7 +21,7 @@ async def test_cached_chunks_of_a_read_only_disk_are_served(tmp_path: Path, monk
 
     data = pattern(5 * CHUNK)
     upstream = FakeSource(data)
-    async with heart(tmp_path, [upstream]) as core:
+    async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry, ByteRange(0, 3 * CHUNK)) == data[: 3 * CHUNK]
         await core.settled()

@@ -23,15 +23,15 @@ from app.fetching.in_order import InOrder
 from app.fetching.runs import InRuns
 from tests.content.core import (
     CHUNK,
-    Conduct,
+    Behaviour,
     FakeSource,
-    Heart,
+    RunningCore,
     good,
-    heart,
     ignores_ranges,
     no_file_left_open,
     pattern,
     read,
+    running_core,
 )
 from tests.content.faults import PEER_FAULTS, UPSTREAM_FAULTS, changed, consistent_liar
 
@@ -90,9 +90,9 @@ clients = st.builds(
 )
 
 
-def conducts(faults: tuple[object, ...]) -> st.SearchStrategy[list[Conduct]]:
+def behaviours(faults: tuple[object, ...]) -> st.SearchStrategy[list[Behaviour]]:
     one = st.builds(
-        Conduct, st.sampled_from(faults), right=st.sampled_from((0, 1, 299, 300, 700, CHUNK, 3000, 1 << 20))
+        Behaviour, st.sampled_from(faults), right=st.sampled_from((0, 1, 299, 300, 700, CHUNK, 3000, 1 << 20))
     )
     return st.lists(one, max_size=3)
 
@@ -110,7 +110,7 @@ class Busy(InOrder):
         yield from super().offers(content, chunk, want)
 
 
-async def run_client(core: Heart, content: Content, entry, client: Client, data: bytes) -> str:
+async def run_client(core: RunningCore, content: Content, entry, client: Client, data: bytes) -> str:
     wanted = client.wanted(len(data))
     for _ in range(client.checks):
         held = None
@@ -146,8 +146,8 @@ async def run_client(core: Heart, content: Content, entry, client: Client, data:
 @given(
     size=st.integers(1, SIZE_MAX),
     quota=st.sampled_from((2, 5, 100, 1000)),
-    peers=conducts(PEER_FAULTS),
-    upstreams=conducts(UPSTREAM_FAULTS),
+    peers=behaviours(PEER_FAULTS),
+    upstreams=behaviours(UPSTREAM_FAULTS),
     good_index=st.none() | st.integers(0, 3),
     last_resort=st.sampled_from((good, ignores_ranges)),
     readers=st.lists(clients, min_size=1, max_size=6),
@@ -162,7 +162,7 @@ def test_clients_get_correct_bytes_or_an_aborted_response(
 ) -> None:
     data = pattern(size, seed)
     if good_index is not None:
-        upstreams = [*upstreams[:good_index], Conduct(last_resort), *upstreams[good_index:]]
+        upstreams = [*upstreams[:good_index], Behaviour(last_resort), *upstreams[good_index:]]
     sources = [
         FakeSource(data, peers, kind=SourceKind.PEER, executor=executor),
         FakeSource(data, upstreams, executor=executor),
@@ -171,7 +171,7 @@ def test_clients_get_correct_bytes_or_an_aborted_response(
 
     async def scenario(root: Path) -> list[str]:
         asker = Busy([InRuns(source) if in_runs else source for source in sources], random.Random(seed))
-        async with heart(root, asker, quota=quota * CHUNK, prefetch=prefetch) as core:
+        async with running_core(root, asker, quota=quota * CHUNK, prefetch=prefetch) as core:
             content, entry = core.content(data, digest=expected_digest)
             outcomes = await asyncio.gather(*(run_client(core, content, entry, client, data) for client in readers))
             await core.assert_nothing_is_left_behind()
@@ -189,8 +189,8 @@ def test_clients_get_correct_bytes_or_an_aborted_response(
 @given(
     size=st.integers(1, SIZE_MAX),
     quota=st.sampled_from((2, 5, 1000)),
-    liars=st.lists(st.sampled_from([Conduct(consistent_liar), *map(Conduct, PEER_FAULTS)]), min_size=1, max_size=3),
-    upstreams=conducts(UPSTREAM_FAULTS),
+    liars=st.lists(st.sampled_from([Behaviour(consistent_liar), *map(Behaviour, PEER_FAULTS)]), min_size=1, max_size=3),
+    upstreams=behaviours(UPSTREAM_FAULTS),
     readers=st.lists(clients, min_size=1, max_size=4),
     seed=st.integers(0, 1000),
 )
@@ -200,21 +200,21 @@ def test_blob_with_a_wrong_digest_is_never_sent_completely(
 ) -> None:
     data = pattern(size, seed)
     peers = FakeSource(data, liars, kind=SourceKind.PEER, executor=executor)
-    upstream = FakeSource(data, [*upstreams, Conduct(good)], executor=executor)
+    upstream = FakeSource(data, [*upstreams, Behaviour(good)], executor=executor)
 
-    async def whole(core: Heart, content: Content, entry) -> bytes | None:
+    async def whole(core: RunningCore, content: Content, entry) -> bytes | None:
         with core.reader.reading(content, entry) as reading:
             try:
                 return await read(reading)
             except PeerdError:
                 return None
 
-    async def ignoring_outcome(core: Heart, content: Content, entry, client: Client) -> None:
+    async def ignoring_outcome(core: RunningCore, content: Content, entry, client: Client) -> None:
         with core.reader.reading(content, entry) as reading, contextlib.suppress(PeerdError):
             await read(reading, client.wanted(size), slowly=client.slowly)
 
     async def scenario(root: Path) -> None:
-        async with heart(root, [InRuns(peers), InRuns(upstream)], quota=quota * CHUNK) as core:
+        async with running_core(root, [InRuns(peers), InRuns(upstream)], quota=quota * CHUNK) as core:
             content, entry = core.content(data, digest=Digest.of(data))
             others = (ignoring_outcome(core, content, entry, client) for client in readers)
             first, second, *_ = await asyncio.gather(whole(core, content, entry), whole(core, content, entry), *others)
@@ -222,7 +222,7 @@ def test_blob_with_a_wrong_digest_is_never_sent_completely(
             assert second in (None, data)
             await core.settled()
             # Retry until the blob is complete and correct; after each failure, peers are not used for a while.
-            upstream.conducts = [Conduct(good)]
+            upstream.behaviours = [Behaviour(good)]
             for _ in range(3):
                 again = core.cache.get(content.key) or core.cache.get(type(content.key).of_digest(content.digest))
                 entry = again or core.content(data, digest=content.digest)[1]

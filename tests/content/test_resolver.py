@@ -10,7 +10,7 @@ from app.cache.name_table import NameTable
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
-from app.content.source import Nobody
+from app.content.source import NoDelegate
 from app.errors import ContentUnknown, PeerdError, UpstreamDown
 from app.reading.resolver import Resolver
 
@@ -43,7 +43,7 @@ class World:
         return self.answer
 
     async def resolve(self, name: Name = NAME, **arguments) -> Resolution:
-        return await self.resolver.resolve(name, TAG, self.ask, **{"delegate": Nobody(), **arguments})
+        return await self.resolver.resolve(name, TAG, self.ask, **{"delegate": NoDelegate(), **arguments})
 
 
 @dataclass(frozen=True)

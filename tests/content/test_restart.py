@@ -14,7 +14,7 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.source import Content, Sink, SourceKind, Stat
 from app.errors import Unobtainable
-from tests.content.core import UPSTREAM, Conduct, FakeSource, dies, heart, pattern
+from tests.content.core import UPSTREAM, Behaviour, FakeSource, dies, pattern, running_core
 
 CHUNK = 16 * mmap.PAGESIZE
 
@@ -22,12 +22,12 @@ CHUNK = 16 * mmap.PAGESIZE
 async def test_clock_that_was_set_back_does_not_protect_old_files(tmp_path: Path) -> None:
     """A node without a battery-backed clock starts in the past."""
     old, new = pattern(4 * CHUNK), pattern(4 * CHUNK, seed=1)
-    async with heart(tmp_path, [FakeSource(old)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(old)], chunk_size=CHUNK) as core:
         content, entry = core.content(old)
         await core.read(content, entry)
         await core.settled()
         os.utime(f"{entry.folder}/data", times=(2e9, 2e9))
-    async with heart(tmp_path, [FakeSource(new)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(new)], chunk_size=CHUNK) as core:
         core.clock.now += 1
         new_content = Content(ContentKey("url:new"), None, len(new), Stat(len(new), None), UPSTREAM)
         new_entry = core.cache.create(Meta(new_content.key, len(new), CHUNK, source="x"))
@@ -41,11 +41,11 @@ async def test_clock_that_was_set_back_does_not_protect_old_files(tmp_path: Path
 async def test_incomplete_file_becomes_complete_without_holes(tmp_path: Path) -> None:
     """No chunk can be added to the former file, because a part of any missing one may have been sent."""
     data = pattern(8 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         await core.read(content, entry, ByteRange(4 * CHUNK, 5 * CHUNK))
         await core.settled()
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         for _ in range(2):
             content, entry = core.content(data)
             assert await core.read(content, entry) == data
@@ -53,7 +53,7 @@ async def test_incomplete_file_becomes_complete_without_holes(tmp_path: Path) ->
         assert entry.whole
 
 
-def send_corrupt(_conduct: Conduct, _data: bytes, span: ByteRange, sink: Sink) -> None:
+def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer whose bytes do not match its checksum."""
     sink.expect_checksum(checksum_of(b"something else"))
     sink.write(b"\xff" * len(span))
@@ -63,18 +63,18 @@ async def test_next_process_does_not_change_bytes_in_a_socket(tmp_path: Path) ->
     data = pattern(4 * CHUNK)
     upstream = FakeSource(data)
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
-        async with heart(tmp_path, [upstream], chunk_size=CHUNK) as core:
+        async with running_core(tmp_path, [upstream], chunk_size=CHUNK) as core:
             content, entry = core.content(data)
             await core.read(content, entry, ByteRange(CHUNK, 2 * CHUNK))
             await core.settled()
-            upstream.conducts = [Conduct(dies, right=CHUNK // 2)]
+            upstream.behaviours = [Behaviour(dies, right=CHUNK // 2)]
             with core.reader.reading(content, entry) as reading:
                 async with aclosing(reading.slices(ByteRange(0, CHUNK))) as slices:
                     part = await anext(slices)
                     with server.accept()[0] as connection:
                         os.sendfile(connection.fileno(), part.file.fileno(), part.offset, part.count)
-        sources = [FakeSource(data, [Conduct(send_corrupt)], kind=SourceKind.PEER)]
-        async with heart(tmp_path, sources, chunk_size=CHUNK) as core:
+        sources = [FakeSource(data, [Behaviour(send_corrupt)], kind=SourceKind.PEER)]
+        async with running_core(tmp_path, sources, chunk_size=CHUNK) as core:
             content, entry = core.content(data)
             assert entry.present == 1
             with pytest.raises(Unobtainable):

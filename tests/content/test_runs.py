@@ -15,7 +15,7 @@ from app.content.source import Sink, SourceKind
 from app.fetching.fill import Fill
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
 from app.fetching.runs import CHUNKS_MAX, RUN_SECONDS, SHORT_SECONDS, InRuns, Length
-from tests.content.core import CHUNK, Conduct, FakeSource, Heart, good, heart, pattern
+from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, running_core
 from tests.content.faults import honest, honest_and_dies, rotten, short
 
 DATA = pattern(200 * CHUNK + 100)
@@ -54,7 +54,7 @@ def test_runs_stay_short_for_a_while_after_a_source_sent_a_short_one() -> None:
 
 async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [InRuns(upstream)]) as core:
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         await core.assert_nothing_is_left_behind()
@@ -69,7 +69,7 @@ async def test_runs_for_a_range_end_with_it_and_leave_room_for_other_clients(
     tmp_path: Path, quota: int, longest: int
 ) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [InRuns(upstream)], quota=quota * CHUNK) as core:
+    async with running_core(tmp_path, [InRuns(upstream)], quota=quota * CHUNK) as core:
         await core.read(*core.content(DATA), ByteRange(10 * CHUNK, 190 * CHUNK - 1))
         await core.settled()
     assert sorted(index for _, span in upstream.fetched for index in span.chunks(CHUNK)) == list(range(10, 190))
@@ -78,7 +78,7 @@ async def test_runs_for_a_range_end_with_it_and_leave_room_for_other_clients(
 
 async def test_prefetching_for_scattered_reads_keeps_single_chunks(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [InRuns(upstream)], prefetch=True) as core:
+    async with running_core(tmp_path, [InRuns(upstream)], prefetch=True) as core:
         content, entry = core.content(DATA)
         await core.read(content, entry, ByteRange(5, 10))
         await core.settled()
@@ -91,12 +91,12 @@ async def test_run_overdraws_a_limit_only_briefly(tmp_path: Path) -> None:
     async with Tasks() as tasks:
         rate = int(2.5 * CHUNK / OVERDRAFT_SECONDS)
         limits = Limits(Limit(rate, OwnSchedule(), tasks), Limit(None, OwnSchedule(), tasks))
-        async with heart(tmp_path, [InRuns(upstream)], limits=limits, quota=10_000 * CHUNK) as core:
+        async with running_core(tmp_path, [InRuns(upstream)], limits=limits, quota=10_000 * CHUNK) as core:
             await core.read(*core.content(DATA), ByteRange(0, 40 * CHUNK))
     assert max(lengths(upstream)) == 3
 
 
-async def after_two_runs(core: Heart):
+async def after_two_runs(core: RunningCore):
     """Return content whose next run has the full length, from chunk 5 on."""
     content, entry = core.content(DATA)
     for index in (0, 1):
@@ -108,14 +108,14 @@ async def after_two_runs(core: Heart):
 async def test_chunks_can_be_read_before_their_run_ends(tmp_path: Path) -> None:
     may_end = threading.Event()
 
-    def pauses(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
-        honest(conduct, data, ByteRange(span.start, span.start + 2 * CHUNK), sink)
+    def pauses(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        honest(behaviour, data, ByteRange(span.start, span.start + 2 * CHUNK), sink)
         may_end.wait(20)
 
-    peer = FakeSource(DATA, [Conduct(honest)], kind=SourceKind.PEER)
-    async with heart(tmp_path, [InRuns(peer)]) as core:
+    peer = FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [InRuns(peer)]) as core:
         content, entry = await after_two_runs(core)
-        peer.conducts = [Conduct(pauses)]
+        peer.behaviours = [Behaviour(pauses)]
         core.flights.join(content, entry, 5, until=100)
         await asyncio.sleep(0)
         assert await core.read(content, entry, ByteRange(5 * CHUNK, 7 * CHUNK)) == DATA[5 * CHUNK : 7 * CHUNK]
@@ -126,10 +126,10 @@ async def test_chunks_can_be_read_before_their_run_ends(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("fault", [rotten, honest_and_dies])
 async def test_run_that_fails_keeps_only_its_correct_chunks(tmp_path: Path, fault) -> None:
-    peer = FakeSource(DATA, [Conduct(honest)], kind=SourceKind.PEER)
-    async with heart(tmp_path, [InRuns(peer), FakeSource(DATA)]) as core:
+    peer = FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [InRuns(peer), FakeSource(DATA)]) as core:
         content, entry = await after_two_runs(core)
-        peer.conducts = [Conduct(fault, right=3 * CHUNK + 10)]
+        peer.behaviours = [Behaviour(fault, right=3 * CHUNK + 10)]
         await core.flights.run_ended(core.flights.join(content, entry, 5, until=100))
         assert entry.bits == (1 << 8) - 1
         assert core.counts.corrupt[SourceKind.PEER] == (fault is rotten)
@@ -140,9 +140,9 @@ async def test_run_that_fails_keeps_only_its_correct_chunks(tmp_path: Path, faul
 
 async def test_client_that_waits_for_a_chunk_of_a_short_run_gets_it(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
-    async with heart(tmp_path, [InRuns(upstream)]) as core:
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
         content, entry = await after_two_runs(core)
-        upstream.conducts, upstream.gate = [Conduct(short, right=CHUNK + 10), Conduct(good)], asyncio.Event()
+        upstream.behaviours, upstream.gate = [Behaviour(short, right=CHUNK + 10), Behaviour(good)], asyncio.Event()
         core.flights.join(content, entry, 5, until=100)
         await asyncio.sleep(0)
         reading = asyncio.create_task(core.read(content, entry, ByteRange(6 * CHUNK, 10 * CHUNK)))
@@ -158,7 +158,7 @@ async def test_run_is_shorter_if_no_file_can_be_opened(tmp_path: Path, monkeypat
             raise OSError(errno.EMFILE, "Too many open files")
         return Fill(entry, index, *more, **named)
 
-    async with heart(tmp_path, [InRuns(FakeSource(DATA))]) as core:
+    async with running_core(tmp_path, [InRuns(FakeSource(DATA))]) as core:
         content, entry = await after_two_runs(core)
         monkeypatch.setattr("app.fetching.flights.Fill", fails_at_chunk_8)
         await core.flights.run_ended(core.flights.join(content, entry, 5, until=100))

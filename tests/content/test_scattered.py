@@ -16,22 +16,22 @@ from app.content.source import Content, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE_SECONDS, Pause
 from app.fetching.scattered import BLOCK_BYTES, Distance
-from tests.content.core import Clock, Conduct, FakeSource, Heart, heart, ignores_ranges, pattern
+from tests.content.core import Behaviour, Clock, FakeSource, RunningCore, ignores_ranges, pattern, running_core
 
 CHUNK = 1 << 20
 DATA = pattern(6 * CHUNK + 100)
 
 
-def sends(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def sends(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     sink.write(data[span.start : span.stop])
 
 
-def honest(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def honest(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     sink.expect_checksum(checksum_of(data[span.start : span.stop]))
-    sends(conduct, data, span, sink)
+    sends(behaviour, data, span, sink)
 
 
-def rotten(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def rotten(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     sink.expect_checksum(checksum_of(data[span.start : span.stop]))
     sink.write(bytes(len(span)))
 
@@ -52,10 +52,10 @@ def link(monkeypatch: pytest.MonkeyPatch) -> Link:
 
 
 def node(folder: Path, *sources: FakeSource, **more):
-    return heart(folder, sources, **{"quota": 64 * CHUNK, "chunk_size": CHUNK, "prefetch": True} | more)
+    return running_core(folder, sources, **{"quota": 64 * CHUNK, "chunk_size": CHUNK, "prefetch": True} | more)
 
 
-async def read(core: Heart, content: Content, start: int, count: int) -> None:
+async def read(core: RunningCore, content: Content, start: int, count: int) -> None:
     entry = core.cache.get(content.key)
     assert await core.read(content, entry, ByteRange(start, start + count)) == DATA[start : start + count]
 
@@ -65,7 +65,7 @@ def spans(source: FakeSource) -> list[tuple[int, int]]:
 
 
 async def test_miss_fetches_its_blocks_and_upstream_sends_no_byte_twice(tmp_path: Path, link: Link) -> None:
-    upstream = FakeSource(DATA, [Conduct(sends)])
+    upstream = FakeSource(DATA, [Behaviour(sends)])
     async with node(tmp_path, upstream) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         await read(core, content, BLOCK_BYTES + 5, 10)
@@ -81,7 +81,7 @@ async def test_miss_fetches_its_blocks_and_upstream_sends_no_byte_twice(tmp_path
 
 
 async def test_concurrent_misses_share_a_block(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(sends)])
+    upstream = FakeSource(DATA, [Behaviour(sends)])
     async with node(tmp_path, upstream) as core:
         content, _ = core.content(DATA)
         await asyncio.gather(*(read(core, content, start, 10) for start in range(0, 5000, 1000)))
@@ -89,7 +89,7 @@ async def test_concurrent_misses_share_a_block(tmp_path: Path) -> None:
 
 
 async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
-    peers = FakeSource(DATA, [Conduct(rotten), Conduct(sends), Conduct(honest)], kind=SourceKind.PEER)
+    peers = FakeSource(DATA, [Behaviour(rotten), Behaviour(sends), Behaviour(honest)], kind=SourceKind.PEER)
     async with node(tmp_path, peers) as core:
         await read(core, core.content(DATA)[0], 5, 10)
     assert spans(peers) == [(0, BLOCK_BYTES)] * 3
@@ -97,8 +97,8 @@ async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
 
 
 async def test_forged_block_is_noticed_with_its_chunk_and_not_sent_again(tmp_path: Path, link: Link) -> None:
-    peer = FakeSource(bytes(len(DATA)), [Conduct(honest)], kind=SourceKind.PEER)
-    async with node(tmp_path, peer, FakeSource(DATA, [Conduct(sends)])) as core:
+    peer = FakeSource(bytes(len(DATA)), [Behaviour(honest)], kind=SourceKind.PEER)
+    async with node(tmp_path, peer, FakeSource(DATA, [Behaviour(sends)])) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         for start in (CHUNK - 10, CHUNK):
             assert await core.read(content, entry, ByteRange(start, start + 10)) == bytes(10)
@@ -114,7 +114,7 @@ async def test_forged_block_is_noticed_with_its_chunk_and_not_sent_again(tmp_pat
 
 
 async def test_upstream_without_ranges_is_asked_for_one_block_only(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(ignores_ranges)])
+    upstream = FakeSource(DATA, [Behaviour(ignores_ranges)])
     async with node(tmp_path, upstream) as core:
         content, _ = core.content(DATA)
         await read(core, content, CHUNK, 10)
@@ -124,7 +124,7 @@ async def test_upstream_without_ranges_is_asked_for_one_block_only(tmp_path: Pat
 
 @pytest.mark.parametrize("options", [{"prefetch": False}, {"quota": 8 * CHUNK}], ids=str)
 async def test_blob_that_is_not_prefetched_is_cached_in_chunks(tmp_path: Path, options: dict) -> None:
-    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)]), **options) as core:
+    async with node(tmp_path, FakeSource(DATA, [Behaviour(sends)]), **options) as core:
         content, entry = core.content(DATA)
         await read(core, content, CHUNK, 10)
         await core.settled()
@@ -132,7 +132,7 @@ async def test_blob_that_is_not_prefetched_is_cached_in_chunks(tmp_path: Path, o
 
 
 async def test_scan_gets_chunks_and_is_prefetched_without_a_pause(tmp_path: Path) -> None:
-    upstream = FakeSource(DATA, [Conduct(sends)])
+    upstream = FakeSource(DATA, [Behaviour(sends)])
     async with node(tmp_path, upstream) as core:
         content, entry = core.content(DATA)
         for start in range(0, 2 * CHUNK, BLOCK_BYTES):
@@ -144,7 +144,7 @@ async def test_scan_gets_chunks_and_is_prefetched_without_a_pause(tmp_path: Path
 
 
 async def test_whole_file_is_fetched_while_another_is_paused(tmp_path: Path) -> None:
-    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)])) as core:
+    async with node(tmp_path, FakeSource(DATA, [Behaviour(sends)])) as core:
         content, paused = core.content(DATA)
         await read(core, content, 5, 10)
         assert await core.read(*core.content(DATA, digest=Digest.of(DATA))) == DATA
@@ -172,7 +172,7 @@ class Guide:
 
 
 async def test_parts_are_fetched_ahead_in_the_order_of_another_node(tmp_path: Path, link: Link) -> None:
-    upstream, guide = FakeSource(DATA, [Conduct(sends)]), Guide([0, 192, *range(150, 40, -3)])
+    upstream, guide = FakeSource(DATA, [Behaviour(sends)]), Guide([0, 192, *range(150, 40, -3)])
     async with node(tmp_path, upstream, find_guide=guide.find) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         await read(core, content, 0, 10)
@@ -189,7 +189,7 @@ async def test_parts_are_fetched_ahead_in_the_order_of_another_node(tmp_path: Pa
 
 async def test_reads_do_not_depend_on_the_other_node(tmp_path: Path) -> None:
     guide = Guide([100, 50], is_broken=True)
-    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)]), find_guide=guide.find) as core:
+    async with node(tmp_path, FakeSource(DATA, [Behaviour(sends)]), find_guide=guide.find) as core:
         content, _ = core.content(DATA)
         await asyncio.gather(*(read(core, content, part * PART_BYTES, 10) for part in (0, 100)))
         await asyncio.wait_for(guide.ended.wait(), 20)
@@ -198,7 +198,7 @@ async def test_reads_do_not_depend_on_the_other_node(tmp_path: Path) -> None:
 
 async def test_order_of_cached_reads_survives_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.reading.reader.SAVE_SECONDS", 0)
-    async with node(tmp_path, FakeSource(DATA, [Conduct(sends)])) as core:
+    async with node(tmp_path, FakeSource(DATA, [Behaviour(sends)])) as core:
         content, entry = core.content(DATA)
         await core.read(content, entry)
         await core.settled()

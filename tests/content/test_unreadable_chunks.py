@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.content.core import CHUNK, FakeSource, heart, pattern
+from tests.content.core import CHUNK, FakeSource, pattern, running_core
 
 
 async def test_unreadable_chunks_are_fetched_again_for_the_next_request(tmp_path: Path) -> None:
     data = pattern(5 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)]) as core:
+    async with running_core(tmp_path, [FakeSource(data)]) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         await core.settled()
@@ -29,7 +29,7 @@ async def test_unreadable_chunks_are_fetched_again_for_the_next_request(tmp_path
 async def test_chunks_are_not_hashed_again_after_a_client_has_left(tmp_path: Path) -> None:
     """containerd requests a layer from several positions to its end, and reads only a part of each response."""
     data = pattern(5 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)]) as core:
+    async with running_core(tmp_path, [FakeSource(data)]) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         await core.settled()

@@ -106,7 +106,7 @@ def test_only_complete_chunks_are_served(node: Node, blob_store: BlobStore) -> N
         for client in clients:
             client.join()
         stored = stored_chunks(cache)
-        with blob_store.program.away():
+        with blob_store.program.stopped():
             node.program.start_again()
             # In parallel, because the node checks for each file first whether upstream is back.
             with ThreadPoolExecutor(PARALLEL_FILES) as readers:

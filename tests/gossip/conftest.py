@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.tables import Figures
 
-PATIENCE = 10
+TOLERANCE = 10
 """Tests wait this many times longer than the documented times, because machines may be busy, and print the measured times."""
 
 
@@ -24,7 +24,7 @@ def until(figures: Figures) -> Callable[..., Awaitable[None]]:
     async def poll(holds: Callable[[], object], *, within_s: float = 10.0, label: str | None = None) -> None:
         began = time.monotonic()
         while not (value := holds()):
-            assert time.monotonic() < began + PATIENCE * within_s, f"not within {PATIENCE * within_s} s: {value!r}"
+            assert time.monotonic() < began + TOLERANCE * within_s, f"not within {TOLERANCE * within_s} s: {value!r}"
             await asyncio.sleep(0.01)
         if label is not None:
             seconds = time.monotonic() - began

@@ -162,7 +162,7 @@ def test_an_answer_that_something_comes_with_is_the_last(ends: Ends, body: bytes
     assert not ends[0].is_reusable
 
 
-def test_a_body_that_breaks_off_is_told_by_what_is_missing(ends: Ends) -> None:
+def test_a_body_that_breaks_off_names_what_is_missing(ends: Ends) -> None:
     response = answered(ends, b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhello")
     assert response.read(100) == b"hello"
     assert response.is_over

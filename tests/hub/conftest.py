@@ -53,7 +53,7 @@ def preheated_without_hub(folder: Path, models: Mapping[str, tuple[Mapping[str, 
             preheat = Client(hub.url, folder / "operator", token).run("peerd", *arguments)
             assert preheat.returncode == 0, preheat.stderr
         hub.stop()
-        with nodes[1].program.away(), nodes[0].program.away():
+        with nodes[1].program.stopped(), nodes[0].program.stopped():
             pass
         for node in nodes:
             node.program.wait_until(partial(node.sees_alive, 2), "seeing 2 members alive")

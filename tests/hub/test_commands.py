@@ -55,7 +55,7 @@ def test_gated_model_is_copied_to_nodes_without_the_token(hub: Hub, nodes: list[
     assert nodes[2].ask("/hf/org/gated/resolve/main/model.safetensors").status == 401
     hub.stop()
     try:
-        with nodes[0].program.away(), nodes[1].program.away():
+        with nodes[0].program.stopped(), nodes[1].program.stopped():
             pull = peerd(nodes[2], "pull", *arguments, token="hf_right")
             assert peerd(nodes[2], "pull", *arguments, token="hf_wrong").returncode == 1
     finally:
@@ -75,7 +75,7 @@ def test_second_preheat_gives_all_nodes_the_new_token(hub: Hub, nodes: list[Node
         assert peerd(nodes[0], "preheat", "hf://org/rotated", token=token).returncode == 0
     hub.stop()
     try:
-        with nodes[0].program.away():
+        with nodes[0].program.stopped():
             reply = nodes[2].ask("/hf/org/rotated/resolve/main/config.json", headers={"Authorization": "Bearer hf_new"})
     finally:
         hub.start()

@@ -87,7 +87,7 @@ def test_second_node_serves_image_without_registry(
     nodes: list[Node], pulled: dict[str, int], registry: Registry, tmp_path: Path
 ) -> None:
     wait_until_agreed(nodes)
-    with registry.program.away():
+    with registry.program.stopped():
         assert copy(nodes[1], tmp_path) == pulled
         assert inspect(nodes[1], "--raw") == inspect(nodes[0], "--raw")
     assert nodes[1].metric("peerd_received_bytes_total", source="upstream") == 0

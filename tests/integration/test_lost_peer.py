@@ -59,7 +59,7 @@ def test_download_survives_loss_of_sending_node(
     # The reader is the home of some chunks, so it has already downloaded these. Count only what it receives from now on.
     received, from_registry = received_bytes(reader, "peer"), registry.sent_of(digest)
 
-    with nullcontext() if other_source == "upstream" else registry.program.away(), reader.connect() as client:
+    with nullcontext() if other_source == "upstream" else registry.program.stopped(), reader.connect() as client:
         head = client.begin(target)
         body, _ = client.read(READ_BEFORE)
         with failure_of(sender, how):
@@ -85,7 +85,7 @@ def test_slow_peer_is_retried_if_it_is_the_only_source(cluster: Cluster, registr
     target = f"/v2/team/app/blobs/{registry.push_blob('team/app', data)}?ns=reg.test"
     assert sender.ask(target).body == data
     wait_until_agreed([sender, reader])
-    with registry.program.away():
+    with registry.program.stopped():
         assert reader.ask(target, headers={"Range": "bytes=0-0"}).body == data[:1]
         sender.program.send(signal.SIGSTOP)
         resume_timer = threading.Timer(PAUSE_SECONDS, sender.program.send, [signal.SIGCONT])

@@ -93,7 +93,7 @@ def shared(nodes: list[Node], registry: Registry) -> tuple[str, bytes]:
 
 def test_nodes_exchange_chunks(nodes: list[Node], shared: tuple[str, bytes], registry: Registry) -> None:
     digest, data = shared
-    with registry.program.away():
+    with registry.program.stopped():
         reply = nodes[1].ask(f"/v2/team/app/blobs/{digest}?ns=reg.test")
     assert reply.correct
     assert reply.body == data

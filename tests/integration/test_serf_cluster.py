@@ -92,7 +92,7 @@ def pushed(registry: Registry, nodes: list[Node], what: str) -> tuple[str, bytes
 
 def test_nodes_find_each_other_through_one_address(nodes: list[Node], registry: Registry) -> None:
     target, data = pushed(registry, nodes, "found by Serf")
-    with registry.program.away():
+    with registry.program.stopped():
         for node in nodes[1:]:
             assert node.ask(target).body == data
 
@@ -104,7 +104,7 @@ def test_killed_agent_is_replaced_without_failed_requests(
     victim = nodes[1]
     agent = agent_of(victim)
     assert agent, "Serf must run"
-    with registry.program.away(), Clients(nodes, target, data) as clients:
+    with registry.program.stopped(), Clients(nodes, target, data) as clients:
         os.kill(agent, signal.SIGKILL)
         seconds = seconds_until(lambda: agent_of(victim) not in (0, agent), 15)
         asked = clients.answered
@@ -114,7 +114,7 @@ def test_killed_agent_is_replaced_without_failed_requests(
     figures("Serf", {"what": "killed agent is replaced", "seconds": f"{seconds:.2f}"})
     # The new agent has joined the cluster.
     later, more = pushed(registry, [victim, nodes[2]], "told after the agent came back")
-    with registry.program.away():
+    with registry.program.stopped():
         assert nodes[2].ask(later).body == more
 
 

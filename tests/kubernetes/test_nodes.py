@@ -149,7 +149,7 @@ def test_mirror_fault_is_reported(fake_server: FakeApiServer, start: Start, tmp_
 def test_reconnection_increases_count(fake_server: FakeApiServer, two_nodes: tuple[Node, Node]) -> None:
     first, second = two_nodes
     wait_for(fake_server, second, "P2PConnected")
-    with first.program.away():
+    with first.program.stopped():
         wait_for(fake_server, second, "P2PDisconnected")
     wait_for(fake_server, second, "P2PConnected", count=2)
     assert len(fake_server.events_of("peerd-2")) == 3, "there is one event for each reason"
@@ -169,7 +169,7 @@ def test_events_during_outage_are_written_once(
     assert fetch(first, url) == data
     assert fetch(second, url) == data, "downloads do not need the API server"
     wait_for_log(second, "queued the Kubernetes event P2PActive")
-    with first.program.away():
+    with first.program.stopped():
         wait_for_log(second, "queued the Kubernetes event P2PDisconnected")
     wait_for_log(second, "queued the Kubernetes event P2PConnected", count=2)
     wait_for_log(second, "cannot write the Kubernetes event")

@@ -212,7 +212,7 @@ def test_alerts_for_separate_nodes_without_upstream(
     for node in separate_nodes:
         assert node.ask(target).correct
     first = separate_nodes[0]
-    with first.program.away():  # A running node does not verify chunks again for a while.
+    with first.program.stopped():  # A running node does not verify chunks again for a while.
         flip_bits(first)
     assert first.ask(target).correct
 

@@ -18,5 +18,5 @@ def test_the_first_events_contain_the_load_of_other_nodes(nodes: list[Node]) -> 
 def test_a_node_closes_its_event_streams_when_it_stops(nodes: list[Node]) -> None:
     with events_of(nodes[2]) as events:
         assert next(events)
-        with nodes[2].program.away():
+        with nodes[2].program.stopped():
             assert all(name in MODELS for name, _ in events)

@@ -249,7 +249,7 @@ def test_a_node_stops_without_waiting_for_its_preheats(
     with images.shut():
         api.start_preheat(client(nodes[1]), [f"{NAME}/never:1"], 1)
         images.wait_for_request()
-        with nodes[1].program.away():
+        with nodes[1].program.stopped():
             pass
     for node in nodes:
         node.program.wait_until(partial(node.sees_alive, 3), "seeing all alive again")

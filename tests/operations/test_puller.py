@@ -21,7 +21,7 @@ from app.operations import puller as puller_module
 from app.operations.documents import PullOrder
 from app.operations.puller import Puller, PullJob
 from app.reading.library import Found, Readable
-from tests.content.core import CHUNK, Conduct, FakeSource, Heart, good, heart, pattern, read
+from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core
 
 DATA = pattern(5 * CHUNK + 1)
 
@@ -29,7 +29,7 @@ DATA = pattern(5 * CHUNK + 1)
 class OneFile:
     """A library with only this file."""
 
-    def __init__(self, it: Heart) -> None:
+    def __init__(self, it: RunningCore) -> None:
         self._heart = it
         self.found = Found(*it.content(DATA))
 
@@ -50,11 +50,11 @@ class OneFile:
 async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
     may_finish = threading.Event()
 
-    def finishes_late(conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
-        good(conduct, data, span, sink)
+    def finishes_late(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        good(behaviour, data, span, sink)
         may_finish.wait(10)
 
-    async with heart(tmp_path, [FakeSource(DATA, [Conduct(finishes_late)])]) as it:
+    async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(finishes_late)])]) as it:
         library = OneFile(it)
         puller = Puller(
             it.cache,
@@ -80,7 +80,7 @@ async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
 class TwoFiles(OneFile):
     """A library with two files."""
 
-    def __init__(self, it: Heart) -> None:
+    def __init__(self, it: RunningCore) -> None:
         super().__init__(it)
         key, stat = ContentKey("url:second"), Stat(len(DATA), None)
         entry = it.cache.create(Meta(key, len(DATA), CHUNK, None))
@@ -92,7 +92,7 @@ class TwoFiles(OneFile):
 
 async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(puller_module, "PARALLEL_DOWNLOADS", 1)
-    async with heart(tmp_path, [FakeSource(DATA)], quota=8 * CHUNK) as it:
+    async with running_core(tmp_path, [FakeSource(DATA)], quota=8 * CHUNK) as it:
         puller = Puller(
             it.cache,
             cast("Access", TwoFiles(it)),
@@ -108,7 +108,7 @@ async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkey
 
 
 async def test_a_bug_fails_the_pull_but_not_its_preheat(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async with heart(tmp_path, []) as it:
+    async with running_core(tmp_path, []) as it:
         library = cast("Access", None)  # Calling its methods raises AttributeError.
         puller = Puller(it.cache, library, {}, registry_hosts=(), is_announced=lambda _: False)
         job = PullJob(PullOrder("1", ("http://upstream.test/file",)))
@@ -129,7 +129,7 @@ class OnlyOnNodes(OneFile):
 
 
 async def test_pull_from_nodes_waits_for_the_announcement(tmp_path: Path) -> None:
-    async with heart(tmp_path, [FakeSource(DATA, [Conduct(good)])]) as it:
+    async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(good)])]) as it:
         library = OnlyOnNodes(it)
         puller = Puller(
             it.cache,

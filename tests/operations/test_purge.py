@@ -16,7 +16,7 @@ from app.content.validator import Validator
 from app.operations.documents import PurgeOrder, PurgeResult
 from app.operations.purge import Purger
 from app.reading.resolver import Resolver
-from tests.content.core import CHUNK, heart
+from tests.content.core import CHUNK, running_core
 
 
 class ContainerdEntry(Entry):
@@ -27,7 +27,7 @@ class ContainerdEntry(Entry):
 
 async def test_content_of_containerd_stays(tmp_path: Path) -> None:
     digest = Digest.of(b"a layer")
-    async with heart(tmp_path, []) as it:
+    async with running_core(tmp_path, []) as it:
         entry = ContainerdEntry(Meta(ContentKey.of_digest(digest), 7, CHUNK, digest, verified=True), None)
         entry.commit(0, bytes(32), 0.0)
         it.cache.adopt(entry)
@@ -42,7 +42,7 @@ async def test_encoded_file_is_purged(encoding: str | None, tmp_path: Path) -> N
     url, validator = "https://files.test/a.json", Validator('"1"', None, None)
     known = Resolution(9, None, None, validator, encoding=encoding)
     resolver = SimpleNamespace(remembered=lambda _name: known, forget=AsyncMock())
-    async with heart(tmp_path, []) as it:
+    async with running_core(tmp_path, []) as it:
         key = ContentKey.of_url(url, validator, encoding)
         it.cache.create(Meta(key, 9, CHUNK, None, validator=validator))
         purger = Purger(it.cache, cast("Resolver", resolver), threads=it.threads, registry_hosts=())

@@ -135,7 +135,7 @@ def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
 
 
 def test_unreachable_node(page: Browser, nodes: list[Node]) -> None:
-    with nodes[0].program.away():
+    with nodes[0].program.stopped():
         page.wait_until(lambda: "unreachable" in page.text("#live"), "showing that the node is unreachable")
     page.wait_until(lambda: page.text("#live") == "live", "reconnecting")
     page.wait_until(lambda: "3 alive" in page.text("#tile-health"), "showing three live nodes")
@@ -154,7 +154,7 @@ def test_recent_errors(browser: Browser, cluster: Cluster, blob_store: BlobStore
     (blob_store.files / "remembered.bin").write_bytes(bytes(3 * MIB))
     url = f"/blobs/{blob_store.url}/remembered.bin"
     assert node.ask(url).correct
-    with blob_store.program.away():
+    with blob_store.program.stopped():
 
         def is_shown() -> bool:
             assert node.ask(url).correct

@@ -26,7 +26,7 @@ from app.reading.reader import Reading
 from app.routes.responses.sending import FoundContent
 from app.routes.responses.shortcut import Shortcut
 from app.server.listener import Listener
-from tests.content.core import CHUNK, Conduct, FakeSource, Heart, heart, pattern
+from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, pattern, running_core
 from tests.server.serving import for_clients
 
 SIZE = 64 * CHUNK
@@ -41,7 +41,7 @@ def range_in(header: str) -> ByteRange:
 
 
 @asynccontextmanager
-async def opened(core: Heart, transfers: Transfers) -> AsyncIterator[Listener]:
+async def opened(core: RunningCore, transfers: Transfers) -> AsyncIterator[Listener]:
     """A listener with the product's shortcut, and an application that reads from the cache or fetches."""
     content, entry = core.content(DATA)
 
@@ -73,10 +73,10 @@ async def opened(core: Heart, transfers: Transfers) -> AsyncIterator[Listener]:
         yield listener
 
 
-def unreliable(rng: random.Random) -> Conduct:
+def unreliable(rng: random.Random) -> Behaviour:
     """A source that waits, sends in pieces, and sometimes fails."""
 
-    def send(_conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+    def send(_behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
         time.sleep(rng.choice((0, 0, 0.002, 0.01)))
         fails_at = span.start + rng.choice((0, 300, 700)) if rng.random() < 0.25 else span.stop
         for start in range(span.start, min(fails_at, span.stop), 300):
@@ -84,7 +84,7 @@ def unreliable(rng: random.Random) -> Conduct:
         if fails_at < span.stop:
             raise SourceUnavailable("the connection broke")
 
-    return Conduct(send)
+    return Behaviour(send)
 
 
 class Client:
@@ -153,7 +153,7 @@ async def test_responses_arrive_in_the_order_of_their_requests(tmp_path: Path, s
     rng, transfers = random.Random(seed), Transfers(sent=lambda *_: None)
     with ThreadPoolExecutor(8) as executor:
         source = FakeSource(DATA, [unreliable(random.Random(seed))], executor=executor)
-        async with heart(tmp_path, [source], quota=rng.choice((6, 100)) * CHUNK) as core:
+        async with running_core(tmp_path, [source], quota=rng.choice((6, 100)) * CHUNK) as core:
             async with opened(core, transfers) as listener:
                 endings = [await Client(listener, rng).run() for _ in range(3)]
             assert set(endings) <= {"all answered", "closed"}

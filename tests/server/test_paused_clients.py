@@ -23,7 +23,7 @@ from app.fetching.in_order import InOrder
 from app.fetching.uncached import UncachedResponse
 from app.server.listener import Listener
 from app.server.messages import send_slice
-from tests.content.core import UPSTREAM, Conduct, FakeSource, Heart, heart, pattern
+from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, pattern, running_core
 from tests.server.serving import for_clients
 from tests.support.disks import disk
 
@@ -38,12 +38,12 @@ SECONDS_MAX = 60
 PIECE_BYTES = 256 << 10
 
 
-def send_pieces(_conduct: Conduct, data: bytes, span: ByteRange, sink: Sink) -> None:
+def send_pieces(_behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     for start in range(span.start, span.stop, PIECE_BYTES):
         sink.write(memoryview(data)[start : min(start + PIECE_BYTES, span.stop)])
 
 
-def send_corrupt(_conduct: Conduct, _data: bytes, span: ByteRange, sink: Sink) -> None:
+def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sink) -> None:
     """A peer that sends bytes with another checksum."""
     sink.expect_checksum(checksum_of(b"something else"))
     sink.write(b"\xff" * len(span))
@@ -58,8 +58,8 @@ class Sources(InOrder):
         self._of = {
             name: InOrder(
                 [
-                    FakeSource(data, [Conduct(send_corrupt)], kind=SourceKind.PEER),
-                    FakeSource(data, [Conduct(send_pieces)] * 2),
+                    FakeSource(data, [Behaviour(send_corrupt)], kind=SourceKind.PEER),
+                    FakeSource(data, [Behaviour(send_pieces)] * 2),
                 ]
             )
             for name, data in FILES.items()
@@ -74,7 +74,7 @@ class Sources(InOrder):
 class Application:
     """Serves the files, and changes the cache while a client pauses."""
 
-    def __init__(self, core: Heart, sources: Sources, rng: random.Random) -> None:
+    def __init__(self, core: RunningCore, sources: Sources, rng: random.Random) -> None:
         self._core = core
         self._sources = sources
         self._rng = rng
@@ -106,7 +106,7 @@ class Application:
         response = UncachedResponse(span, folder=self._core.cache.layout.scratch, room=QUOTA)
 
         async def fetch(sink: Sink) -> None:
-            await asyncio.to_thread(send_pieces, Conduct(send_pieces), data, span, sink)
+            await asyncio.to_thread(send_pieces, Behaviour(send_pieces), data, span, sink)
 
         fetching = asyncio.create_task(response.drive(fetch))
         try:
@@ -188,7 +188,7 @@ async def test_bytes_in_a_socket_never_change(tmp_path: Path, file_system: str, 
     with disk(tmp_path, file_system, read_ahead_kib=read_ahead_kib) as root:
         for chunk_size in (64 << 10, 1 << 20, 300_000):
             sources = Sources()
-            async with heart(root / str(chunk_size), sources, quota=QUOTA, chunk_size=chunk_size) as core:
+            async with running_core(root / str(chunk_size), sources, quota=QUOTA, chunk_size=chunk_size) as core:
                 application = Application(core, sources, rng)
                 async with for_clients(application, drain_seconds=1) as listener:
                     size = len(FILES["/read"])

@@ -106,7 +106,7 @@ class Program:
         return Program(self.name, [*self._command, *options], self.log, ready=self._ready)
 
     @contextmanager
-    def away(self) -> Iterator[None]:
+    def stopped(self) -> Iterator[None]:
         """Stop the server within this block, and restart it afterwards."""
         self.end()
         try:

@@ -16,7 +16,7 @@ from app.swarm import protocol
 from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
 from app.swarm.policy.leases import Leases
 from app.swarm.server.peer_listener import PeerListener
-from tests.content.core import Clock, FakeSource, Heart, heart, pattern
+from tests.content.core import Clock, FakeSource, RunningCore, pattern, running_core
 
 CHUNK = 4096
 """One disk block, the smallest unit that eviction can free."""
@@ -27,7 +27,7 @@ def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.swarm.server.peer_listener.RUN_CHECK_SECONDS", 20.0)
 
 
-def listener_of(it: Heart, admission: Admission | None = None) -> PeerListener:
+def listener_of(it: RunningCore, admission: Admission | None = None) -> PeerListener:
     return PeerListener(
         it.cache,
         it.flights,
@@ -101,7 +101,7 @@ async def run_from(listener: PeerListener, key: ContentKey, data: bytes, first: 
 )
 async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected: int) -> None:
     data, clock = pattern(26 * CHUNK + 5), Clock()
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
         content, entry = it.content(data)
         await it.read(content, entry)
         await it.settled()
@@ -116,7 +116,7 @@ async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected:
 async def test_node_that_has_declined_a_request_sends_single_chunks_for_a_while(tmp_path: Path) -> None:
     data, clock = pattern(4 * CHUNK), Clock()
     admission = Admission(uploads_max=1, rate_max=None, clock=clock)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
         content, entry = it.content(data)
         await it.read(content, entry)
         await it.settled()
@@ -130,7 +130,7 @@ async def test_node_that_has_declined_a_request_sends_single_chunks_for_a_while(
 
 async def test_run_stays_within_the_upload_limit(tmp_path: Path) -> None:
     data = pattern(10 * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
         content, entry = it.content(data)
         await it.read(content, entry)
         await it.settled()
@@ -141,7 +141,7 @@ async def test_run_stays_within_the_upload_limit(tmp_path: Path) -> None:
 async def test_chunks_of_waiting_requests_are_not_evicted(tmp_path: Path) -> None:
     chunks = SENDING_AT_ONCE + 4
     data = pattern(chunks * CHUNK)
-    async with heart(tmp_path, [FakeSource(data)], quota=len(data), chunk_size=CHUNK) as it:
+    async with running_core(tmp_path, [FakeSource(data)], quota=len(data), chunk_size=CHUNK) as it:
         content, entry = it.content(data)
         assert await it.read(content, entry) == data
         await it.settled()
@@ -159,7 +159,7 @@ async def test_chunks_of_waiting_requests_are_not_evicted(tmp_path: Path) -> Non
 
 async def test_chunks_are_not_evicted_while_the_next_one_of_a_request_is_checked(tmp_path: Path) -> None:
     data, clock = pattern(2 * CHUNK), Clock()
-    async with heart(tmp_path, [FakeSource(data)], quota=3 * CHUNK, chunk_size=CHUNK, clock=clock) as it:
+    async with running_core(tmp_path, [FakeSource(data)], quota=3 * CHUNK, chunk_size=CHUNK, clock=clock) as it:
         content, entry = it.content(data)
         assert await it.read(content, entry) == data
         await it.settled()
@@ -181,7 +181,7 @@ async def test_chunks_are_not_evicted_while_the_next_one_of_a_request_is_checked
 async def test_a_range_larger_than_any_chunk_is_refused(tmp_path: Path, method: str, path: str, last: str) -> None:
     """A blob that containerd shares would be read into memory as a whole."""
     data, statuses = pattern(CHUNK), []
-    async with heart(tmp_path, [FakeSource(data)], quota=CHUNK, chunk_size=CHUNK) as it:
+    async with running_core(tmp_path, [FakeSource(data)], quota=CHUNK, chunk_size=CHUNK) as it:
         content, _ = it.content(data)
         headers = [(b"range", f"bytes=0-{last}".encode())]
         scope = {"type": "http", "method": method, "path": f"/contents/{content.key}{path}", "headers": headers}

@@ -1,4 +1,4 @@
-"""Requests with `alone=True` find out what upstream would send to the client itself: without the node's credential and remembered responses."""
+"""Requests with `client_only=True` find out what upstream would send to the client itself: without the node's credential and remembered responses."""
 
 import json
 from base64 import b64encode
@@ -37,9 +37,9 @@ async def test_credential_of_node_is_not_used(open_source, auth: Path) -> None:
         count_before = len(store.asked)
         for authorization in (None, CLIENT, "Bearer made-up"):
             with pytest.raises(UpstreamRefused):
-                await source.stat(blob("example.local", authorization=authorization), alone=True)
+                await source.stat(blob("example.local", authorization=authorization), client_only=True)
             with pytest.raises(UpstreamRefused):
-                await source.manifest_stat(manifest("example.local", "v1", authorization), alone=True)
+                await source.manifest_stat(manifest("example.local", "v1", authorization), client_only=True)
         assert NODE not in [asked.authorization for asked in store.asked[count_before:]]
 
 
@@ -51,7 +51,7 @@ async def test_token_of_node_is_not_used(open_source, auth: Path) -> None:
         assert (await source.stat(blob("example.local"))).size == len(BLOB)
         for authorization in (None, CLIENT, "Bearer made-up"):
             with pytest.raises(UpstreamRefused):
-                await source.stat(blob("example.local", authorization=authorization), alone=True)
+                await source.stat(blob("example.local", authorization=authorization), client_only=True)
         assert [asked.authorization for asked in store.asked].count("Bearer token-1") == 1
 
 
@@ -61,8 +61,8 @@ async def test_public_content_needs_no_credential(open_source, auth: Path) -> No
         registry.challenge = f'Bearer realm="{server.url}/token"'
         source = await open_source(configured(store.port, auth))
         for _ in range(2):
-            assert (await source.stat(blob("example.local"), alone=True)).size == len(BLOB)
-            assert (await source.manifest_stat(manifest("example.local"), alone=True)).size == len(MANIFEST)
+            assert (await source.stat(blob("example.local"), client_only=True)).size == len(BLOB)
+            assert (await source.manifest_stat(manifest("example.local"), client_only=True)).size == len(MANIFEST)
         assert [asked.authorization for asked in server.asked] == [None], "an anonymous token is remembered"
 
 
@@ -72,11 +72,11 @@ async def test_revoked_password_is_noticed(open_source) -> None:
         registry.challenge = f'Bearer realm="{server.url}/token"'
         source = await open_source(configured(store.port))
         assert (await source.stat(blob("example.local", authorization=CLIENT))).size == len(BLOB)
-        assert (await source.stat(blob("example.local", authorization=CLIENT), alone=True)).size == len(BLOB)
+        assert (await source.stat(blob("example.local", authorization=CLIENT), client_only=True)).size == len(BLOB)
         assert [asked.authorization for asked in server.asked] == [CLIENT, CLIENT]
         tokens.accepts = None
         with pytest.raises(UpstreamRefused):
-            await source.stat(blob("example.local", authorization=CLIENT), alone=True)
+            await source.stat(blob("example.local", authorization=CLIENT), client_only=True)
 
 
 async def test_remembered_redirect_is_not_used(open_source) -> None:
@@ -89,13 +89,13 @@ async def test_remembered_redirect_is_not_used(open_source) -> None:
     async with upstream(storage) as blob_store, upstream(registry) as store:
         registry.redirect = f"{blob_store.url}/signed?sig=x"
         source = await open_source(configured(store.port))
-        for alone in (False, False, True):
-            stat = await source.stat(blob("example.local", authorization=CLIENT), alone=alone)
+        for client_only in (False, False, True):
+            stat = await source.stat(blob("example.local", authorization=CLIENT), client_only=client_only)
             assert stat.size == len(BLOB)
         assert len(store.asked) == 3, "each request for the version starts at the registry"
         registry.accepts = set()
         with pytest.raises(UpstreamRefused):
-            await source.stat(blob("example.local", authorization=CLIENT), alone=True)
+            await source.stat(blob("example.local", authorization=CLIENT), client_only=True)
 
 
 async def test_file_is_requested_with_credential_or_signature_of_client(open_source) -> None:
@@ -113,7 +113,7 @@ async def test_file_is_requested_with_credential_or_signature_of_client(open_sou
         ):
             location = FileAtUrl(f"{store.url}/file{query}", authorization=authorization)
             if is_accepted:
-                assert (await source.stat(location, alone=True)).size == len(BLOB)
+                assert (await source.stat(location, client_only=True)).size == len(BLOB)
             else:
                 with pytest.raises(UpstreamRefused):
-                    await source.stat(location, alone=True)
+                    await source.stat(location, client_only=True)

@@ -9,7 +9,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.errors import ContentUnknown, PeerdError, SourceUnavailable
 from app.upstream.source import UpstreamSource
-from tests.content.core import CHUNK, heart, pattern
+from tests.content.core import CHUNK, pattern, running_core
 from tests.upstream.conversation import Asked, Script, Wire, part, response, upstream
 from tests.upstream.reading import BytesSink, content, etag, file
 
@@ -72,7 +72,7 @@ def truncated_without_ranges(kept: int) -> Script:
     ],
 )
 async def test_truncated_responses_are_resumed(source: UpstreamSource, script: Script, tmp_path: Path) -> None:
-    async with upstream(script) as store, heart(tmp_path, [source]) as core:
+    async with upstream(script) as store, running_core(tmp_path, [source]) as core:
         what, entry = core.content(DATA, location=file(f"{store.url}/x"))
         assert await core.read(what, entry) == DATA
         await core.assert_nothing_is_left_behind()
@@ -92,7 +92,7 @@ async def test_later_chunks_have_more_attempts(source: UpstreamSource, chunk: in
 
 
 async def test_chunk_with_known_checksum_is_resumed(source: UpstreamSource, tmp_path: Path) -> None:
-    async with upstream(truncated(lambda count: max(1, count // 2))) as store, heart(tmp_path, [source]) as core:
+    async with upstream(truncated(lambda count: max(1, count // 2))) as store, running_core(tmp_path, [source]) as core:
         what, entry = core.content(DATA, digest=Digest.of(DATA), location=file(f"{store.url}/x"))
         assert await core.read(what, entry) == DATA
         await core.settled()
@@ -109,7 +109,7 @@ async def test_chunk_with_known_checksum_is_resumed(source: UpstreamSource, tmp_
     ],
 )
 async def test_download_fails_without_progress(source: UpstreamSource, script: Script, tmp_path: Path) -> None:
-    async with upstream(script) as store, heart(tmp_path, [source]) as core:
+    async with upstream(script) as store, running_core(tmp_path, [source]) as core:
         what, entry = core.content(DATA, location=file(f"{store.url}/x"))
         with pytest.raises(PeerdError, match="ended after"):
             await core.read(what, entry)
@@ -125,7 +125,7 @@ async def test_response_that_times_out_counts_despite_progress(open_source, tmp_
             await wire.gone()
 
     source = await open_source(read_timeout_seconds=0.05)
-    async with upstream(script) as store, heart(tmp_path, [source]) as core:
+    async with upstream(script) as store, running_core(tmp_path, [source]) as core:
         what, entry = core.content(DATA, location=file(f"{store.url}/x"))
         with pytest.raises(PeerdError, match=r"timed out|ended after"):
             await core.read(what, entry)

@@ -10,7 +10,7 @@ from app.content.validator import Validator
 from app.errors import ContentChanged
 from app.upstream.replicas import Replicas
 from app.upstream.source import UpstreamSource
-from tests.content.core import CHUNK, heart, pattern
+from tests.content.core import CHUNK, pattern, running_core
 from tests.upstream.conversation import Asked, Script, Wire, part, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
 
@@ -97,7 +97,7 @@ FIRST = (DATA, {"ETag": '"1"'})
 async def test_file_from_alternating_servers_has_one_version(
     source: UpstreamSource, one: Server, other: Server, tmp_path: Path
 ) -> None:
-    async with upstream(balanced(one, other)) as store, heart(tmp_path, [source]) as core:
+    async with upstream(balanced(one, other)) as store, running_core(tmp_path, [source]) as core:
         location = file(f"{store.url}/x")
         stat = await source.stat(location)  # From `other`, because requests alternate.
         what, entry = core.content(other[0], location=location)

@@ -9,17 +9,13 @@ from app.swarm.policy.ranking import Ranking
 from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
 from app.swarm.policy.window import Window
 
-Conduct, Knowledge = Ranking, Bitfields
-
 __all__ = [
     "Admission",
     "Answer",
     "Ask",
     "Bitfields",
-    "Conduct",
     "Granted",
     "HeldBy",
-    "Knowledge",
     "Leases",
     "Postpone",
     "Ranking",

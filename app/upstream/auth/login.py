@@ -73,5 +73,5 @@ class LogIns:
     def _redirected(self, url: UpstreamUrl) -> LoginScope:
         # Without TLS, send credentials only to hosts that options name, because any server can redirect to any host.
         is_unencrypted = url.origin.scheme != "https" and not self._guard.is_listed(url)
-        is_pull = self._scope is not None and not self._scope.alone and _PULL.fullmatch(url.target) is not None
-        return LoginScope(None, url, url.repository, alone=is_unencrypted or not is_pull)
+        is_pull = self._scope is not None and not self._scope.client_only and _PULL.fullmatch(url.target) is not None
+        return LoginScope(None, url, url.repository, client_only=is_unencrypted or not is_pull)

@@ -58,19 +58,19 @@ class LoginScope:
         url: the requested URL.
         repository: the name that clients use.
         client_credential: the client's own `Authorization`, if it is to be used instead of the node's credentials.
-        alone: whether to find out what the client itself would get: without the node's credentials and without remembered tokens for `client_credential`.
+        client_only: whether to find out what the client itself would get: without the node's credentials and without remembered tokens for `client_credential`.
     """
 
     registry: str | None
     url: UpstreamUrl
     repository: str
     client_credential: str | None = None
-    alone: bool = False
+    client_only: bool = False
 
     @property
     def is_remembered(self) -> bool:
         """Whether tokens may be reused. A token for `client_credential` may remain valid for longer than `client_credential`."""
-        return self.client_credential is None or not self.alone
+        return self.client_credential is None or not self.client_only
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class Tokens:
 
     def _key(self, scope: LoginScope) -> str:
         """The key for remembered logins. Contains only a hash of the credential."""
-        default = "anonymous" if scope.alone else "node"
+        default = "anonymous" if scope.client_only else "node"
         own = self._hash.of(scope.client_credential).hex() if scope.client_credential else default
         return f"{scope.url.origin} {scope.registry} {scope.repository} {own}"
 
@@ -160,8 +160,8 @@ class Tokens:
         if scope.client_credential is not None:
             own = Credential.from_basic(scope.client_credential)
             # A rejected bearer token of the client must not be replaced by an anonymous one.
-            return [own] if own is not None or not scope.alone else []
-        if scope.alone:
+            return [own] if own is not None or not scope.client_only else []
+        if scope.client_only:
             return [None]
         # Anonymous last, so that public images work even if the node's credential has expired.
         return [*await self._of_node(scope), None]
