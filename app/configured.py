@@ -41,7 +41,10 @@ def certificates_of(settings: Settings) -> Certificates | None:
 async def opened_upstream(
     settings: Settings, environ: Mapping[str, str], executor: Executor, *, on_refused: Callable[[str], None]
 ) -> AsyncIterator[tuple[UpstreamConfig, UpstreamSource]]:
-    """Open the upstream source for this block; arguments as for `UpstreamSource.open`. Raises SettingsError on entry."""
+    """Open the upstream source for this block; arguments as for `UpstreamSource.open`.
+
+    Raises SettingsError on entry.
+    """
     async with AsyncExitStack() as stack:
         try:
             config = replace(

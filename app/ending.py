@@ -16,8 +16,8 @@ class Ending(Enum):
 
     WHOLE = "served"
     CLOSED = "closed by the client"
-    """Clients do this on purpose: containerd requests a layer from several positions to its end, and reads only a part of
-    each response."""
+    """Clients do this on purpose: containerd requests a layer from several positions to its end, and reads only a part
+    of each response."""
     BROKEN = "broken off"
 
     @classmethod

@@ -39,7 +39,10 @@ class SourceUnavailable(SourceError):
 
 
 class NotNow(SourceError):
-    """The sources are busy, or a new one may be known soon. No client is waiting for the bytes, so fetch something else first."""
+    """The sources are busy, or a new one may be known soon.
+
+    No client is waiting for the bytes, so fetch something else first.
+    """
 
 
 class SourceLied(SourceError):
@@ -116,7 +119,8 @@ class UpstreamForbidden(UpstreamError):
     """This node's policy (`--upstream-allow`, `--hosts`, private addresses) forbids requests to this host.
 
     Attributes:
-        reason: a label value for the metric `peerd_upstream_refused_total`: `scheme`, `host`, `address`, `userinfo`, `redirect`.
+        reason: a label value for the metric `peerd_upstream_refused_total`: `scheme`, `host`, `address`, `userinfo`,
+            `redirect`.
     """
 
     def __init__(self, message: str, *, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""A load generator over persistent connections: one thread, epoll and large reads, so that the server is the bottleneck."""
+"""A load generator over persistent connections: one thread, epoll and large reads, so the server is the bottleneck."""
 
 import re
 import select
@@ -56,7 +56,10 @@ class _Connection:
         self.began = 0.0
 
     def read(self, buffer: memoryview) -> Iterator[memoryview]:
-        """Yield the available data. Over TLS, only headers are decrypted; other data has the right length but is encrypted."""
+        """Yield the available data.
+
+        Over TLS, only headers are decrypted; other data has the right length but is encrypted.
+        """
         if self.records is not None:
             yield from self.records.read(lambda: self.left < 0)
             return
@@ -83,10 +86,10 @@ def load(
     tls: ssl.SSLContext | None = None,
     may_be_busy: bool = False,
 ) -> Load:
-    """Send requests over several connections, one after the other on each, until the time is over or there are no more requests.
+    """Send requests over several connections, one at a time on each, until the time is over or none is left.
 
-    With `may_be_busy`, a 503 response counts only as elapsed time, and the next request follows. Raises RuntimeError for any other status
-    than 200 and 206, and ConnectionError if the server closes the connection.
+    With `may_be_busy`, a 503 response counts only as elapsed time, and the next request follows. Raises RuntimeError
+    for any other status than 200 and 206, and ConnectionError if the server closes the connection.
     """
     statuses = (b"200", b"206", b"503") if may_be_busy else (b"200", b"206")
     result, buffer = Load(), memoryview(bytearray(READ_BYTES))

@@ -2,9 +2,10 @@
 
     python -m bench.cluster --members 3000 --keys 1000 --folder FOLDER --rpc-port PORT
 
-No machine can run 3,000 nodes. But a node only communicates with a Serf agent, which lists the members, and with their gossip listeners.
-The listeners here are real, one per member, each with a certificate. They share one real replica that knows all filters, because
-synchronized members would all give the same answers. They start push/pulls with the node as often as an idle cluster does.
+No machine can run 3,000 nodes. But a node only communicates with a Serf agent, which lists the members, and with their
+gossip listeners. The listeners here are real, one per member, each with a certificate. They share one real replica that
+knows all filters, because synchronized members would all give the same answers. They start push/pulls with the node as
+often as an idle cluster does.
 """
 
 import argparse

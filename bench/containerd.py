@@ -1,8 +1,8 @@
-"""Compares a rolling update through peerd with pulls from the registry: nodes pull and unpack the same image, one after another.
+"""Compares a rolling update through peerd with pulls from the registry: nodes pull and unpack an image in turn.
 
-Uses real containerd, docker-registry and nodes, each in a separate network namespace, with mutual TLS between peers. The first node gets
-the image from the registry, and the others from peers. Each round has an update without a mirror and one through peerd, over the same links.
-`python -m bench.containerd`; exits with 1 if a node misses its goal.
+Uses real containerd, docker-registry and nodes, each in a separate network namespace, with mutual TLS between peers.
+The first node gets the image from the registry, and the others from peers. Each round has an update without a mirror
+and one through peerd, over the same links. `python -m bench.containerd`; exits with 1 if a node misses its goal.
 """
 
 import argparse

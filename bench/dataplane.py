@@ -1,15 +1,18 @@
-"""Measures a node's throughput on loopback, compared with nginx (one worker, tcp_nopush off, its fastest settings here) and Go's net/http.
+"""Measures a node's throughput on loopback, compared with nginx and Go's net/http.
+
+nginx has one worker and tcp_nopush off, its fastest settings here.
 
     python -m bench.dataplane [hot tls cold small] [--rounds 3] [--seconds 2] [--against FILE]
 
-hot    random ranges of 1 MiB and 64 KiB over 8 connections, and a whole file of 512 MiB, from the cache, through `/blobs`
+hot    random ranges of 1 MiB and 64 KiB over 8 connections, and a whole file of 512 MiB, from the cache, through
+       `/blobs`
 tls    ranges of 1 MiB over 8 connections with client certificates, from the listener for peers
 cold   ranges of 1 MiB that are not cached yet, from upstream through the cache to the client, with all bytes hashed;
        compared with nginx's proxy_cache, which does not hash
 small  a manifest of 2 KiB, and ranges of 4 KiB, over 32 connections
 
-All servers are measured alternately in each round, and the median of the rounds counts. Before each `cold`
-measurement, cached data is written to disk, and free memory is obtained from the host. `--against` adds another version of peerd.
+All servers are measured alternately in each round, and the median of the rounds counts. Before each `cold` measurement,
+cached data is written to disk, and free memory is obtained from the host. `--against` adds another version of peerd.
 """
 
 import argparse
@@ -221,7 +224,10 @@ def start_nodes(folder: Path, stack: ExitStack, programs: Programs, *options: st
 
 
 def start_servers(folder: Path, stack: ExitStack, programs: Programs) -> tuple[list[Server], int]:
-    """Start nginx, which is also upstream, Go, and the nodes with `blob` in their caches. Returns them and the port of nginx."""
+    """Start nginx, which is also upstream, Go, and the nodes with `blob` in their caches.
+
+    Returns them and the port of nginx.
+    """
     store = free_port()
     manifests = f"location /v2/ {{ default_type {MANIFEST_TYPE}; }}"
     nginx = stack.enter_context(running_nginx(folder, store, f"server {{ listen 127.0.0.1:{store}; {manifests} }}"))
@@ -375,12 +381,12 @@ def cold(folder: Path, stack: ExitStack, programs: Programs, rounds: int, _secon
 
 
 def prepare_memory(folder: Path) -> None:
-    """Write cached data to disk and drop it from memory, so that no measurement includes the write-back of an earlier one.
+    """Write cached data to disk and drop it from memory, so that no measurement includes an earlier write-back.
 
-    Also make the host provide free memory. A virtual machine may return free memory to its host in blocks of 2 MiB or more ("free page
-    reporting" in the kernel's documentation). The next program that uses such a block waits for the host, ten times as long as the write
-    takes. Programs that write much at a time, like a node, get memory from such blocks; those that write little, like nginx, get small
-    free pieces.
+    Also make the host provide free memory. A virtual machine may return free memory to its host in blocks of 2 MiB or
+    more ("free page reporting" in the kernel's documentation). The next program that uses such a block waits for the
+    host, ten times as long as the write takes. Programs that write much at a time, like a node, get memory from such
+    blocks; those that write little, like nginx, get small free pieces.
     """
     os.sync()
     for top, folders, names in os.walk(folder):

@@ -1,14 +1,15 @@
-"""Measures a flash crowd and a rolling update with real processes: nodes pull the same image over links slower than the machine.
+"""Measures a flash crowd and a rolling update with real processes, over links that are slower than the machine.
 
 In a flash crowd all nodes pull at the same time, in a rolling update three of them one after another.
 
-Each node is in a separate network namespace with 100 Mbit/s in both directions, and mutual TLS between peers. Upstream is a real
-docker-registry, and nginx for `/blobs`, on a host with 200 Mbit/s. Clients read like containerd: whole blobs, three in parallel, and compare
-all bytes. For comparison, the same clients pull directly from upstream: one alone, which can use its whole link, and all eight, which share
-upstream's link. Nodes find each other by Serf, and pull a small image first, like nodes of a running cluster. There is one round per image,
-each with new nodes, and the median round is the result. `--against FILE` measures another version in turn with this one.
-`python -m bench.flashcrowd`; exits with 1 if the slowest node of a flash crowd took more than 1.35 times as long as a single client without
-peerd, the slowest of a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. `--picture FILE` draws the download
+Each node is in a separate network namespace with 100 Mbit/s in both directions, and mutual TLS between peers. Upstream
+is a real docker-registry, and nginx for `/blobs`, on a host with 200 Mbit/s. Clients read like containerd: whole blobs,
+three in parallel, and compare all bytes. For comparison, the same clients pull directly from upstream: one alone, which
+can use its whole link, and all eight, which share upstream's link. Nodes find each other by Serf, and pull a small
+image first, like nodes of a running cluster. There is one round per image, each with new nodes, and the median round is
+the result. `--against FILE` measures another version in turn with this one. `python -m bench.flashcrowd`; exits with 1
+if the slowest node of a flash crowd took more than 1.35 times as long as a single client without peerd, the slowest of
+a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. `--picture FILE` draws the download
 rate of each node.
 """
 
@@ -63,7 +64,8 @@ class Crowd:
     Attributes:
         seconds: duration for each node.
         copies: how often upstream sent the content.
-        past_nodes: the part that clients requested directly from upstream because a node did not answer; all of it without nodes.
+        past_nodes: the part that clients requested directly from upstream because a node did not answer; all of it
+            without nodes.
         busy: CPU use of this machine (`processors.Shares`).
         cpu_seconds: CPU time of the nodes.
         received: bytes on the links of the nodes, including frame headers.

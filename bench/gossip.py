@@ -1,9 +1,9 @@
 """Benchmarks of peerd_gossip: the index, and simulated clusters of 1,000 and 3,000 members.
 
-The index is measured in CPU time of this thread, and each lookup is the fastest of three of the same key, so that other load on the
-machine does not affect the p99.
-`python -m bench.gossip` runs everything in a few minutes; `--index` only measures the index, `--cluster` only the clusters, `--up-to 1000`
-skips larger clusters, and `--seed` repeats a run. Exits with 1 if a result misses its goal.
+The index is measured in CPU time of this thread, and each lookup is the fastest of three of the same key, so that other
+load on the machine does not affect the p99. `python -m bench.gossip` runs everything in a few minutes; `--index` only
+measures the index, `--cluster` only the clusters, `--up-to 1000` skips larger clusters, and `--seed` repeats a run.
+Exits with 1 if a result misses its goal.
 """
 
 from __future__ import annotations

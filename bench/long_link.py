@@ -1,6 +1,7 @@
 """A link with a long round trip between two hosts of a test network, for kernels without `netem`.
 
-It delays IP packets between two TUN devices. Unlike with a TCP relay, handshakes, slow start and window sizes cost what they do in a WAN.
+It delays IP packets between two TUN devices. Unlike with a TCP relay, handshakes, slow start and window sizes cost what
+they do in a WAN.
 """
 
 import fcntl
@@ -23,7 +24,8 @@ _NEAR, _FAR = "198.18.1.1", "198.18.1.2"
 _PACKET_BYTES_MAX = 1 << 17
 _IDLE_SECONDS = 0.1
 
-# From linux/if_tun.h. With these offloads, the kernel passes up to 64 KiB of segments at a time, as it does to a network card.
+# From linux/if_tun.h. With these offloads, the kernel passes up to 64 KiB of segments at a time, as it does to a
+# network card.
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 _TUN_F_CSUM, _TUN_F_TSO4 = 0x01, 0x02

@@ -1,4 +1,4 @@
-"""Measures the peak memory of a node while it serves a file of 4 GiB, with a cache that fits the file and with a smaller one.
+"""Measures the peak memory of a node while it serves a file of 4 GiB, with a cache that fits it and a smaller one.
 
     python -m bench.memory [--gib 4]
 

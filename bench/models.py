@@ -1,8 +1,8 @@
 """Measures how long eight nodes take to load a model at the same time, through peerd and directly from the hub.
 
-Each node and the hub are in separate network namespaces with links of 400 Mbit/s. The hub is the fake one of the tests. Clients read the
-whole file and compare it with the original.
-`python -m bench.models`; exits with 1 if the slowest node took more than half as long as directly from the hub, or the hub sent more than 1.05 copies.
+Each node and the hub are in separate network namespaces with links of 400 Mbit/s. The hub is the fake one of the tests.
+Clients read the whole file and compare it with the original. `python -m bench.models`; exits with 1 if the slowest node
+took more than half as long as directly from the hub, or the hub sent more than 1.05 copies.
 """
 
 import argparse

@@ -1,10 +1,10 @@
-"""Measures memory and CPU time of a node in a large cluster: filters of 3,000 members, 20,000 cached chunks, 8 running transfers.
+"""Measures memory and CPU time of a node with the filters of 3,000 members, 20,000 cached chunks and 8 transfers.
 
     python -m bench.node [--members 3000] [--keys 1000] [--chunks 20000] [--seconds 30]
 
-The node is `peerd serve` with mutual TLS. bench/cluster.py simulates the other members: a Serf agent and their gossip listeners. The costs
-of a Serf agent are not included. The cache contains files as if from an earlier run. Exits with 1 if resident memory or idle CPU time
-exceeds its goal.
+The node is `peerd serve` with mutual TLS. bench/cluster.py simulates the other members: a Serf agent and their gossip
+listeners. The costs of a Serf agent are not included. The cache contains files as if from an earlier run. Exits with 1
+if resident memory or idle CPU time exceeds its goal.
 """
 
 import argparse

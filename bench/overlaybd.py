@@ -9,10 +9,10 @@ crowd      the same on eight nodes at once, 100 Mbit/s, the registry 200 Mbit/s;
 scattered  a synthetic start with large reads and pauses, 200 Mbit/s
 scan       a whole layer in blocks of 256 KiB, 200 Mbit/s
 
-`direct` is overlaybd without a proxy, which fetches aligned blocks of 256 KiB from the registry (nginx), each once. With a
-proxy, it sends every read as it is. `cold` is a node in a cluster that lacks the layer. `from a peer` is a second node,
-after the first has run the trace and has the whole layer. Nodes have default options and mutual TLS. They keep running
-between rounds, and each round has a new layer.
+`direct` is overlaybd without a proxy, which fetches aligned blocks of 256 KiB from the registry (nginx), each once.
+With a proxy, it sends every read as it is. `cold` is a node in a cluster that lacks the layer. `from a peer` is a
+second node, after the first has run the trace and has the whole layer. Nodes have default options and mutual TLS. They
+keep running between rounds, and each round has a new layer.
 
 A row shows the medians of the rounds: the seconds spent waiting for reads, the seconds from the first read until the
 cold nodes had the whole layer, and the copies that the registry had sent by then. `--against` measures another version
@@ -204,7 +204,10 @@ def start(trace: Trace, layer: Layer, store: BlobStore, nodes: Sequence[HostedNo
 
 
 def received_bytes(node: HostedNode) -> int:
-    """Return the bytes that a node's host has received. Unlike a node's metrics, this is current and costs it nothing."""
+    """Return the bytes that a node's host has received.
+
+    Unlike a node's metrics, this is current and costs it nothing.
+    """
     return int(Path(f"/proc/{node.program.pid}/net/dev").read_text().partition("eth0:")[2].split()[0])
 
 

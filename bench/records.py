@@ -1,7 +1,8 @@
 """TLS 1.3 for the load generator: decrypts the headers of responses, and only counts the bytes of bodies.
 
-Decrypting a body takes as long as encrypting it, and OpenSSL needs two system calls and a Python call for each 16 KiB, so the client would
-be the bottleneck. Each record can be decrypted independently with its number (RFC 8446, section 5.3), so the others can be skipped.
+Decrypting a body takes as long as encrypting it, and OpenSSL needs two system calls and a Python call for each 16 KiB,
+so the client would be the bottleneck. Each record can be decrypted independently with its number (RFC 8446, section
+5.3), so the others can be skipped.
 """
 
 import socket
@@ -23,7 +24,8 @@ _TYPE_AND_TAG_BYTES = 1 + 16
 def shake_hands(plain: socket.socket, context: ssl.SSLContext) -> "tuple[ssl.SSLSocket, Records]":
     """Connect with TLS.
 
-    Returns the socket for writing, and the received records. `context` must not be used for another handshake meanwhile.
+    Returns the socket for writing, and the received records. `context` must not be used for another handshake
+    meanwhile.
     """
     with tempfile.NamedTemporaryFile("r") as log:
         context.keylog_filename = log.name
@@ -56,7 +58,7 @@ class Records:
         self._filled = 0
 
     def read(self, is_text_wanted: Callable[[], bool]) -> Iterator[memoryview]:
-        """Yield the available records, decrypted if `is_text_wanted` returns True, otherwise encrypted data of the same length.
+        """Yield the available records: decrypted if `is_text_wanted` returns True, otherwise as many other bytes.
 
         Raises BlockingIOError if no data is available, and ConnectionError at the end.
         """

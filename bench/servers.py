@@ -76,7 +76,10 @@ def running_nginx(folder: Path, port: int, servers: str) -> Iterator[subprocess.
 def running_node(
     folder: Path, port: int, *options: str, program: Path | None = None
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a node that listens at `port` and may use upstream servers on loopback. `program` is another version of peerd."""
+    """Run a node that listens at `port` and may use upstream servers on loopback.
+
+    `program` is another version of peerd.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     own = ["--http-addr", f"127.0.0.1:{port}", "--cache-dir", str(folder / "cache")]
     own += ["--upstream-allow", "127.0.0.1:*", "--log-format", "text", "--log-level", "error"]
@@ -99,7 +102,7 @@ def cpu_seconds(*pids: int) -> float:
 
 
 def written_bytes(pid: int) -> int:
-    """Return the bytes that a process has written to files, except those that it deleted before they reached the disk."""
+    """Return the bytes that a process has written to files, except those deleted before they reached the disk."""
     counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
     return int(counters["write_bytes"]) - int(counters["cancelled_write_bytes"])
 

@@ -1,4 +1,7 @@
-"""Runs simulations in parallel, one per CPU. They use virtual time, so other load on the machine does not change their results."""
+"""Runs simulations in parallel, one per CPU.
+
+They use virtual time, so other load on the machine does not change their results.
+"""
 
 import gc
 import os
@@ -18,5 +21,5 @@ def processes() -> Iterator[ProcessPoolExecutor]:
 
 
 def _collect_garbage_rarely() -> None:
-    """Collect garbage rarely: simulations create little, and a search through their millions of objects takes a third of the time."""
+    """Collect garbage rarely: simulations create little, and searching their objects takes a third of the time."""
     gc.set_threshold(200_000, 20, 100)

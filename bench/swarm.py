@@ -1,14 +1,15 @@
 """Simulates flash crowds and rolling starts on virtual time, with the same scheduling code as a real node.
 
-    python -m bench.swarm                              everything with a goal (about twenty minutes, most of them for 3,000 nodes)
+    python -m bench.swarm                              everything with a goal (twenty minutes, mostly for 3,000 nodes)
     python -m bench.swarm --up-to 1000                 the same without 3,000 nodes
     python -m bench.swarm --lines crowd --nodes 300    one scenario, with your own sizes
     python -m bench.swarm --lines choices              the effect of each design choice, with 300 nodes
 
-Nodes have 1 Gbit/s, the registry 10, and latency is 1 ms. Each node reads 512 chunks of 1 MiB. In a flash crowd all nodes start within a tenth
-of a second, and 1 % of them are slow (a fifth of the link speed) or fail during the download, half of these without leaving the cluster.
-Durations are multiples of the time that a node's own link needs. docs/swarm.md explains the results. The same seed gives the same results.
-Exits with 1 if a result misses its goal. A run of the default sizes up to 1,000 or more also draws the completion times and how a chunk spreads.
+Nodes have 1 Gbit/s, the registry 10, and latency is 1 ms. Each node reads 512 chunks of 1 MiB. In a flash crowd all
+nodes start within a tenth of a second, and 1 % of them are slow (a fifth of the link speed) or fail during the
+download, half of these without leaving the cluster. Durations are multiples of the time that a node's own link needs.
+docs/benchmarks.md has the results. The same seed gives the same results. Exits with 1 if a result misses its goal. A
+run of the default sizes up to 1,000 or more also draws the completion times and how a chunk spreads.
 """
 
 import argparse
@@ -59,7 +60,8 @@ def main() -> int:
     arguments = parser.parse_args()
     with processes() as pool:
         runs = Runs(pool, arguments.chunks, arguments.seed)
-        # Start all before printing the first: the largest takes as long as many others, which can use the other CPUs meanwhile.
+        # Start all before printing the first: the largest takes as long as many others, which can use the other CPUs
+        # meanwhile.
         begun = [LINES[line](runs, arguments.nodes, arguments.up_to) for line in arguments.lines]
         met = [print_result() for print_result in begun]
     print_table(("scenario", "slowest node", "median node", "copies", "copies per zone"), runs.table)
@@ -142,7 +144,7 @@ def completion_times(outcomes: Mapping[int, Outcome], chunks: int) -> str:
 
 
 def chunk_spread(outcome: Outcome) -> str:
-    """Draw the number of nodes that have a chunk over time, for five chunks from the first to the last one downloaded."""
+    """Draw how many nodes have a chunk over time, for five chunks from the first to the last one downloaded."""
     last = len(outcome.landings) - 1
     chosen = [outcome.landings[last * part // 4] for part in range(5)]
     lines = [
@@ -200,7 +202,7 @@ def few(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
 
 
 def layers(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
-    """An image with eight layers, which clients read three at a time, with two ways to assign download slots to layers."""
+    """An image with eight layers, read three at a time, with two ways to assign download slots to layers."""
     rows = []
     for count in nodes or (8, 100):
         name = f"{count} nodes, eight layers"

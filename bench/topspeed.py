@@ -6,10 +6,10 @@ peer      from a node that has the blob, over mutual TLS
 upstream  from nginx with TLS
 distant   the same with a round trip of 50 ms
 
-Each measurement has new nodes, each in a separate network namespace. A row shows the medians of the rounds. The sender is the peer or
-nginx, and `requests` counts its responses with bytes of the blob. `disk` is what the receiver wrote to files and did not delete before the
-kernel's write-back, per byte pulled. `--against` measures another version of peerd in turn with this one. Exits with 1 if the receiver's
-peak memory exceeds its goal.
+Each measurement has new nodes, each in a separate network namespace. A row shows the medians of the rounds. The sender
+is the peer or nginx, and `requests` counts its responses with bytes of the blob. `disk` is what the receiver wrote to
+files and did not delete before the kernel's write-back, per byte pulled. `--against` measures another version of peerd
+in turn with this one. Exits with 1 if the receiver's peak memory exceeds its goal.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 """Cluster membership, and which members may hold a key.
 
-This is a separate library: an application passes a configuration and a membership engine to `Gossip.running`, advertises
-the keys that it holds, and finds other holders with `holders`. Every member has every other member's Bloom filter, so this
-lookup uses local memory only. docs/gossip.md describes the protocol.
+This is a separate library: an application passes a configuration and a membership engine to `Gossip.running`,
+advertises the keys that it holds, and finds other holders with `holders`. Every member has every other member's Bloom
+filter, so this lookup uses local memory only. docs/gossip.md describes the protocol.
 """
 
 from peerd_gossip.errors import (

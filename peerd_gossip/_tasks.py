@@ -28,10 +28,10 @@ class OwnedTasks:
 
 @asynccontextmanager
 async def owned_tasks() -> AsyncIterator[OwnedTasks]:
-    """Like asyncio.TaskGroup, but cancels its tasks when the block ends, and raises the block's own exception unchanged.
+    """Like asyncio.TaskGroup, but cancels its tasks when the block ends, and raises the block's exception unchanged.
 
-    A TaskGroup wraps the block's exception in a group and waits for tasks that never end. That suits work that is split into
-    parts, but not the background tasks of a component that is used as a context manager.
+    A TaskGroup wraps the block's exception in a group and waits for tasks that never end. That suits work that is split
+    into parts, but not the background tasks of a component that is used as a context manager.
     """
     try:
         async with asyncio.TaskGroup() as group:

@@ -35,8 +35,8 @@ class Member:
     """One incarnation of a member.
 
     `life` is the incarnation number. It must grow with each start (as the clock in milliseconds does), so that outdated
-    messages about an earlier incarnation are recognized. `gossip_addr` serves the gossip protocol; `peer_addr` is for the
-    application.
+    messages about an earlier incarnation are recognized. `gossip_addr` serves the gossip protocol; `peer_addr` is for
+    the application.
     """
 
     name: str

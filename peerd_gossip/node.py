@@ -29,22 +29,25 @@ WATCH_QUEUE_MAX = 10_000
 LEAVE_S_MAX = 1.5  # to send farewells
 PURGE_S = 60.0
 NAMED_MAX = 20
-"""If more members change at once, the log has a summary instead of a line for each; 3,000 starting nodes would log nine million lines."""
+"""If more members change at once, the log has a summary instead of a line for each; 3,000 starting nodes would log nine
+million lines."""
 
 
 @dataclass(frozen=True, slots=True)
 class GossipConfig:
     """Configuration of a node.
 
-    `bind` is the address of the gossip listener, `host:port`; port 0 selects a free port. If the port in `me.gossip_addr` is 0,
-    it is replaced by the port that was bound. Without `tls` members do not authenticate each other, which is only safe on loopback.
+    `bind` is the address of the gossip listener, `host:port`; port 0 selects a free port. If the port in
+    `me.gossip_addr` is 0, it is replaced by the port that was bound. Without `tls` members do not authenticate each
+    other, which is only safe on loopback.
     """
 
     me: Member
     bind: str
     tls: TlsFiles | None = None
     fp_rate: float = 0.01
-    """False-positive rate for the size of this member's filter, 0.0001 to 0.1. A tenth of the rate costs 1.7 times the bits."""
+    """False-positive rate for the size of this member's filter, 0.0001 to 0.1. A tenth of the rate costs 1.7 times the
+    bits."""
     interval_s: float | None = None
     """Replaces `limits.interval_s`, the time between two rounds of rumours, if given."""
     members_max: int = 5000
@@ -111,7 +114,8 @@ class Gossip:
     ) -> AsyncIterator[Gossip]:
         """Run a node for the duration of the context. Leaving the context stops it without a farewell; see `leave`.
 
-        Raises GossipUnavailable if the gossip listener cannot start, and MembershipError if the membership engine cannot.
+        Raises GossipUnavailable if the gossip listener cannot start, and MembershipError if the membership engine
+        cannot.
         """
         gossip = cls(config, membership, clock, rng or random.Random())  # noqa: S311  no secret depends on it
         async with gossip._transport.running(config.bind, gossip._bound), owned_tasks() as tasks:
@@ -135,7 +139,10 @@ class Gossip:
         self._wake.set()
 
     def holders(self, key: int) -> list[Member]:
-        """Return other live members that may hold the key, in no particular order. Only reads memory and takes microseconds."""
+        """Return other live members that may hold the key, in no particular order.
+
+        Only reads memory and takes microseconds.
+        """
         found = (self._roster.by_id(member) for member in self._index.holders(key))
         return [member for member in found if member is not None]
 
@@ -155,7 +162,10 @@ class Gossip:
         return self._roster.get(name)
 
     async def round_trips(self) -> Mapping[str, float]:
-        """Return the round-trip times to members in seconds, by name, if the engine measures them. May take a few seconds."""
+        """Return the round-trip times to members in seconds, by name, if the engine measures them.
+
+        May take a few seconds.
+        """
         return await self._membership.round_trips()
 
     async def watch(self) -> AsyncIterator[MembershipEvent]:
@@ -197,7 +207,9 @@ class Gossip:
         )
 
     async def leave(self) -> None:
-        """Say farewell, so that other members remove this one from their index at once. Nothing is advertised afterwards.
+        """Say farewell, so that other members remove this one from their index at once.
+
+        Nothing is advertised afterwards.
 
         Takes at most two or three seconds. Members that have not received the farewell yet may still send requests.
         """
@@ -316,7 +328,10 @@ class Gossip:
         self._wake.set()
 
     def _note_namesake(self, member: Member) -> None:
-        """Another node has this node's name and started later. On the same host, it is the process that replaces this one."""
+        """Another node has this node's name and started later.
+
+        On the same host, it is the process that replaces this one.
+        """
         host, _ = split_address(member.gossip_addr)
         if not self._is_displaced and host != split_address(self._me.gossip_addr)[0]:
             self._is_displaced = True

@@ -1,7 +1,8 @@
 """All known members, with incarnation and state.
 
-Each name has one incarnation, the latest. A higher incarnation replaces a lower one at once, and reports about the lower one are
-ignored while the higher one is alive. Afterwards a lower one may follow: a node that lost its cache and whose clock was set back.
+Each name has one incarnation, the latest. A higher incarnation replaces a lower one at once, and reports about the
+lower one are ignored while the higher one is alive. Afterwards a lower one may follow: a node that lost its cache and
+whose clock was set back.
 """
 
 from dataclasses import dataclass

@@ -4,8 +4,9 @@
     python scripts/generate_api.py           update the files
     python scripts/generate_api.py --check   change nothing; print the differences and exit with 1 if there are any
 
-This runs fastapi-code-generator with the templates in openapi/templates/ and the routes of generate_api_routes.py. Then it adds docstrings
-to the models, modernises and formats the code, and writes the description as JSON, which nodes serve.
+This runs fastapi-code-generator with the templates in openapi/templates/ and the routes of generate_api_routes.py. Then
+it adds docstrings to the models, modernises and formats the code, and writes the description as JSON, which nodes
+serve.
 """
 
 import argparse

@@ -1,7 +1,8 @@
 """Computes the routes for the templates from the operations in the API description.
 
-fastapi-code-generator itself would create one function per operation. Here, operations of a path with the same handler become one route, so
-that GET and HEAD share a function and a 405 lists both in `Allow`. The top of openapi/peerd.yaml explains the extensions (`x-…`).
+fastapi-code-generator itself would create one function per operation. Here, operations of a path with the same handler
+become one route, so that GET and HEAD share a function and a 405 lists both in `Allow`. The top of openapi/peerd.yaml
+explains the extensions (`x-…`).
 """
 
 import builtins
@@ -85,7 +86,7 @@ def visit(parser: OpenAPIParser, _model_path: Path) -> dict[str, object]:
 
 
 def _set_unique_names(routes: list[Route]) -> None:
-    """Give each route function a unique name: that of its handler or, if another route has it already, of its first operation."""
+    """Give each route function a unique name: that of its handler or, if that is taken, of its first operation."""
     taken: set[tuple[str, str]] = set()
     for route in routes:
         if (route.tag, route.handler) not in taken:

@@ -10,8 +10,8 @@ such cases (`disagreements`), and code that hashes or reads the whole entry star
 
 Bytes of the data file that were released to clients are never changed in place: a slow client's slice is copied only
 later, and sockets of a former version may refer to them (`folios`). This has three consequences: chunks are evicted in
-groups that consist of whole folios; a failed fetch is resumed where it ended (`begun`); and a chunk is written only where
-nothing was sent since the last hole was punched (`is_writable`).
+groups that consist of whole folios; a failed fetch is resumed where it ended (`begun`); and a chunk is written only
+where nothing was sent since the last hole was punched (`is_writable`).
 """
 
 import array
@@ -179,7 +179,10 @@ class Entry:
         return bytes(self.checksums[index * CHECKSUM_SIZE : (index + 1) * CHECKSUM_SIZE])
 
     async def prepare(self) -> None:
-        """For subclasses that compute the checksums only when one is needed. Raises SourceError if the data is wrong."""
+        """For subclasses that compute the checksums only when one is needed.
+
+        Raises SourceError if the data is wrong.
+        """
 
     def is_deleted(self) -> bool:
         """Whether the data file was deleted while the node runs, and it is not open here."""

@@ -69,7 +69,9 @@ class OpenFile:
         return linux.read_without_waiting(self._fd, buffer, offset)
 
     def next_data(self, offset: int) -> int | None:
-        """Where the next data begins after a hole at `offset`; `offset` if there is none, or the file system cannot tell.
+        """Where the next data begins after a hole at `offset`.
+
+        `offset` if there is none, or the file system cannot tell.
 
         None if there is no data up to the end of the file.
         """
@@ -94,7 +96,10 @@ class OpenFile:
                 raise
 
     def write(self, data: bytes | bytearray | memoryview, offset: int) -> None:
-        """Write all of `data`. Raises OSError, also if the disk becomes full in the middle, which pwrite(2) does not report."""
+        """Write all of `data`.
+
+        Raises OSError, also if the disk becomes full in the middle, which pwrite(2) does not report.
+        """
         with self._writing:
             written = os.pwrite(self._fd, data, offset)
             while written < len(data):

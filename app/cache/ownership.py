@@ -34,7 +34,10 @@ class Ownership:
 
     @property
     def is_shared(self) -> bool:
-        """Whether a former owner still reads from the folder. Always true after `hand_over`, as this process is one then."""
+        """Whether a former owner still reads from the folder.
+
+        Always true after `hand_over`, as this process is one then.
+        """
         # Looking again would release the lock that `hand_over` has taken (flock(2), "Converting a lock").
         if self._lock.closed or not _locks(self._readers):
             return True

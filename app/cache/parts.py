@@ -88,7 +88,10 @@ class Parts:
         return Slice(self._file, span.start, len(span), self._sources[parts.start])
 
     def read(self, span: ByteRange) -> Slice | None:
-        """`slice` for a client. As with chunks, the source counts for the first reader, and the cache for later ones."""
+        """`slice` for a client.
+
+        As with chunks, the source counts for the first reader, and the cache for later ones.
+        """
         found = self.slice(span)
         if found is not None:
             self._sources.update(dict.fromkeys(span.chunks(PART_BYTES), SourceKind.CACHE))

@@ -1,7 +1,7 @@
 """Creates a cluster's CA and its nodes' certificates as X.509 files.
 
-Keys are ECDSA P-256, which is small and supported by all common TLS libraries. A node's certificate contains `<node-name>.peerd` and the
-node's addresses, and is valid for both sides of a connection.
+Keys are ECDSA P-256, which is small and supported by all common TLS libraries. A node's certificate contains
+`<node-name>.peerd` and the node's addresses, and is valid for both sides of a connection.
 """
 
 import contextlib
@@ -21,7 +21,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from app.doctor.pem import PemUnreadable, read_certificates, read_key
 from app.errors import BadRequest, PeerdError
 
-# Certificates are valid from one day before their creation, because clocks in a cluster differ, sometimes by a time zone.
+# Certificates are valid from one day before their creation, because clocks in a cluster differ, sometimes by a time
+# zone.
 _CLOCK_DIFFERENCE: Final = dt.timedelta(days=1)
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -80,8 +81,8 @@ def new_authority(*, days: int, now: dt.datetime) -> Credentials:
 def trusted_certificates(path: Path, authority: Credentials, *, now: dt.datetime) -> bytes:
     """The CA's file for nodes to trust, in which the CA is valid already.
 
-    Helm makes CAs that are valid from the current time of its machine, which nodes with slower clocks would refuse. Nodes only compare
-    name and key of a root certificate, so it can be signed again with an earlier date.
+    Helm makes CAs that are valid from the current time of its machine, which nodes with slower clocks would refuse.
+    Nodes only compare name and key of a root certificate, so it can be signed again with an earlier date.
     """
     certificate, *others = read_certificates(path)
     begin = now - _CLOCK_DIFFERENCE
@@ -134,7 +135,7 @@ def _may_sign(certificate: x509.Certificate) -> bool:
 
 
 def _key_identifier(authority: Credentials) -> x509.AuthorityKeyIdentifier:
-    """Return the key identifier from the CA's certificate, because tools derive it from the key in different ways (RFC 5280, 4.2.1.2)."""
+    """Return the key identifier from the CA's certificate, because tools derive it differently (RFC 5280, 4.2.1.2)."""
     try:
         named = authority.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
     except x509.ExtensionNotFound:
@@ -176,7 +177,10 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def write_files(files: Mapping[Path, tuple[bytes, int]]) -> None:
-    """Write files with these contents and modes. If one does not fit on the disk, all keep their old contents. Raises PeerdError."""
+    """Write files with these contents and modes.
+
+    If one does not fit on the disk, all keep their old contents. Raises PeerdError.
+    """
     partials = {path: path.with_name(f".{path.name}.partial") for path in files}
     try:
         for path, (data, mode) in files.items():

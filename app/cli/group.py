@@ -1,7 +1,7 @@
 """The command `peerd`. A module `NAME.py` in `commands` contains the subcommand `NAME`.
 
-The module is imported only when the command runs, or for its line in `peerd --help`, so that commands do not load each other's
-dependencies.
+The module is imported only when the command runs, or for its line in `peerd --help`, so that commands do not load each
+other's dependencies.
 """
 
 import errno
@@ -87,7 +87,10 @@ class Commands(click.Group):
 
 
 def _discard_output() -> None:
-    """Discard buffered output. Otherwise Python tries to write it again at exit, prints another error and exits with 120."""
+    """Discard buffered output.
+
+    Otherwise Python tries to write it again at exit, prints another error and exits with 120.
+    """
     output = sys.__stdout__
     if output is None:  # Standard output was closed at the start.
         return

@@ -26,7 +26,10 @@ _LINE_EVERY_SECONDS: Final = 10.0
 
 @contextmanager
 def _tracked_sources(node: Node, tally: Tally) -> Iterator[None]:
-    """Regularly get the bytes by source from the node during this block, and once more at the end. Errors of the node are ignored."""
+    """Regularly get the bytes by source from the node during this block, and once more at the end.
+
+    Errors of the node are ignored.
+    """
     stopped = threading.Event()
     quick = replace(node, silence_seconds=_UPDATE_TIMEOUT_SECONDS)
 

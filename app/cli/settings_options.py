@@ -33,7 +33,7 @@ class SettingsCommand(ExampleCommand):
 
 
 def settings_options(*names: str) -> Callable[[_Function], _Function]:
-    """Add these options of a node (all, without names) and `--config` to a command, which receives them as `settings`."""
+    """Add these options of a node (by default all) and `--config` to a command, which receives them as `settings`."""
     chosen = names or tuple(Settings.model_fields)
 
     def decorate(function: _Function) -> _Function:
@@ -58,7 +58,10 @@ def _options(names: tuple[str, ...]) -> Iterator[Callable[[_Function], _Function
 
 
 def _option(name: str, field: FieldInfo) -> Callable[[_Function], _Function]:
-    """Create an option. Its value stays text here, so that errors are the same in the environment and in the configuration file."""
+    """Create an option.
+
+    Its value stays text here, so that errors are the same in the environment and in the configuration file.
+    """
     option = option_of(name)
     text = f"{field.description} [default: {shown_default(field)}{'; may be repeated' if is_list(field) else ''}]"
     if field.annotation is bool:

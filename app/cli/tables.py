@@ -19,5 +19,8 @@ def new_table(title: str, *headings: str) -> Table:
 
 
 def name_text(name: str) -> Text:
-    """A name or key with shortened hashes. Clients choose names, so neither markup nor control characters take effect."""
+    """A name or key with shortened hashes.
+
+    Clients choose names, so neither markup nor control characters take effect.
+    """
     return Text("".join(one if one.isprintable() else "?" for one in _HASH.sub(r"\1", name)))

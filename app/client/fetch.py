@@ -1,7 +1,7 @@
-"""Downloads a blob or file through a node into a sink, verifies it, and resumes at the same byte if the response is aborted.
+"""Downloads a blob or file through a node into a sink, verifies it, and resumes if the response is aborted.
 
-The node itself replaces sources that fail, so only responses that the node had to abort are resumed here. Memory use does not
-depend on the size of the download.
+The node itself replaces sources that fail, so only responses that the node had to abort are resumed here. Memory use
+does not depend on the size of the download.
 """
 
 import time
@@ -238,7 +238,10 @@ def _validator(headers: Mapping[str, str]) -> str | None:
 
 
 def source_of(headers: httpx.Headers) -> str:
-    """Return the source of the first byte from `Cache-Status` (RFC 9211): `cache`, `containerd`, `peer`, `upstream` or `unknown`."""
+    """Return the source of the first byte from `Cache-Status` (RFC 9211).
+
+    It is `cache`, `containerd`, `peer`, `upstream` or `unknown`.
+    """
     for member in headers.get("Cache-Status", "").split(","):
         cache, *parameters = (part.strip() for part in member.split(";"))
         if cache == "peerd":

@@ -1,4 +1,7 @@
-"""Checks that the server at a node's address is peerd. Other programs use the same ports: registries, macOS' AirPlay, k3s."""
+"""Checks that the server at a node's address is peerd.
+
+Other programs use the same ports: registries, macOS' AirPlay, k3s.
+"""
 
 import re
 from contextlib import suppress
@@ -58,7 +61,7 @@ def _describe(response: httpx.Response) -> str:
 
 
 def _is_registry(response: httpx.Response, body: bytes) -> bool:
-    """Whether this is a registry's response to the version check (distribution-spec, end-1), with or without a login."""
+    """Whether this is a registry's response to the version check (distribution-spec, end-1), even a refusal."""
     if any(name.endswith("distribution-api-version") for name in response.headers):
         return True
     if response.status_code == 200:

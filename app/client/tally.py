@@ -1,7 +1,7 @@
 """Counts downloaded bytes by the source from which the node got them.
 
-The headers of a response only name the source of its first byte. /api/v1/transfers has the complete numbers, found by the correlation
-id that this client has sent; they are used while the node still has them.
+The headers of a response only name the source of its first byte. /api/v1/transfers has the complete numbers, found by
+the correlation id that this client has sent; they are used while the node still has them.
 """
 
 import threading
@@ -21,7 +21,10 @@ class _Response:
 
 
 class Tally:
-    """Counts the bytes of downloads, which call it on their threads. Subclasses show progress by a download's `name`."""
+    """Counts the bytes of downloads, which call it on their threads.
+
+    Subclasses show progress by a download's `name`.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -60,7 +63,10 @@ class Tally:
             return sum(response.received for response in self._responses.values())
 
     def by_source(self) -> dict[str, int]:
-        """Return the number of bytes by source. Bytes without numbers from the node count for the source of the first byte."""
+        """Return the number of bytes by source.
+
+        Bytes without numbers from the node count for the source of the first byte.
+        """
         total: Counter[str] = Counter()
         with self._lock:
             for response in self._responses.values():

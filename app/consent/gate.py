@@ -139,7 +139,10 @@ Decision = Granted | PeerdError
 
 
 class ConsentMemory:
-    """Upstream's last answer to each request and credential, by their hash. Beyond `limit`, the oldest are forgotten."""
+    """Upstream's last answer to each request and credential, by their hash.
+
+    Beyond `limit`, the oldest are forgotten.
+    """
 
     def __init__(self, clock: Callable[[], float], limit: int = CONSENTS_MAX) -> None:
         self._clock = clock

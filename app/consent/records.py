@@ -1,4 +1,4 @@
-"""Stores what upstream has answered about content and scopes, so that it is known after a restart and to other nodes."""
+"""Stores upstream's answers about content and scopes, so that they are known after a restart and to other nodes."""
 
 import hashlib
 import logging

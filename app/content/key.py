@@ -82,5 +82,8 @@ class ContentKey:
 
 
 def common_name(key: str) -> str:
-    """The text of a key without its host, which is the same before and after verification. Bit fields, homes and leases use it."""
+    """The text of a key without its host, which is the same before and after verification.
+
+    Bit fields, homes and leases use it.
+    """
     return key.partition("@")[0]

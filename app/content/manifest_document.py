@@ -106,7 +106,10 @@ class NotAnImage(ContentError):
 
 
 class OtherManifest(NotAnImage):
-    """A JSON object of another type. Registries may store any type as a manifest, but only a digest can prove it one."""
+    """A JSON object of another type.
+
+    Registries may store any type as a manifest, but only a digest can prove it one.
+    """
 
     def __init__(self, message: str, media_type: str) -> None:
         super().__init__(message)

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
-# `RateLimit: "resolvers";r=0;t=55`, which the Hugging Face Hub sends instead of Retry-After: no requests remain for 55 s
-# (draft-ietf-httpapi-ratelimit-headers).
+# `RateLimit: "resolvers";r=0;t=55`, which the Hugging Face Hub sends instead of Retry-After: no requests remain for
+# 55 s (draft-ietf-httpapi-ratelimit-headers).
 _EXHAUSTED = re.compile(r";\s*r=0\s*;\s*t=([0-9]+)")
 # Larger numbers are points in time, not durations: this one was in 2001.
 _UNIX_TIME_MIN = 1e9

@@ -119,7 +119,10 @@ class Cluster:
         return node
 
     def wait_until_synced(self) -> None:
-        """Wait until every node knows the same number of keys for each node as that node itself; raises NodeFailed on time-out."""
+        """Wait until every node knows the same number of keys for each node as that node itself.
+
+        Raises NodeFailed on time-out.
+        """
         self._wait_until(self._is_synced, _SYNCED_WITHIN_SECONDS, "the nodes do not learn each other's content")
 
     def _wait_until(self, holds: Callable[[], bool], seconds: float, problem: str) -> None:

@@ -1,7 +1,7 @@
-"""The steps of the demo and their measurements: pull an image through each node in turn, pull another through all at once, read ranges.
+"""The demo's steps and their measurements: pulls through each node in turn and through all at once, and range reads.
 
-Durations are measured by the client. Bytes by source are the difference of the nodes' own counters. The registry counts how often it sent
-each blob, and the demo verifies all bytes itself.
+Durations are measured by the client. Bytes by source are the difference of the nodes' own counters. The registry counts
+how often it sent each blob, and the demo verifies all bytes itself.
 """
 
 import random
@@ -30,7 +30,7 @@ _RANGE_BYTES_MAX: Final = 512 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """Result of one node: `served` has the bytes sent to the client by source, `received` the bytes that the node downloaded."""
+    """Result of one node: the bytes `served` to the client by source, and the bytes `received` by the node."""
 
     node: str
     seconds: float

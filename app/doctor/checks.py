@@ -16,7 +16,10 @@ _FREE_BYTES_MIN = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class EndpointFacts:
-    """Whether peerd answers at the URL in the mirror files. `other_program` describes another program there, as a clause."""
+    """Whether peerd answers at the URL in the mirror files.
+
+    `other_program` describes another program there, as a clause.
+    """
 
     url: str
     error: str | None = None

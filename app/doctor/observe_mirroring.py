@@ -68,7 +68,7 @@ def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
 
 
 def _is_newer(path: Path, config: ContainerdConfig, socket: Path) -> bool:
-    """Whether the file or one of its drop-ins has changed since containerd started, which is when it made its socket."""
+    """Whether the file or one of its drop-ins has changed since containerd started and made its socket."""
     drop_ins = config.drop_ins.glob("*.toml") if config.drop_ins else ()
     started_at = _modified_at(socket)
     return started_at > 0 and any(_modified_at(file) > started_at for file in (path, *drop_ins))

@@ -59,7 +59,7 @@ def check_overlaybd(facts: OverlaybdFacts) -> Finding:
 
 
 def _parse(content: bytes) -> dict[str, object]:
-    """Parse like RapidJSON with its defaults: strict JSON, any bytes in strings, and the first of repeated keys counts."""
+    """Parse like RapidJSON by default: strict JSON, any bytes in strings, and the first of repeated keys counts."""
     text = content.decode(errors="replace")
     if text.startswith("\ufeff"):
         raise ValueError("it begins with a byte-order mark")

@@ -215,8 +215,8 @@ class Fill:
     def take(self, data: bytes | memoryview, *, release: bool, is_due: bool) -> bool:
         """Append to the file. Only one thread at a time may call this.
 
-        `release`: whether clients may be sent the bytes now. `is_due`: whether NOTIFY_SECONDS have passed since the last
-        release. Returns whether the bytes were released.
+        `release`: whether clients may be sent the bytes now. `is_due`: whether NOTIFY_SECONDS have passed since the
+        last release. Returns whether the bytes were released.
         """
         after = self.position + len(data)
         if after > self.span.stop:

@@ -58,7 +58,8 @@ SUSPECT_SECONDS = 60.0
 """How long peers are not asked for a blob after its hash did not match its digest."""
 
 GAPS_MAX = 3
-"""With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each gap."""
+"""With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each
+gap."""
 
 UNWATCHED_ATTEMPTS_MAX = 256
 """How many requests are sent to upstream for a chunk that no client waits for. Without a limit, an upstream that sends
@@ -267,7 +268,8 @@ class Flights:
                     problems.append(without_frames(error))
                 else:
                     return
-            # A client that is sending the first bytes of the chunk does not wait now, but needs the rest, unless it has left.
+            # A client that is sending the first bytes of the chunk does not wait now, but needs the rest, unless it has
+            # left.
             is_needed = stream is None or fill.waiting or (fill.want.awaited and fill.entry.readers)
             for offer in self._offers(content, fill) if is_needed else ():
                 try:
@@ -300,7 +302,10 @@ class Flights:
         return await self._wait_for(self._limits.download, fill)
 
     async def _wait_for(self, limit: Limit, fill: Fill) -> Stream | None:
-        """Wait until the rest of a chunk may be requested. Returns a stream that has taken it over meanwhile (`_claim`)."""
+        """Wait until the rest of a chunk may be requested.
+
+        Returns a stream that has taken it over meanwhile (`_claim`).
+        """
         self._queued[fill] = None
         try:
             await limit.hold(fill.missing_bytes, fill.want)
@@ -521,7 +526,7 @@ class Flights:
 
 
 def _is_lost(entry: Entry, index: int) -> bool:
-    """Whether nothing would verify this chunk from a peer: containerd deleted its blob before the checksums were known."""
+    """Whether nothing would verify this chunk from a peer: containerd deleted its blob before it was hashed."""
     return entry.verified and entry.checksum(index) is None
 
 

@@ -23,7 +23,8 @@ BATCH_SECONDS = 0.05
 BOOKING_SECONDS_MAX = 10.0
 
 OVERDRAFT_SECONDS = 0.02
-"""A run holds only the bytes of its first chunk, and later fetches wait for those of the others. These may take this time."""
+"""A run holds only the bytes of its first chunk, and later fetches wait for those of the others. These may take this
+time."""
 
 CREDIT_SECONDS = 1.0
 """How long bytes that were booked but not needed are kept for the next fetch."""

@@ -68,7 +68,8 @@ class _Plan:
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
         scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
-        in_runs: a bit set of the chunks that runs in flight are meant to have. A run takes them only when it has a source.
+        in_runs: a bit set of the chunks that runs in flight are meant to have. A run takes them only when it has a
+            source.
     """
 
     first: int

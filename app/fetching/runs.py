@@ -1,7 +1,8 @@
 """Runs: one request for a chunk and those that follow it.
 
 On a fast link, choosing a source and sending a request cost more than the bytes of a chunk. So a source may add the
-next chunks to its request. Each still has its own fill, checksum and record, and is passed on as soon as it is complete.
+next chunks to its request. Each still has its own fill, checksum and record, and is passed on as soon as it is
+complete.
 
 A run is as long as its source sends in RUN_SECONDS. So slow links keep single chunks, and a client that needs the last
 chunk of a run does not wait long.
@@ -25,11 +26,12 @@ BYTES_MAX = 16 << 20
 RUN_SECONDS = 0.25
 
 AT_ONCE = 8
-"""How many runs a node has in flight: those of the prefetcher, and one for the client. Together they must fit into the cache."""
+"""How many runs a node has in flight: those of the prefetcher, and one for the client. Together they must fit into the
+cache."""
 
 GROWTH = 4
-"""A run is at most this many times as long as the one before it. The first requests for a blob are for single chunks, and
-show whether other nodes fetch it too."""
+"""A run is at most this many times as long as the one before it. The first requests for a blob are for single chunks,
+and show whether other nodes fetch it too."""
 
 
 SHORT_SECONDS = 1.0
@@ -55,8 +57,9 @@ class Length:
 class Run(RunSink):
     """Divides the bytes of one offer among the fills of consecutive chunks, and checks each chunk at its last byte.
 
-    `span` is what is wanted of the first chunk. `claim` begins the fills after `first` that may be added. `land` caches a chunk that was checked. `give_back` ends
-    an added fill that was not completed. All three are called on the event loop.
+    `span` is what is wanted of the first chunk. `claim` begins the fills after `first` that may be added. `land` caches
+    a chunk that was checked. `give_back` ends an added fill that was not completed. All three are called on the event
+    loop.
 
     Attributes:
         received: the number of bytes from the offer, also of chunks that turned out to be wrong.

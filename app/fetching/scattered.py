@@ -49,7 +49,8 @@ NEAR_SECONDS = 0.012
 """A source that sends a block in this time is not worth trying with chunks."""
 
 BLOCKS_PER_CHUNK = 3.5
-"""A program misses about this many blocks in each chunk that it touches. So chunks pay off if they take less time than that."""
+"""A program misses about this many blocks in each chunk that it touches. So chunks pay off if they take less time than
+that."""
 
 
 @dataclass(slots=True)
@@ -176,7 +177,10 @@ class Scattered:
         return blob
 
     def _may_fetch(self, blob: _Blob, position: int) -> bool:
-        """Whether to fetch parts at this position. If the chunk's checksum is known, only the whole chunk is accepted."""
+        """Whether to fetch parts at this position.
+
+        If the chunk's checksum is known, only the whole chunk is accepted.
+        """
         entry, index = blob.entry, blob.chunk_of(position)
         if blob.has_failed or entry.parts is not blob.parts or self._flights.is_suspect(blob.content.key):
             return False

@@ -2,10 +2,11 @@
 
 An upstream that ignores `Range` would send the whole file again for each chunk. So one request fills all chunks, and
 clients wait until it reaches theirs. The stream stays within a limited distance ahead of the furthest reader, so that a
-file larger than the cache does not evict chunks that are still to be read. It ends a while after the last client has left.
+file larger than the cache does not evict chunks that are still to be read. It ends a while after the last client has
+left.
 
-The stream does not write to the cache itself. It takes over the fill of each chunk, or skips the chunk if another source
-is filling it.
+The stream does not write to the cache itself. It takes over the fill of each chunk, or skips the chunk if another
+source is filling it.
 """
 
 import asyncio
@@ -31,8 +32,8 @@ AHEAD_CHUNKS = 32
 """How far the stream may be ahead of the furthest chunk that a client waits for."""
 
 IDLE_SECONDS = 15.0
-"""How long the stream waits for a client to need more, before it closes its connection. It waits longer for clients that still read the file,
-because another stream would receive all of it again from the beginning."""
+"""How long the stream waits for a client to need more, before it closes its connection. It waits longer for clients
+that still read the file, because another stream would receive all of it again from the beginning."""
 
 LOOP_SECONDS = 15.0
 """If the event loop does not respond within this time, the stream ends: the loop may have ended too."""

@@ -26,7 +26,8 @@ MEMORY_BYTES_MAX = 32 << 20
 """Maximum size of what is stored if the disk refuses it."""
 
 SLICE_BYTES = 1 << 20
-"""Maximum size of a slice. Upstream continues only after a client has taken a whole slice, and may close the connection if that lasts too long."""
+"""Maximum size of a slice. Upstream continues only after a client has taken a whole slice, and may close the connection
+if that lasts too long."""
 
 
 class UncachedResponse:

@@ -11,7 +11,10 @@ maximum number of consecutive bytes without content in a chunked body."""
 
 
 class NotHttp(OSError):
-    """The response, or the request to send, is not valid HTTP/1.1. The message contains no text from the server and no host name."""
+    """The response, or the request to send, is not valid HTTP/1.1.
+
+    The message contains no text from the server and no host name.
+    """
 
 
 class Headers(Mapping[str, str]):

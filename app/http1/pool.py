@@ -53,7 +53,10 @@ class Pool:
 
     @contextmanager
     def using(self, key: Hashable, connect: Callable[[], Connection], asker: object) -> Iterator[Connection]:
-        """Yield the result of `connect`, and then keep it if it `is_reusable`. `asker` identifies the use for `abort`."""
+        """Yield the result of `connect`, and then keep it if it `is_reusable`.
+
+        `asker` identifies the use for `abort`.
+        """
         use = _Use(asker)
         with self._lock:
             self._uses.add(use)

@@ -62,7 +62,8 @@ class Response:
     Attributes:
         status: of the final response, not of an interim one.
         headers: of the final response; case-insensitive.
-        length: how many bytes of the body are still to be read; None if chunks or the end of the connection determine the end.
+        length: how many bytes of the body are still to be read; None if chunks or the end of the connection determine
+            the end.
         is_over: whether nothing more will be read. If `length` is not 0 then, the body is incomplete.
         silence_seconds: the time-out between two bytes.
     """

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 LISTING_TYPE = "application/vnd.peerd.hub-listing"
 
 ENTRIES_MAX, LISTING_BYTES_MAX = 5000, 4 << 20
-"""Larger repositories get no listing, because a client's first request waits for it. The hub sends 1000 entries a page."""
+"""Larger repositories get no listing, because a client's first request waits for it. The hub sends 1000 entries a
+page."""
 
 _PAGE_ENTRIES = 1000
 _SIZES = range(10**18)
@@ -93,7 +94,10 @@ class Listing:
 
     @property
     def sample(self) -> ListedFile | None:
-        """A file that a gated repository would protect. The smallest, because a mirror may fetch it before it answers."""
+        """A file that a gated repository would protect.
+
+        The smallest, because a mirror may fetch it before it answers.
+        """
         files = (file for file in self.files.values() if not is_card(file.path))
         return min(files, key=lambda file: file.size, default=None)
 

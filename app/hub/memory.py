@@ -1,7 +1,7 @@
 """What a hub has said, stored and shared between nodes: commits of revisions, listings, and single responses.
 
-Each has two names: one for what the hub gives to all clients, and one for what it gives only to tokens. This module does
-not decide who may read them.
+Each has two names: one for what the hub gives to all clients, and one for what it gives only to tokens. This module
+does not decide who may read them.
 """
 
 import asyncio

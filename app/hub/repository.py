@@ -1,4 +1,7 @@
-"""A repository at one commit, for a client that may read all of it. Answers requests from the listing, in any spelling."""
+"""A repository at one commit, for a client that may read all of it.
+
+Answers requests from the listing, in any spelling.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,7 @@
 """A hub's response about a repository: a short document that nodes store and exchange.
 
-This module selects the headers that clients need, and removes offers of the hub's newer storage (Xet) from headers and lists. A client that
-accepts such an offer would bypass the node.
+This module selects the headers that clients need, and removes offers of the hub's newer storage (Xet) from headers and
+lists. A client that accepts such an offer would bypass the node.
 """
 
 import json
@@ -165,7 +165,8 @@ def _without_xet(body: bytes) -> bytes:
         document = parsed(body)
     except ValueError:
         return body
-    # Non-ASCII characters stay escaped: hubs truncate texts within a surrogate pair, and UTF-8 cannot encode half of one.
+    # Non-ASCII characters stay escaped: hubs truncate texts within a surrogate pair, and UTF-8 cannot encode half of
+    # one.
     return json.dumps(_without_xet_keys(document), separators=(",", ":")).encode()
 
 

@@ -35,7 +35,10 @@ class NeedsNoToken(Unlisted, Inconclusive):
 
 
 class HubSource:
-    """The hub at one URL. Its error responses are raised as HubRefused. `authorization` is the client's own, or None."""
+    """The hub at one URL.
+
+    Its error responses are raised as HubRefused. `authorization` is the client's own, or None.
+    """
 
     def __init__(self, url: str, api: HubApi) -> None:
         self.url = url
@@ -45,7 +48,8 @@ class HubSource:
     async def commit(self, target: Target, authorization: str | None) -> str:
         """The commit to which the target's revision points.
 
-        For a file, the request is for the file itself, because the description of a gated repository is public, but its files are not.
+        For a file, the request is for the file itself, because the description of a gated repository is public, but its
+        files are not.
         """
         if target.is_file:
             response = await self._ask("HEAD", target, authorization)
@@ -60,7 +64,10 @@ class HubSource:
         raise SourceLied(f"{self.url} names no commit for {target}, so it does not seem to be a model hub")
 
     async def page(self, target: Target, authorization: str | None) -> HubResponse:
-        """A page of the API. Raises SourceLied if it is not JSON: a login page would be remembered for as long as the commit."""
+        """A page of the API.
+
+        Raises SourceLied if it is not JSON: a login page would be remembered for as long as the commit.
+        """
         response = await self._ask("GET", target, authorization)
         if response.status != 200:
             raise HubRefused(response)
@@ -125,8 +132,8 @@ class HubSource:
     ) -> tuple[HubResponse, bytes | None]:
         """The hub's response about a file at a commit, and the file's bytes if they are needed to compute its SHA-256.
 
-        A commit never changes, so 404 for a missing file is returned like other responses. Other errors may be temporary, and are raised.
-        `known` is an earlier response, whose SHA-256 is still valid if the ETag is the same.
+        A commit never changes, so 404 for a missing file is returned like other responses. Other errors may be
+        temporary, and are raised. `known` is an earlier response, whose SHA-256 is still valid if the ETag is the same.
         """
         answer = await self._api.ask("HEAD", f"{self.url}/{target}", authorization)
         response = HubResponse.of(answer.status, answer.headers, b"")
@@ -170,7 +177,10 @@ class HubSource:
     async def passed_on(
         self, method: str, target: str, authorization: str | None, headers: Mapping[str, str], content: bytes | None
     ) -> AsyncIterator[Streamed]:
-        """Any other request, whatever the status of its response. Xet is only removed from short pages about repositories."""
+        """Any other request, whatever the status of its response.
+
+        Xet is only removed from short pages about repositories.
+        """
         url = f"{self.url}/{target}"
         async with self._api.stream(method, url, authorization, headers=headers, content=content) as answer:
             is_json = target.startswith(_ABOUT_REPOSITORIES) and "json" in answer.headers.get("Content-Type", "")

@@ -1,6 +1,7 @@
 """Parses the requests of hub clients, from the part of the URL after the hub's name.
 
-This module defines the paths that peerd understands. Their text is not unescaped, because the request to the hub must be the same.
+This module defines the paths that peerd understands. Their text is not unescaped, because the request to the hub must
+be the same.
 
     org/name/resolve/main/model.safetensors            a file of a model
     datasets/org/name/resolve/refs%2Fpr%2F1/a.parquet  a file of a data set, at a pull request
@@ -28,7 +29,8 @@ _COMMIT = re.compile(r"[0-9a-f]{40}")
 _FILE = re.compile(rf"((?:(?:{_KINDS})/)?(?:{_NAME}))(/resolve/)({_REVISION})(/[^?]+)(?:\?.*)?")
 _PAGE = re.compile(rf"(api/(?:models|{_KINDS})/(?:{_NAME}))(/revision/|/tree/|/paths-info/)({_REVISION})((?:[/?].*)?)")
 _REFS = re.compile(rf"(api/(?:models|{_KINDS})/(?:{_NAME}))(/refs)()((?:\?.*)?)")
-# `api/models/gpt2/refs` lists the branches of gpt2; it is not the model `refs` of an organisation. All spaces have an owner.
+# `api/models/gpt2/refs` lists the branches of gpt2; it is not the model `refs` of an organisation. All spaces have an
+# owner.
 _SERVICES = "auth-check|croissant|discussions|leaderboard|lfs-files|likers|parquet|refs"
 _REPOSITORY = re.compile(
     rf"(api/(?:(?:models|datasets|kernels)/[^/?]+|(?:models|{_KINDS})/[^/?]+/(?!(?:{_SERVICES})(?:\?|$))[^/?]+))((?:\?.*)?)"
@@ -121,7 +123,8 @@ class Target:
 def parse_target(text: str) -> Target | None:
     """The file or page in `text`; None for all other requests.
 
-    Raises BadRequest for a path with `.` or `..`, because the hub might interpret it as another repository than this node does.
+    Raises BadRequest for a path with `.` or `..`, because the hub might interpret it as another repository than this
+    node does.
     """
     if any(part in (".", "..") for part in re.split(r"[/\\]", unquote(text.partition("?")[0]))):
         raise BadRequest("the path contains . or ..")

@@ -1,7 +1,7 @@
 """Requests to the Kubernetes API server, through the official client's `ApiClient`.
 
-The client's generated classes for the core API are not used: they would take most of its memory, and peerd needs four paths. Calls block,
-so make them in a thread.
+The client's generated classes for the core API are not used: they would take most of its memory, and peerd needs four
+paths. Calls block, so make them in a thread.
 """
 
 from collections.abc import Iterator, Mapping
@@ -30,7 +30,8 @@ NODES = "/api/v1/nodes"
 NODES_PER_PAGE = 100
 ZONE_LABEL = "topology.kubernetes.io/zone"
 METADATA_ONLY = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json"
-"""Leaves out the rest of a Node object, which lists all images of the node (Kubernetes, API Concepts, "Metadata-only fetches")."""
+"""Leaves out the rest of a Node object, which lists all images of the node (Kubernetes, API Concepts, "Metadata-only
+fetches")."""
 
 _JSON = "application/json"
 _MERGE_PATCH = "application/merge-patch+json"

@@ -3,9 +3,9 @@
     initializing ──> connected <──> disconnected        connected: with other nodes, or alone
           └───────────> left, failed <──────┘           final states
 
-All reasons but the last are Azure/peerd's, so tools that wait for them keep working. Azure/peerd reports *connected* and *active* before it
-tries to connect or to transfer. Here, *connected* means that another node's Bloom filter has arrived or that there is no other node, and *active*
-that a client has received bytes from a peer.
+All reasons but the last are Azure/peerd's, so tools that wait for them keep working. Azure/peerd reports *connected*
+and *active* before it tries to connect or to transfer. Here, *connected* means that another node's Bloom filter has
+arrived or that there is no other node, and *active* that a client has received bytes from a peer.
 """
 
 from collections.abc import Collection

@@ -1,4 +1,4 @@
-"""Reports a node's state as events on its pod, takes its zone from its Kubernetes node, and removes its startup taint."""
+"""Reports a node's state as events on its pod, reads its zone from Kubernetes, and removes its startup taint."""
 
 import asyncio
 import logging

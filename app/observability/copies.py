@@ -1,15 +1,17 @@
 """How often upstream sent the same bytes, per image and for the whole cluster.
 
-For the blobs and files that upstream sent recently, each node records the number of bytes received, and which pieces of the blob they
-belong to. The number of copies is the bytes received by all nodes, divided by the distinct bytes among them: 1 if the cluster
-downloaded each byte once, N if N nodes downloaded everything themselves. Only requested bytes count, so a file of which one range was
-read is also at 1. Distinct bytes are counted in whole pieces, but never exceed the received bytes. If a range within a piece was
-downloaded several times, the real number of copies can therefore be higher than the result, but never lower.
+For the blobs and files that upstream sent recently, each node records the number of bytes received, and which pieces of
+the blob they belong to. The number of copies is the bytes received by all nodes, divided by the distinct bytes among
+them: 1 if the cluster downloaded each byte once, N if N nodes downloaded everything themselves. Only requested bytes
+count, so a file of which one range was read is also at 1. Distinct bytes are counted in whole pieces, but never exceed
+the received bytes. If a range within a piece was downloaded several times, the real number of copies can therefore be
+higher than the result, but never lower.
 
-An image is named `<registry>/<repository>`, a model `<hub>/<repository>`, and a file by host and path, without the query, which may
-contain a signature. Names that not every client may know consist of the registry or host only (`NAMES`). A
-blob that several images share counts for the image through which it was downloaded. Manifests are not counted, and neither are responses
-that are not cached, because it is unknown whether two of them are copies of each other.
+An image is named `<registry>/<repository>`, a model `<hub>/<repository>`, and a file by host and path, without the
+query, which may contain a signature. Names that not every client may know consist of the registry or host only
+(`NAMES`). A blob that several images share counts for the image through which it was downloaded. Manifests are not
+counted, and neither are responses that are not cached, because it is unknown whether two of them are copies of each
+other.
 """
 
 import hashlib
@@ -25,10 +27,12 @@ from app.content.location import BlobInRegistry, Location
 from app.content.source import Content
 
 CONTENTS_MAX = 1000
-"""Maximum number of blobs in a node's records, and in the combined result of all nodes. The most recent ones are kept."""
+"""Maximum number of blobs in a node's records, and in the combined result of all nodes. The most recent ones are
+kept."""
 
 CONTENTS_REPORTED_MAX = 80
-"""Maximum number of blobs that a node reports to another. Each takes less than 600 bytes, and a document may have 64 KiB."""
+"""Maximum number of blobs that a node reports to another. Each takes less than 600 bytes, and a document may have
+64 KiB."""
 
 NAME_LENGTH_MAX = 200
 """Longer names are truncated."""

@@ -13,7 +13,10 @@ _QUIET = ("/metrics", "/healthz", "/readyz", "/api/v1/events")
 
 
 def instrument(app: FastAPI, metrics: Metrics, hubs: Iterable[str]) -> None:
-    """Measure all requests to `app`, except metrics scrapes, probes and the status page's event stream. `hubs` are the names of `--hub`."""
+    """Measure all requests to `app`, except metrics scrapes, probes and the status page's event stream.
+
+    `hubs` are the names of `--hub`.
+    """
     handlers = (*_HANDLERS, *((f"/{name}/", "files") for name in hubs))
 
     def observe(info: Info) -> None:

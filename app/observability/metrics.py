@@ -1,7 +1,7 @@
 """All metrics of a node, with their labels. No other module registers metrics.
 
-Labels never contain URLs, digests or credentials. The label `self` is the node's name, as in Azure/peerd, so that its dashboards
-continue to work.
+Labels never contain URLs, digests or credentials. The label `self` is the node's name, as in Azure/peerd, so that its
+dashboards continue to work.
 """
 
 from collections.abc import Iterable
@@ -196,7 +196,7 @@ class Metrics:
         self.set_mirror_faults(frozenset())
 
     def request_ended(self, handler: Literal["files", "oci"], status: int, seconds: float) -> None:
-        """Record a GET request that was answered without FastAPI, which otherwise records the duration (`instrument`)."""
+        """Record a GET request that bypassed FastAPI, which otherwise records the duration (`instrument`)."""
         child = self._short.get((handler, status))
         if child is None:
             child = self._short[handler, status] = self.request_duration.labels("GET", handler, str(status))

@@ -23,7 +23,10 @@ class LoggedError:
 
 
 class RecentErrors(logging.Handler):
-    """Collects warnings and errors within `listening`. Logging's own lock protects the data, because other threads log too."""
+    """Collects warnings and errors within `listening`.
+
+    Logging's own lock protects the data, because other threads log too.
+    """
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)

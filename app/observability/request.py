@@ -1,8 +1,8 @@
 """Correlation ids and the request log.
 
-This is a plain ASGI layer around the application, so that the duration includes the last byte. It logs one line per request, without
-query strings and user information, because those contain signatures and passwords. It also removes them if the URL after `/blobs/` is
-percent-encoded as a whole.
+This is a plain ASGI layer around the application, so that the duration includes the last byte. It logs one line per
+request, without query strings and user information, because those contain signatures and passwords. It also removes
+them if the URL after `/blobs/` is percent-encoded as a whole.
 """
 
 import logging

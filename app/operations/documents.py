@@ -56,7 +56,8 @@ class PurgeOrder(_Document):
     """Purge `target`, a string for `targets.parse_target`.
 
     Attributes:
-        roots: digests to which the requesting node has resolved the target's tag; other nodes may know none or an older one.
+        roots: digests to which the requesting node has resolved the target's tag; other nodes may know none or an older
+            one.
         parts: known parts of the image; a node may hold chunks of a layer without the manifest that lists it.
     """
 

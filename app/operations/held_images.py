@@ -1,6 +1,7 @@
 """Determines which blobs belong to an image, and which of them no other image needs, from the manifests on this node.
 
-An index lists manifests, and a manifest lists its configuration and layers. A manifest that is not on this node lists nothing here.
+An index lists manifests, and a manifest lists its configuration and layers. A manifest that is not on this node lists
+nothing here.
 """
 
 from collections.abc import Collection, Iterable, Mapping

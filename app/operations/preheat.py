@@ -1,8 +1,9 @@
 """Downloads images and files to many nodes while upstream sends each only once.
 
-First, one node downloads the content from upstream; if it cannot get everything, the next node tries. Then all other nodes start at
-the same time. Each waits until gossip announces the content and downloads it from other nodes. They skip references that the first
-nodes could not download, so that a registry that refuses a request does not receive it from a thousand nodes.
+First, one node downloads the content from upstream; if it cannot get everything, the next node tries. Then all other
+nodes start at the same time. Each waits until gossip announces the content and downloads it from other nodes. They skip
+references that the first nodes could not download, so that a registry that refuses a request does not receive it from a
+thousand nodes.
 
 Only the node that starts a preheat has the token for a model hub. The others copy a gated model from it.
 """

@@ -1,8 +1,8 @@
 """Downloads images and files to this node before clients request them, through the same reader that serves clients.
 
-First it reads all manifests and sizes, so that the total is known; then it downloads the blobs, a few in parallel. For an image, it
-downloads the manifest for this node's platform with its configuration and layers, and the indexes that lead to the manifest. Everything is
-downloaded completely, and verified if it has a digest.
+First it reads all manifests and sizes, so that the total is known; then it downloads the blobs, a few in parallel. For
+an image, it downloads the manifest for this node's platform with its configuration and layers, and the indexes that
+lead to the manifest. Everything is downloaded completely, and verified if it has a digest.
 """
 
 import asyncio
@@ -120,7 +120,10 @@ class PullJob:
 
     @asynccontextmanager
     async def reading(self, readable: Readable, size: int) -> AsyncIterator[None]:
-        """Track a download of `size` bytes within this block; it counts as complete if the block ends without an error."""
+        """Track a download of `size` bytes within this block.
+
+        It counts as complete if the block ends without an error.
+        """
         self._readings.add(readable)
         try:
             yield
@@ -296,8 +299,8 @@ class Puller:
     async def _fetch_from_nodes(self, job: PullJob, planned: _Download) -> bool:
         """Download a blob from other nodes; returns False if they repeatedly fail to send it.
 
-        A busy node is no reason to use upstream: many nodes request the blob from the first ones that have it, and each node that
-        completes its download can serve others.
+        A busy node is no reason to use upstream: many nodes request the blob from the first ones that have it, and each
+        node that completes its download can serve others.
         """
         clock = asyncio.get_running_loop().time
         if planned.key is not None:
@@ -358,7 +361,10 @@ class Puller:
             )
 
     async def _wait_until_announced(self, key: ContentKey) -> None:
-        """Wait, for a limited time, until gossip announces a node that holds the key. Returns at once if it is already here."""
+        """Wait, for a limited time, until gossip announces a node that holds the key.
+
+        Returns at once if it is already here.
+        """
         entry = self._cache.get(key)
         if entry is not None and entry.whole:
             return

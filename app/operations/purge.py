@@ -1,7 +1,8 @@
 """Purges content from the cache of this node or of all nodes.
 
-Clients that are reading a purged blob can finish, and containerd's own copies stay. An image is purged with those of its parts that no
-other image on the node needs, even if other tags refer to it; the next pull of such a tag downloads it again.
+Clients that are reading a purged blob can finish, and containerd's own copies stay. An image is purged with those of
+its parts that no other image on the node needs, even if other tags refer to it; the next pull of such a tag downloads
+it again.
 """
 
 import asyncio
@@ -75,7 +76,10 @@ class Purger:
                 yield entry
 
     def _versions_of(self, file: FileReference) -> Iterator[Entry]:
-        """Find all versions of a URL. The URL cannot be computed from a key, so this compares the keys that each version would have."""
+        """Find all versions of a URL.
+
+        The URL cannot be computed from a key, so this compares the keys that each version would have.
+        """
         digest = digest_in_url(file.url, registry_hosts=self._registry_hosts)
         known = self._resolver.remembered(Name.of_url(file.url))
         encodings = {*_ENCODINGS, known.encoding if known is not None else None}
@@ -129,7 +133,10 @@ class Purges:
         self._others = others
 
     async def purge(self, text: str, *, all_nodes: bool) -> list[NodePurge]:
-        """Purge what `text` names; this node comes first in the result, which also has the errors of other nodes. Raises BadRequest."""
+        """Purge what `text` names; this node comes first in the result, which also has the errors of other nodes.
+
+        Raises BadRequest.
+        """
         target = parse_target(text)
         # Do not send URL signatures that are not part of the cached name to other nodes.
         text_for_others = named_url(target.url) if isinstance(target, FileReference) else text

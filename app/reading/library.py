@@ -36,8 +36,8 @@ from app.reading.resolver import Resolver
 log = logging.getLogger(__name__)
 
 UNCACHED_MAX = 32
-"""How many files are passed on at once. Each needs one of the `upstream` threads while its client reads; the others remain
-for chunks."""
+"""How many files are passed on at once. Each needs one of the `upstream` threads while its client reads; the others
+remain for chunks."""
 
 UNCACHED_WAIT_SECONDS = 10.0
 """How long a client waits for one of these slots. Others may read slowly, or not at all, for hours."""

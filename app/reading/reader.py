@@ -29,7 +29,8 @@ from app.fetching.scattered import CHUNKS_WITHOUT_PARTS, Scattered
 log = logging.getLogger(__name__)
 
 AHEAD_CHUNKS = 4
-"""How many chunks or runs are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
+"""How many chunks or runs are fetched at once for a client that reads in order, unless the prefetcher fetches the
+rest."""
 
 CLIENTS = 32
 """Runs ahead of a client are only so long that those of this many clients fit into the cache."""

@@ -92,7 +92,9 @@ def _fault(files: TlsFiles, error: ssl.SSLError) -> str:
 
 
 def _expiry_of(certificate: Path, context: ssl.SSLContext) -> float:
-    """When a certificate expires or expired, in seconds since the epoch. Raises ssl.SSLError if it is not valid for servers.
+    """When a certificate expires or expired, in seconds since the epoch.
+
+    Raises ssl.SSLError if it is not valid for servers.
 
     The standard library can only read certificates that it received in a handshake, so this does one in memory.
     `cryptography` could read the file, but takes a tenth of a node's memory.

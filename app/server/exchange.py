@@ -102,7 +102,8 @@ class Exchange:
         await self._ready()
         headers = message.get("headers", ())
         if self._scope["http_version"] == "1.0" and all(name != b"content-length" for name, _ in headers):
-            # uvicorn would send chunks, which HTTP/1.0 lacks (RFC 9112, section 6.1). The body ends with the connection.
+            # uvicorn would send chunks, which HTTP/1.0 lacks (RFC 9112, section 6.1). The body ends with the
+            # connection.
             self._wire.write(head_of(message["status"], [*headers, (b"connection", b"close")]))
             self._resets(at_close=True)
             self._send = self._send_until_close

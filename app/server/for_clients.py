@@ -279,9 +279,9 @@ class _Connection(HttpToolsProtocol):
 def _acceptable(head: bytes) -> bytes:
     """The beginning of a request without what llhttp, the parser in httptools, would mistake.
 
-    Java's client, and curl with `--http2`, offer another protocol. A server may ignore that (RFC 9110, section 7.8), but
-    llhttp takes the body for data of that protocol. BusyBox's wget does not escape letters beyond ASCII in the target,
-    which nginx and Go accept.
+    Java's client, and curl with `--http2`, offer another protocol. A server may ignore that (RFC 9110, section 7.8),
+    but llhttp takes the body for data of that protocol. BusyBox's wget does not escape letters beyond ASCII in the
+    target, which nginx and Go accept.
     """
     if not head.isascii():
         line, separator, rest = head.partition(b"\n")

@@ -1,7 +1,7 @@
 """The listener for other nodes: the part of HTTP/1.1 that they use, with mutual TLS if there are certificates.
 
-Tasks on the event loop shake hands, read requests and send small responses; an idle connection has neither a task nor
-a thread. A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the application limits how
+Tasks on the event loop shake hands, read requests and send small responses; an idle connection has neither a task nor a
+thread. A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the application limits how
 many are sent at once. Nodes do not pipeline requests, and all responses have a length.
 """
 
@@ -44,7 +44,8 @@ REQUEST_BYTES_MAX = 2 << 20
 
 TAKE_BYTES = 1 << 20
 TAKE_SECONDS = 10.0
-"""A node that does not receive TAKE_BYTES within this time is disconnected: it may be gone, and others wait for its place.
+"""A node that does not receive TAKE_BYTES within this time is disconnected: it may be gone, and others wait for its
+place.
 
 Progress is only visible when buffers become free, so a node that receives twice as many bytes is never disconnected.
 """
@@ -140,7 +141,10 @@ class _Request:
 
 
 class _Connection:
-    """Only a task of its own closes the socket. Others shut it down, which wakes or starts the task, and wakes its thread."""
+    """Only a task of its own closes the socket.
+
+    Others shut it down, which wakes or starts the task, and wakes its thread.
+    """
 
     def __init__(self, server: _Server, wire: socket.socket) -> None:
         self._server = server

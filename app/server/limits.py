@@ -5,7 +5,8 @@ Other programs are expected to raise it. The hard limit stays as it is. Child pr
 Serf: as a Go program, it would raise the soft limit itself.
 
 Each listener gets a share of the limit. The rest is for cache files, peers and upstreams, so that clients of one
-listener can exhaust neither these nor another listener. Memory limits the connections too, however many files there are.
+listener can exhaust neither these nor another listener. Memory limits the connections too, however many files there
+are.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""What the listeners for clients and for other nodes have in common: limits over all their connections, and the drain."""
+"""What the listeners for clients and for other nodes share: limits over all their connections, and the drain."""
 
 import asyncio
 import logging

@@ -25,8 +25,8 @@ def bind(name: str, address: Address, inherited: Inherited | None = None) -> soc
         advice = "; stop the program that uses it, or set another address" if error.errno == errno.EADDRINUSE else ""
         raise ListenError(f"{name}: cannot listen on {address}: {error.strerror or error}{advice}") from error
     if address.is_loopback:
-        # BBR, the default on some hosts, paces packets with timers. That is useless on loopback, and costs a tenth of the throughput.
-        # Every process may choose Reno (tcp(7)), except in sandboxes. Accepted connections inherit it.
+        # BBR, the default on some hosts, paces packets with timers. That is useless on loopback, and costs a tenth of
+        # the throughput. Every process may choose Reno (tcp(7)), except in sandboxes. Accepted connections inherit it.
         with suppress(OSError):
             listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
     return listener

@@ -1,4 +1,7 @@
-"""All options of a node: names, types, defaults, and where they are set. Imports no other package of `app` except errors."""
+"""All options of a node: names, types, defaults, and where they are set.
+
+Imports no other package of `app` except errors.
+"""
 
 from app.settings.loading import SettingsError, load_settings, misspelt_variables
 from app.settings.options import Settings, TlsFiles

@@ -42,12 +42,13 @@ def load_settings(command_line: Mapping[str, object], environ: Mapping[str, str]
     """Load the settings.
 
     Args:
-        command_line: values by field name, e.g. `cache_size`: a text, a list of texts or a bool; None and () mean not given.
-            `config` names the YAML file, as does `PEERD_CONFIG` in `environ`.
+        command_line: values by field name, e.g. `cache_size`: a text, a list of texts or a bool; None and () mean not
+            given. `config` names the YAML file, as does `PEERD_CONFIG` in `environ`.
         environ: the process's environment; empty variables are ignored.
 
     Raises:
-        SettingsError: a value is invalid, the file cannot be read or has an unknown key, or options contradict each other.
+        SettingsError: a value is invalid, the file cannot be read or has an unknown key, or options contradict each
+            other.
     """
     given = _given(command_line, environ)
     try:
@@ -155,8 +156,8 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Given]:
 
 def _from_file(path: Path) -> dict[str, Given]:
     try:
-        # From bytes, yaml detects UTF-16 by its byte-order mark (YAML 1.2, section 5.2). BaseLoader keeps every scalar as text, so values in
-        # the file are parsed like those on the command line.
+        # From bytes, yaml detects UTF-16 by its byte-order mark (YAML 1.2, section 5.2). BaseLoader keeps every scalar
+        # as text, so values in the file are parsed like those on the command line.
         root = yaml.compose(path.read_bytes(), Loader=yaml.BaseLoader)
         content = None if root is None else yaml.BaseLoader("").construct_document(root)
     except (OSError, yaml.YAMLError, RecursionError) as error:
@@ -233,7 +234,8 @@ def _line(detail: ErrorDetails, given: Mapping[str, Given]) -> str:
     place = given[name].place if name in given else "found on this machine"
     fault = str(detail["ctx"]["error"]) if detail["type"] == "value_error" else _pydantic_fault(detail)
     field = Settings.model_fields[name]
-    # The user's own text if the fault is in the whole value: pydantic checks limits after parsing, e.g. bytes instead of 20GiB.
+    # The user's own text if the fault is in the whole value: pydantic checks limits after parsing, e.g. bytes instead
+    # of 20GiB.
     text = str(given[name].value if name in given and not is_list(field) else detail["input"])
     expected = notation_of(field).expected
     several = "repeat the option for several" if place == _COMMAND_LINE else "separate several with spaces, not commas"

@@ -1,4 +1,4 @@
-"""Every option of a node: name, type with its unit, default, and the sentence that `--help` and docs/configuration.md show.
+"""Every option of a node: name, type with unit, default, and its text in `--help` and docs/configuration.md.
 
 Each class below is one group of options, as the help and the page show them. Options are read once, at start.
 """
@@ -88,7 +88,8 @@ def _advertise_host(given: dict[str, Any]) -> str:
         return listener.host
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            # Connecting a datagram socket sends nothing, but the kernel chooses a route (192.0.2.0/24 is reserved by RFC 5737).
+            # Connecting a datagram socket sends nothing, but the kernel chooses a route (192.0.2.0/24 is reserved by
+            # RFC 5737).
             probe.connect(("192.0.2.1", 9))
         except OSError:
             return "127.0.0.1"

@@ -1,4 +1,7 @@
-"""The TLS settings of one registry. `app.containerd` reads them from the mirror files, and `app.upstream` applies them."""
+"""The TLS settings of one registry.
+
+`app.containerd` reads them from the mirror files, and `app.upstream` applies them.
+"""
 
 from dataclasses import dataclass
 from pathlib import Path

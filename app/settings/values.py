@@ -1,7 +1,8 @@
 """Types of option values, and their parsers: sizes, durations, addresses, registries.
 
-Each type describes how to write its values (`Notation`), for the help, docs/configuration.md and the messages about invalid values. A parser
-raises ValueError with a message that continues a sentence starting with the value: "is not a size".
+Each type describes how to write its values (`Notation`), for the help, docs/configuration.md and the messages about
+invalid values. A parser raises ValueError with a message that continues a sentence starting with the value: "is not a
+size".
 """
 
 import ipaddress
@@ -274,14 +275,17 @@ class HubLocation:
 
 @dataclass(frozen=True, slots=True)
 class MirroredRegistry:
-    """A registry for which containerd uses this node as a mirror; `_default` means every registry without a separate `hosts.toml`."""
+    """A registry for which containerd uses this node as a mirror.
+
+    `_default` means every registry without a separate `hosts.toml`.
+    """
 
     name: str
     scheme: str
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """`host` or `host:port`, optionally after `http://` or `https://` (as in Azure/peerd's Helm values), or `_default`."""
+        """`host` or `host:port`, optionally after `http://` or `https://` as in Azure/peerd, or `_default`."""
         scheme, separator, name = text.strip().rstrip("/").rpartition("://")
         if separator and scheme not in {"http", "https"}:
             raise ValueError("has a scheme that is neither http nor https")

@@ -1,13 +1,13 @@
-"""Lets a few nodes ask upstream on behalf of all, for manifests, and for what tags, URLs and requests to model hubs resolve to.
+"""Lets a few nodes ask upstream on behalf of all: for manifests, and to resolve tags, URLs and requests to hubs.
 
-Otherwise a thousand nodes that start at the same time would ask the registry a thousand times for the same tag, and registries limit
-requests. This module contains both the asking and the answering side.
+Otherwise a thousand nodes that start at the same time would ask the registry a thousand times for the same tag, and
+registries limit requests. This module contains both the asking and the answering side.
 
-A manifest is verified by its digest, so one node (its home, see `home`) can fetch it for all. One node also asks whether content with a digest
-is public: it could read private content itself. The resolution of a tag cannot be verified: a
-node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes with the highest scores for a name
-(`home`) ask their own upstream, and the others accept a result on which two nodes agree. Without such a result, a node asks its own upstream.
-No node has to trust a single other node.
+A manifest is verified by its digest, so one node (its home, see `home`) can fetch it for all. One node also asks
+whether content with a digest is public: it could read private content itself. The resolution of a tag cannot be
+verified: a node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes with
+the highest scores for a name (`home`) ask their own upstream, and the others accept a result on which two nodes agree.
+Without such a result, a node asks its own upstream. No node has to trust a single other node.
 """
 
 import asyncio
@@ -51,7 +51,8 @@ AGREEING = 2
 """How many nodes must agree on the resolution of a name."""
 
 ASK_AGAIN_SECONDS = 1.0
-"""After this time, a node that still waits for upstream answers 202, so that the asking node knows that it is not hanging."""
+"""After this time, a node that still waits for upstream answers 202, so that the asking node knows that it is not
+hanging."""
 
 POLL_SECONDS_MAX = 4.0
 """How long a node is asked again after a 202, before this node asks upstream itself. Less than `--mirror-timeout`."""
@@ -72,9 +73,11 @@ def _recent_names() -> TTLCache[str, None]:
 class NameDelegate:
     """The asking side. `hops` is how many more nodes a request for a manifest may pass through.
 
-    `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for upstream for too long.
+    `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for
+    upstream for too long.
 
-    Instances with the same `hops` are equal, so that identical requests from a thousand nodes cause a single request to upstream.
+    Instances with the same `hops` are equal, so that identical requests from a thousand nodes cause a single request to
+    upstream.
     """
 
     roster: Callable[[], Roster]
@@ -273,7 +276,10 @@ def _answering(
 
 
 def _write(location: Named | Requested) -> dict[str, str]:
-    """Encode a location. Clients' credentials are not sent. A signature inside a URL is, because the other node needs it to ask upstream."""
+    """Encode a location.
+
+    Clients' credentials are not sent. A signature inside a URL is, because the other node needs it to ask upstream.
+    """
     if isinstance(location, FileAtUrl):
         # Not as `url`: nodes that only know that field may answer with what upstream gave to a credential.
         return {"file": location.url, **({"digest": str(location.digest)} if location.digest else {})}

@@ -1,4 +1,6 @@
-"""Tells other nodes in which order a blob was read here, and sends them these parts. Contains both sides of the protocol.
+"""Tells other nodes in which order a blob was read here, and sends them these parts.
+
+Contains both sides of the protocol.
 
 A wrong order costs the other node at most the bytes of `read_order.PARTS_MAX` parts.
 """

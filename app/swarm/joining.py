@@ -49,7 +49,7 @@ async def joined(settings: Settings, peer_port: int) -> AsyncIterator[Gossip]:
 
 
 def next_incarnation(file: Path) -> int:
-    """Return an incarnation number that grows with each start, even if the clock was set back, so that it replaces earlier ones."""
+    """Return an incarnation number that grows with each start, even if the clock was set back."""
     last = 0
     with suppress(OSError, ValueError):
         last = int(file.read_text())

@@ -1,8 +1,8 @@
 """The protocol between nodes on the peer listener: paths, headers and documents.
 
     GET  /contents/<key>         with `Range: bytes=a-b`: a chunk that the node has, or a block of one
-    POST /contents/<key>/lease   the same, from the chunk's home; JSON: `without`, the nodes that failed for the asker, and,
-                                 if the range is only a block of the chunk, `chunk`: where that begins
+    POST /contents/<key>/lease   the same, from the chunk's home; JSON: `without`, the nodes that failed for the asker,
+                                 and, if the range is only a block of the chunk, `chunk`: where that begins
     GET  /contents/<key>/stat    JSON: size in bytes, and media type
     GET  /contents/<key>/order   JSON: the parts of the blob in the order in which clients have read them (`guides`)
     POST /contents/<key>/parts   for a JSON list of such parts: one checksum for all, and their bytes
@@ -11,35 +11,38 @@
     POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
     GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
     POST /replaced               JSON: upstream has replaced this version of a file (`replaced`)
-    POST /schedule               JSON: book time within the limit for all nodes' traffic from upstream (`shared_schedule`)
+    POST /schedule               JSON: book time within the cluster's limit for upstream (`shared_schedule`)
     POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines the documents of orders)
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
     GET  /load                   JSON: cache size and traffic, for the status page
     POST /items                  JSON: the images, files and models of the node, for `peerd ls --cluster`
 
-The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in `X-MS-Peerd-Checksum`. If the
-request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks up to there; the header then lists the checksums of
-all, separated by commas. Older nodes ignore `X-MS-Peerd-Run`. Other responses:
+The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in
+`X-MS-Peerd-Checksum`. If the request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks
+up to there; the header then lists the checksums of all, separated by commas. Older nodes ignore `X-MS-Peerd-Run`. Other
+responses:
 
     404   the node does not have the chunk
-    503   it has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that recently received it. `X-MS-Peerd-Received` is the number
-          of hashed bytes of a blob of containerd, which the node hashes once before it sends the first chunk
-    202   it is fetching the chunk; ask again. `X-MS-Peerd-Received`, which grows with the bytes that it receives of the blob and while it
-          waits for a limit, shows its progress
-    409   from a home: the asker has the lease for the next step, which is the home over all zones or upstream. An alternate, if given, has
-          a lease in another zone and must be asked before upstream
+    503   it has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that recently received it.
+          `X-MS-Peerd-Received` is the number of hashed bytes of a blob of containerd, which the node hashes once before
+          it sends the first chunk
+    202   it is fetching the chunk; ask again. `X-MS-Peerd-Received`, which grows with the bytes that it receives of the
+          blob and while it waits for a limit, shows its progress
+    409   from a home: the asker has the lease for the next step, which is the home over all zones or upstream. An
+          alternate, if given, has a lease in another zone and must be asked before upstream
     423   from a home: another node has the lease; it is the alternate
 
 All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`write_bits`), if any, and
 `X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send.
 
-If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as upstream has not answered: ask
-again. Older nodes do not send `waits`, and get a single response.
+If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as
+upstream has not answered: ask again. Older nodes do not send `waits`, and get a single response.
 
-A request for a chunk never makes a node ask another one, so requests cannot loop. A request to `/manifest` or `/public` may be forwarded, and says how
-many more times. Clients of this listener have presented a certificate of the cluster, or all listeners are on loopback (`--insecure-peers`).
-Credentials of clients are never sent to other nodes. With `--consent cluster`, a signature inside a URL is sent when another node is asked to resolve the URL, and that
-node keeps it only in memory.
+A request for a chunk never makes a node ask another one, so requests cannot loop. A request to `/manifest` or `/public`
+may be forwarded, and says how many more times. Clients of this listener have presented a certificate of the cluster, or
+all listeners are on loopback (`--insecure-peers`). Credentials of clients are never sent to other nodes. With
+`--consent cluster`, a signature inside a URL is sent when another node is asked to resolve the URL, and that node keeps
+it only in memory.
 """
 
 import base64
@@ -73,7 +76,8 @@ FIELD_CHUNKS_MAX = 32_768
 """Maximum number of chunks in a bit field on the wire; for larger blobs, it is a window around the requested chunk."""
 
 PLAIN_BYTES_MAX = 256
-"""Bit fields up to this size are not compressed: the setup of zlib takes a hundred times as long as their base64 encoding."""
+"""Bit fields up to this size are not compressed: the setup of zlib takes a hundred times as long as their base64
+encoding."""
 
 _DEFLATED = "zlib:"
 

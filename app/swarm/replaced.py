@@ -44,7 +44,7 @@ class ReplacedNotifier:
     tasks: Tasks
 
     async def tell(self, name: Name, key: ContentKey) -> None:
-        """Inform the nodes that remember `name`, and those that others ask for it, that upstream has replaced version `key`."""
+        """Announce that upstream has replaced version `key`, to the nodes that remember or resolve `name`."""
         members = set(self.gossip.holders(key_hash(advertised.name(name.identity))))
         members |= set(self.roster().homes(chunk_hash(name.identity, 0)))
         members.discard(self.gossip.me)

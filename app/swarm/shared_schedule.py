@@ -1,8 +1,8 @@
 """The schedule of `--cluster-upstream-limit`, in which nodes book time before they ask upstream for a chunk.
 
-One node keeps it: the home of a fixed key (`home`). A single node that fetches thus gets the whole limit, and idle nodes
-cost nothing. If the keeper fails, or its version keeps no schedule, all nodes turn to the next in the same order, which
-needs no state from it. Nodes book seconds and not bytes, so the keeper need not know the limit.
+One node keeps it: the home of a fixed key (`home`). A single node that fetches thus gets the whole limit, and idle
+nodes cost nothing. If the keeper fails, or its version keeps no schedule, all nodes turn to the next in the same order,
+which needs no state from it. Nodes book seconds and not bytes, so the keeper need not know the limit.
 """
 
 import asyncio

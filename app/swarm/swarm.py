@@ -1,6 +1,7 @@
-"""Provides the sources for a chunk outside the cache: containerd's store, other nodes, and upstream when it is this node's turn.
+"""Provides the sources for a chunk outside the cache: containerd's store, other nodes, and finally upstream.
 
-This module passes gossip's data to the decision code (`source_selection`, `home`, `bitfields`, `ranking`) and converts its decisions to offers.
+This module passes gossip's data to the decision code (`source_selection`, `home`, `bitfields`, `ranking`) and converts
+its decisions to offers.
 """
 
 import asyncio
@@ -28,7 +29,8 @@ LEASES_SECONDS = 0.1
 """A run from upstream has only the chunks whose homes grant their leases within this time."""
 
 RETRY_SECONDS = (0.1, 0.5, 1.0)
-"""If upstream fails, other nodes are asked again in this many rounds, with this pause in seconds before each request."""
+"""If upstream fails, other nodes are asked again in this many rounds, with this pause in seconds before each
+request."""
 
 RETRY_NODES = 4
 """Number of nodes that are asked in each of these rounds."""
@@ -216,7 +218,8 @@ class Swarm:
                     self._peers.ranking.rejoined(member)
                 for member in set(alive).symmetric_difference(before.members.members) - {me}:
                     self._peers.bitfields.forget_all(member.name)
-            # Just after its start a node knows no others, and would ask upstream for everything, so do not keep that state.
+            # Just after its start a node knows no others, and would ask upstream for everything, so do not keep that
+            # state.
             self._roster_until = now + ROSTER_SECONDS if alive else now
         return self._roster
 

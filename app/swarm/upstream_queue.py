@@ -1,4 +1,7 @@
-"""Queues requests to upstream. Chunks for which a client waits go first. `window` decides how many requests run at the same time."""
+"""Queues requests to upstream.
+
+Chunks for which a client waits go first. `window` decides how many requests run at the same time.
+"""
 
 import asyncio
 import time
@@ -31,7 +34,9 @@ class UpstreamQueue:
 
     @asynccontextmanager
     async def turn(self, want: Want, others: Callable[[], int]) -> AsyncIterator[None]:
-        """Wait for this chunk's turn; the chunk is fetched within this block. An exception means that it did not arrive.
+        """Wait for this chunk's turn; the chunk is fetched within this block.
+
+        An exception means that it did not arrive.
 
         `others` returns how many other nodes are known to fetch the same blob.
         """

@@ -1,8 +1,8 @@
 """Finds a registry's API if its URL in `--registry` has a path.
 
-`https://host/prefix` has two meanings. A registry that is mounted below a path (Artifactory) has its API at `/prefix/v2/`. Pull-through projects
-(Harbor, GitLab, ECR, Nexus) are prefixes of repository names, at `/v2/prefix/`. A path with `v2` in it is the API itself, as with `override_path` in
-containerd's `hosts.toml`.
+`https://host/prefix` has two meanings. A registry that is mounted below a path (Artifactory) has its API at
+`/prefix/v2/`. Pull-through projects (Harbor, GitLab, ECR, Nexus) are prefixes of repository names, at `/v2/prefix/`. A
+path with `v2` in it is the API itself, as with `override_path` in containerd's `hosts.toml`.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,6 +1,7 @@
 """Options for upstreams.
 
-This module applies `--registry`, `--hosts` and `--default-registry`: at which URL a registry is reached, and which registries are allowed.
+This module applies `--registry`, `--hosts` and `--default-registry`: at which URL a registry is reached, and which
+registries are allowed.
 """
 
 from collections.abc import Iterator, Mapping
@@ -25,7 +26,8 @@ class UpstreamConfig:
         deny_unlisted: `--upstream-deny-unlisted`.
         ca: `--upstream-ca`.
         hubs: the URLs of `--hub`, without its default.
-        hosts: `--hosts`, names or URLs. If there are any and `_default` is not among them, other registries are refused.
+        hosts: `--hosts`, names or URLs. If there are any and `_default` is not among them, other registries are
+            refused.
         default_registry: `--default-registry`, which is allowed even if `hosts` does not list it.
         proxies: `Proxies.from_environment(os.environ)`.
         registry_tls: finds containerd's TLS settings for a registry.
@@ -120,18 +122,18 @@ class RegistryNames:
 
 
 def normal_registry(name: str) -> str:
-    """The canonical name of a registry: lower case, without the port of https, and `docker.io` for Docker Hub's aliases."""
+    """The canonical name of a registry: lower case, without the port of https, and `docker.io` for its aliases."""
     lower = name.lower().removesuffix(":443")
     return docker_hub.NAME if lower in docker_hub.IN_REQUESTS else lower
 
 
 def normal_repository(registry: str, repository: str) -> str:
-    """The full name of a repository: Docker Hub's official images are below `library/`, which users omit (distribution/reference)."""
+    """The full name of a repository: Docker Hub's official images are below `library/` (distribution/reference)."""
     return docker_hub.full_repository(repository) if normal_registry(registry) == docker_hub.NAME else repository
 
 
 def is_host_of(registry: str, host: str) -> bool:
-    """Whether `host` belongs to the registry that clients know by this name, and not to another one that replaces it in `--registry`.
+    """Whether `host` belongs to the registry of this name, and not to one that replaces it in `--registry`.
 
     An IP address counts as the registry's own, except for Docker Hub, which has no fixed address.
     """

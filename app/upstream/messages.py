@@ -9,8 +9,9 @@ from app.upstream.policy import UpstreamUrl
 
 # Statuses about a proxy, the connection or the load.
 _NOT_ABOUT_THE_REQUEST = (407, 408, 421, 425, 429)
-# The explanation in the error document of a blob store (XML) or a registry (JSON). It ends before anything that could be a credential or the query
-# of a URL: a word with ? or =, or one that is as long as a personal access token (26 characters at GitLab, 36 at Docker Hub).
+# The explanation in the error document of a blob store (XML) or a registry (JSON). It ends before anything that could
+# be a credential or the query of a URL: a word with ? or =, or one that is as long as a personal access token (26
+# characters at GitLab, 36 at Docker Hub).
 _WORD = rb"(?!(?i:basic|bearer) )[!#-;>@-~]{1,25}"
 _EXPLANATION = re.compile(rb'(?:<Message>|"message" ?: ?")((?:' + _WORD + rb" ){0,60}" + _WORD + rb")(?![!#-;=-~])")
 
@@ -25,8 +26,8 @@ class Hop:
     def redirected(self, url: UpstreamUrl) -> "Hop":
         """The hop for a redirect to `url`. It has the credential only if scheme, host and port are unchanged.
 
-        Another port is another server, and `http` would send the credential in plain text (RFC 9110, section 15.4; CVE-2018-1000007 in curl). A signed
-        URL needs no credential, and S3 even answers 400 if there are two.
+        Another port is another server, and `http` would send the credential in plain text (RFC 9110, section 15.4;
+        CVE-2018-1000007 in curl). A signed URL needs no credential, and S3 even answers 400 if there are two.
         """
         return Hop(url, self.authorization if url.origin == self.url.origin else None)
 
@@ -34,8 +35,8 @@ class Hop:
     def quota(self) -> Hashable:
         """A key for requests that share a rate limit. Contains only a keyed hash of the credential.
 
-        Registries limit each account separately. Docker Hub limits manifests but not blobs, and the Hugging Face Hub limits files separately.
-        A certificate that is refused for a file may be trusted for a registry.
+        Registries limit each account separately. Docker Hub limits manifests but not blobs, and the Hugging Face Hub
+        limits files separately. A certificate that is refused for a file may be trusted for a registry.
         """
         target = self.url.target
         return (
@@ -83,7 +84,7 @@ def failure(answer: Answer, what: str) -> PeerdError:
 
 
 def refusal_text(answer: Answer, what: str) -> str:
-    """Describes an unsuccessful response, with upstream's own explanation if it sent one: a signature may have expired, or a policy may apply."""
+    """Describes an unsuccessful response, with upstream's own explanation, such as an expired signature."""
     explanation = _EXPLANATION.search(answer.body or b"")
     if explanation is not None:
         reason = f": {explanation[1].decode()}"

@@ -1,7 +1,7 @@
 """The first request for a file: finds out its size, its version, and whether upstream supports ranges.
 
-It is a `GET` with `Range: bytes=0-0`. `HEAD` would fail for URLs that are signed for `GET`, and only a 206 proves that ranges work. Some servers
-cannot handle this header, but send the whole file without it.
+It is a `GET` with `Range: bytes=0-0`. `HEAD` would fail for URLs that are signed for `GET`, and only a 206 proves that
+ranges work. Some servers cannot handle this header, but send the whole file without it.
 """
 
 import contextlib
@@ -30,7 +30,8 @@ async def probe_file(ask_for: AskFor, what: str) -> Stat:
     """
     answer = await ask_for(RANGE_OF_ONE_BYTE)
     if answer.status == 416:
-        # There is no byte 0, so the file is empty (RFC 9110, section 15.5.17). A 416 has no validator and no media type, so request the whole file.
+        # There is no byte 0, so the file is empty (RFC 9110, section 15.5.17). A 416 has no validator and no media
+        # type, so request the whole file.
         return _stat_of_whole(await ask_for(WHOLE), what, ranged=True)
     if answer.status == 206:
         with contextlib.suppress(SourceLied):

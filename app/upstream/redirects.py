@@ -1,8 +1,8 @@
 """Remembers where redirects ended. Keeps only a keyed hash of a client's credential.
 
-Registries with a separate blob store redirect each request to a signed URL. A blob of a thousand chunks should not need a thousand of these
-redirects. Signatures expire and servers fail, so a remembered location is only tried first, and only for bytes. If that fails, or for the
-current version of a file, the request starts at the client's own URL.
+Registries with a separate blob store redirect each request to a signed URL. A blob of a thousand chunks should not need
+a thousand of these redirects. Signatures expire and servers fail, so a remembered location is only tried first, and
+only for bytes. If that fails, or for the current version of a file, the request starts at the client's own URL.
 """
 
 import json
@@ -18,11 +18,11 @@ from app.upstream.messages import Hop
 from app.upstream.policy import UpstreamUrl
 
 _REMEMBERED_SECONDS = 240.0
-# Longer than signatures are valid (Docker Hub and Azure's registries: 20 minutes, ghcr.io: 5), because an expired URL costs one request. A client's
-# token often expires sooner, and then the registry would refuse the rest of a layer.
+# Longer than signatures are valid (Docker Hub and Azure's registries: 20 minutes, ghcr.io: 5), because an expired URL
+# costs one request. A client's token often expires sooner, and then the registry would refuse the rest of a layer.
 _REDIRECT_REMEMBERED_SECONDS = 3600.0
-# How long no more ranges are requested after a response with the whole content. Pull-through caches (Harbor, distribution) send ranges only of
-# what they have, and otherwise each request makes them fetch all of it.
+# How long no more ranges are requested after a response with the whole content. Pull-through caches (Harbor,
+# distribution) send ranges only of what they have, and otherwise each request makes them fetch all of it.
 _NO_RANGES_SECONDS = 60.0
 # Maximum number of remembered locations.
 _LOCATIONS_MAX = 4096
@@ -46,7 +46,8 @@ class _RedirectEnd:
 
     Attributes:
         hop: its URL, and a credential unless it is the client's.
-        needs_client_credential: whether to add the client's credential, which is taken from each request and never stored.
+        needs_client_credential: whether to add the client's credential, which is taken from each request and never
+            stored.
         sent_range: whether it sent a range of this content.
         until: when to follow the redirects again.
     """

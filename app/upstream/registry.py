@@ -104,7 +104,8 @@ class Registry:
         """
         answer = await self._ask_for_document("GET", location, client_only=client_only)
         if 400 <= answer.status < 500 and answer.status not in (404, 408, 410):
-            # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. That is no outage.
+            # Harbor answers 412 for images with vulnerabilities, others 400 for an invalid credential. That is no
+            # outage.
             raise UpstreamRefused(refusal_text(answer, str(location)), status=answer.status)
         body = _document(answer, location)
         claimed = _digest(answer.headers) if isinstance(location.reference, str) else None
@@ -142,7 +143,8 @@ class Registry:
     ) -> tuple[Hop, Answer]:
         """Send a request to the registry's API, after finding its URL if necessary. Raises as `exchange.ask`.
 
-        `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give to it.
+        `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give
+        to it.
         """
         roots = self._roots(location)
         ask_at = partial(self._ask_at, client_only=client_only)
@@ -177,12 +179,12 @@ class Registry:
     async def _ask_at(
         self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, client_only: bool
     ) -> tuple[Hop, Answer]:
-        """Use the client's credential first, if it sent one, and this node's if that is refused, unless `client_only`."""
+        """Use the client's credential first, and this node's if that is missing or refused, unless `client_only`."""
         repository = normal_repository(location.registry, location.repository)
         scope = LoginScope(location.registry, url, repository, location.authorization, client_only)
         ask_as_client = partial(self._ask_as, scope, send, budget)
-        # Remember a 401 for the whole repository: containerd's first request for each layer has no credential. Lists are
-        # exempt, because a registry may refuse them to clients that may pull.
+        # Remember a 401 for the whole repository: containerd's first request for each layer has no credential. Lists
+        # are exempt, because a registry may refuse them to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
             key = url.origin, url.target.rsplit("/", 2)[0], client_only
             return await self._retries.gates.unless_failed(key, UpstreamRefused, ask_as_client)
@@ -197,7 +199,8 @@ class Registry:
     async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, Answer]:
         """Send a request with the credentials of `scope`.
 
-        Raises UpstreamRefused with the registry's own challenge, even if another host refused: the client can only answer that one.
+        Raises UpstreamRefused with the registry's own challenge, even if another host refused: the client can only
+        answer that one.
         """
         hop = Hop(scope.url, self._tokens.remembered(scope) or scope.client_credential)
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
@@ -228,7 +231,10 @@ class Registry:
 
 
 def _refusal(text: str, status: int, scope: LoginScope, log_in: LogIns) -> UpstreamRefused:
-    """The error for a refused request. It has no challenge if `--registry` replaces the registry: clients would answer with a credential for the original."""
+    """The error for a refused request.
+
+    It has no challenge if `--registry` replaces the registry: clients would answer with a credential for the original.
+    """
     is_own = scope.registry is not None and is_host_of(scope.registry, scope.url.origin.host)
     return UpstreamRefused(text, status=status, challenge=log_in.challenge if is_own else None)
 

@@ -1,10 +1,12 @@
-"""Detects replicas behind one URL that send different validators for the same file. Apache's inodes or S3's part counts cause this.
+"""Detects replicas behind one URL that send different validators for the same file.
 
-If a validator returns after another one was seen, its version was not replaced, so both are served at the same time. Only then may bytes with
-different ETags be combined, and only if size and `Last-Modified` agree. nginx and Apache build their ETags from exactly these two, so they
-would also treat it as one version. This would be wrong only for two versions that are served at the same time and have the same size and,
-deliberately, the same time. Without `Last-Modified`, or if the sizes differ, requests are repeated until a server with the expected validator
-answers.
+Apache's inodes or S3's part counts cause this.
+
+If a validator returns after another one was seen, its version was not replaced, so both are served at the same time.
+Only then may bytes with different ETags be combined, and only if size and `Last-Modified` agree. nginx and Apache build
+their ETags from exactly these two, so they would also treat it as one version. This would be wrong only for two
+versions that are served at the same time and have the same size and, deliberately, the same time. Without
+`Last-Modified`, or if the sizes differ, requests are repeated until a server with the expected validator answers.
 """
 
 import threading
@@ -71,7 +73,7 @@ class Replicas:
         self._files: FIFOCache[Hashable, _File] = FIFOCache(FILES_MAX)
 
     def accepts(self, file: Hashable, expected: Stat, received: Stat, asked_at: float) -> bool:
-        """Whether bytes of the version `received`, requested at `asked_at`, may be combined with those of `expected`."""
+        """Whether bytes of version `received`, requested at `asked_at`, may be combined with those of `expected`."""
         if received.validator == expected.validator and file not in self._files:
             return True
         with self._lock:

@@ -1,6 +1,7 @@
 """Upstream as a source of chunks; implements `app.content.source.Upstream`.
 
-This module connects the parts of the package. Bytes are trusted after the checks in `body`, because they come from the URL that the client named.
+This module connects the parts of the package. Bytes are trusted after the checks in `body`, because they come from the
+URL that the client named.
 """
 
 import asyncio
@@ -103,9 +104,10 @@ class UpstreamSource:
             retries: how long to wait for a busy upstream; includes clock, sleep and randomness.
             resolve: DNS.
             connect_timeout_seconds: for TCP and TLS each.
-            read_timeout_seconds: for a transfer without progress, which may continue from another source, and for unacknowledged data.
-            answer_timeout_seconds: for a complete response to a short request. overlaybd waits as long for a registry, and 4 MiB at 140 KiB/s
-                take as long.
+            read_timeout_seconds: for a transfer without progress, which may continue from another source, and for
+                unacknowledged data.
+            answer_timeout_seconds: for a complete response to a short request. overlaybd waits as long for a registry,
+                and 4 MiB at 140 KiB/s take as long.
         """
         retries = retries or RetryPolicy()
         names = RegistryNames(config)
@@ -113,7 +115,8 @@ class UpstreamSource:
         credentials = CredentialFile(config.auth_file)
         await asyncio.to_thread(credentials.check)
         async with AsyncExitStack() as stack:
-            # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the reading.
+            # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the
+            # reading.
             tls_files = ThreadPoolExecutor(1, "tls-files")
             stack.callback(tls_files.shutdown, wait=False, cancel_futures=True)
             trust = await asyncio.to_thread(Trust, config.ca, config.registry_tls, tls_files)
@@ -133,7 +136,9 @@ class UpstreamSource:
         return self._retries.attempts(content.location.host, partial(self.fetch, content, content.location), chunk)
 
     async def stat(self, location: Location, *, client_only: bool = False) -> Stat:
-        """Request size and validator of a blob or file from upstream. Raises UpstreamError, ContentUnknown or SourceLied.
+        """Request size and validator of a blob or file from upstream.
+
+        Raises UpstreamError, ContentUnknown or SourceLied.
 
         `client_only`: use only the client's credential, never this node's, and ignore remembered 404 responses.
         """
@@ -227,7 +232,8 @@ class UpstreamSource:
 
         await self._transfer(
             location,
-            # Without If-Range: some servers then send the whole file although nothing changed, and `check_part` compares versions anyway.
+            # Without If-Range: some servers then send the whole file although nothing changed, and `check_part`
+            # compares versions anyway.
             {} if whole else {"Range": f"bytes={span.start}-{span.stop - 1}"},
             check,
             lambda response: copy_body(response, sink, len(span), from_whole=whole and not span.covers(content.size)),
@@ -242,7 +248,9 @@ class UpstreamSource:
         *,
         only_source: bool = False,
     ) -> None:
-        """Request bytes. `check` raises for a wrong response, and `read_body` reads the body of a correct one, in a thread.
+        """Request bytes.
+
+        `check` raises for a wrong response, and `read_body` reads the body of a correct one, in a thread.
 
         `only_source` as in `ByteConnections.exchange`.
         """
@@ -263,14 +271,16 @@ class UpstreamSource:
             return await self._gates.transfer(hop, exchange)
 
         try:
-            # Most chunks are at the same location as the previous one. Follow the redirects again only if this one is not.
+            # Most chunks are at the same location as the previous one. Follow the redirects again only if this one is
+            # not.
             if remembered is not None and remembered.quota not in self._gates.pauses:
                 first_answer = await self._gates.transfer(remembered, exchange)
                 if first_answer.status in (200, 206):  # `check` has accepted it already.
                     return
             answer = await self._ask(location, send, self._retries.begin(quick_retries=0))
             if answer.status in REFUSES_RANGES and sent_range:
-                # Upstream can handle ranges, so this is a temporary failure. If the next attempt gets the same response, `check` decides.
+                # Upstream can handle ranges, so this is a temporary failure. If the next attempt gets the same
+                # response, `check` decides.
                 raise failure(answer, "the content")
             if answer.status not in (200, 206):
                 check(answer)

@@ -11,7 +11,8 @@ class Choices:
         leases: a home grants a lease to the first node that asks; otherwise it fetches the chunk itself for all.
         bit_fields: responses contain which chunks the node has.
         loads: responses contain the node's load.
-        by_chance: chunks for which no client waits are fetched in random order; otherwise in the order in which the client reads.
+        by_chance: chunks for which no client waits are fetched in random order; otherwise in the order in which the
+            client reads.
         busy: a busy node declines requests and names others; otherwise requests are queued.
         zones: nodes know their zones.
         hedging: another node is asked in addition to a slow one.

@@ -28,7 +28,7 @@ class Holding:
 
 @dataclass(slots=True, eq=False)
 class Flight:
-    """A fetch of one chunk for everything that waits for it: the request `main`, and others in addition if it is slow."""
+    """A fetch of one chunk for everything that waits for it: the request `main`, and others if it is slow."""
 
     holding: Holding
     chunk: int

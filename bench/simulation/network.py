@@ -1,9 +1,10 @@
 """Simulates network links and upstream: how long transfers take.
 
-A chunk is sent in `PIECES` pieces. The running transfers of a sender take turns, one piece each, so they share its link equally. A node
-only sends as many chunks at the same time as its peer listener allows; other transfers wait. A receiver's link processes pieces in the
-order of arrival. Both links are thus shared and never idle while there is data for them, and a transfer runs at the speed of the slower
-link: the network buffers one piece per transfer, and the sender continues when the receiver's link starts to process it.
+A chunk is sent in `PIECES` pieces. The running transfers of a sender take turns, one piece each, so they share its link
+equally. A node only sends as many chunks at the same time as its peer listener allows; other transfers wait. A
+receiver's link processes pieces in the order of arrival. Both links are thus shared and never idle while there is data
+for them, and a transfer runs at the speed of the slower link: the network buffers one piece per transfer, and the
+sender continues when the receiver's link starts to process it.
 """
 
 from collections import Counter, deque
@@ -53,7 +54,10 @@ class Downlink:
 
 @dataclass(slots=True, eq=False)
 class Transfer:
-    """The transfer of a chunk. `arrived` is called when it is complete, `lost` when the sender gives up on a receiver that is gone."""
+    """The transfer of a chunk.
+
+    `arrived` is called when it is complete, `lost` when the sender gives up on a receiver that is gone.
+    """
 
     into: Downlink
     arrived: Callable[[], None]
@@ -70,7 +74,10 @@ class Transfer:
 
 
 class Uplink:
-    """The sending direction of the link of a node or upstream. `at_once` transfers share it and others wait; with None, all share it."""
+    """The sending direction of the link of a node or upstream.
+
+    `at_once` transfers share it and others wait; with None, all share it.
+    """
 
     __slots__ = (
         "_at_once",

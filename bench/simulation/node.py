@@ -1,7 +1,8 @@
 """A simulated node: the decision code of a real node, with events and simulated links instead of threads and sockets.
 
-`SourceSelector`, `Bitfields`, `Ranking`, `Watch` and `home` are the real code. This module replaces the parts of `fetching/flights.py`,
-`fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions. `listener` is the answering side.
+`SourceSelector`, `Bitfields`, `Ranking`, `Watch` and `home` are the real code. This module replaces the parts of
+`fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions. `listener` is the
+answering side.
 """
 
 import random
@@ -126,7 +127,10 @@ class Node:
             self._work(*self._queue.take())
 
     def _fetch_for_others(self, content: SimulatedContent, chunk: int) -> None:
-        """Fetch a chunk as its home, if leases are disabled. It is not postponed, although no client here waits for it."""
+        """Fetch a chunk as its home, if leases are disabled.
+
+        It is not postponed, although no client here waits for it.
+        """
         self._join(self.holdings.setdefault(content.name, Holding(content)), chunk, awaited=True)
 
     # Fetching
@@ -336,7 +340,10 @@ class Node:
     # Failure
 
     def die(self, *, without_power: bool) -> None:
-        """Stop the node: if only the process is killed, requests are refused at once; without power, they get no response."""
+        """Stop the node: if only the process is killed, requests are refused at once.
+
+        Without power, they get no response.
+        """
         self.alive = False
         self.without_power = without_power
         self.down.dead = True

@@ -23,7 +23,8 @@ class Outcome:
     """The measurements of a simulation.
 
     Attributes:
-        slowest, median: duration on nodes that are neither slow nor died, as a multiple of the time that their link needs.
+        slowest, median: duration on nodes that are neither slow nor died, as a multiple of the time that their link
+            needs.
         upstream_copies: chunks sent by upstream, divided by the number of different chunks.
         zone_copies: highest number of copies that were sent into a zone from outside, including upstream.
         requests_per_chunk: requests between nodes, for each chunk that a node received.
@@ -62,8 +63,9 @@ def flash_crowd(
 ) -> Outcome:
     """All nodes start within a tenth of a second to read the same blobs, each node all of them, three in parallel.
 
-    With `readers`, only this many nodes read. `slow` nodes have a fifth of the link speed. `killed` nodes die during the download, half of
-    them without power, and restart after `back_after` seconds, if it is set. Upstream sends its first byte after `upstream_silent_seconds`.
+    With `readers`, only this many nodes read. `slow` nodes have a fifth of the link speed. `killed` nodes die during
+    the download, half of them without power, and restart after `back_after` seconds, if it is set. Upstream sends its
+    first byte after `upstream_silent_seconds`.
     """
     cluster = Cluster(
         nodes,
@@ -89,7 +91,10 @@ def flash_crowd(
 
 
 def rolling(nodes: int, *, seed: int, at_once: int = 1, chunks: int = CHUNKS, zones: int = 1) -> Outcome:
-    """Nodes join `at_once` at a time, each group when the previous one has finished. The durations exclude the first group."""
+    """Nodes join `at_once` at a time, each group when the previous one has finished.
+
+    The durations exclude the first group.
+    """
     cluster = Cluster(nodes, seed=seed, zones=zones)
     content = SimulatedContent("content", chunks)
     for first in range(0, nodes, at_once):

@@ -1,12 +1,12 @@
 """A member's Bloom filter: which keys it may hold.
 
 A key is a 64-bit hash. Its seven probes are computed from the two halves by enhanced double hashing (Dillinger and
-Manolios, "Bloom filters in probabilistic verification", 2004, section 5.2). The low bits of a probe are its position in a
-filter of any size, so a key is hashed only once, however many filter sizes are searched.
+Manolios, "Bloom filters in probabilistic verification", 2004, section 5.2). The low bits of a probe are its position in
+a filter of any size, so a key is hashed only once, however many filter sizes are searched.
 
-The number of probes is always seven, whatever the false-positive rate: this is the optimum for 1 %, and between 10 % and
-0.01 % it costs at most a fifth more bits than the optimum, which rounding up to a power of two absorbs. With a fixed number,
-the index needs one table per size, and a filter on the wire has only one meaning.
+The number of probes is always seven, whatever the false-positive rate: this is the optimum for 1 %, and between 10 %
+and 0.01 % it costs at most a fifth more bits than the optimum, which rounding up to a power of two absorbs. With a
+fixed number, the index needs one table per size, and a filter on the wire has only one meaning.
 """
 
 from __future__ import annotations
@@ -20,19 +20,20 @@ PROBES = 7
 SIZE_LOG2_MIN = 10
 SIZE_LOG2_MAX = 20
 FILL_MAX = 0.80
-"""A filter with a larger share of bits set is not valid: one with the highest allowed false-positive rate, 10 %, has 0.72."""
+"""A filter with a larger share of bits set is not valid: one with the highest allowed false-positive rate, 10 %, has
+0.72."""
 FP_RATE_MAX = 0.1
 
 _LOW = 0xFFFFFFFF
 
 
 def key_hash(text: str) -> int:
-    """Return the hash that represents `text` in filters: the first 8 bytes, little-endian, of BLAKE2b over its UTF-8."""
+    """Return the hash of `text` in filters: the first 8 bytes, little-endian, of BLAKE2b over its UTF-8."""
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "little")
 
 
 def probes(key: int) -> tuple[int, int, int, int, int, int, int]:
-    """Return seven numbers; the low `size_log2` bits of each are one of the key's positions in a filter of that size."""
+    """Return seven numbers; the low `size_log2` bits of each are a position of the key in a filter of that size."""
     a = key & _LOW
     b = key >> 32
     return (a, a + b, a + 2 * b + 1, a + 3 * b + 4, a + 4 * b + 10, a + 5 * b + 20, a + 6 * b + 35)

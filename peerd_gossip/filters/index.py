@@ -1,7 +1,7 @@
 """Which live members may hold a key, from the Bloom filters of all members and the keys they withdrew since.
 
-A lookup uses only this index in memory and takes microseconds. Filters come from other nodes and are checked on arrival: one
-that claims every key is set aside, and so is one that does not fit in the memory limit.
+A lookup uses only this index in memory and takes microseconds. Filters come from other nodes and are checked on
+arrival: one that claims every key is set aside, and so is one that does not fit in the memory limit.
 """
 
 from collections.abc import Iterable
@@ -60,8 +60,8 @@ class Index:
     def put(self, filters: Iterable[tuple[MemberId, Bloom]]) -> dict[MemberId, str]:
         """Add or replace whole filters; many in one call cost hardly more than one.
 
-        Returns the refused members with a reason: `claims_everything` or `index_full`. The earlier filter of a refused member
-        is removed too.
+        Returns the refused members with a reason: `claims_everything` or `index_full`. The earlier filter of a refused
+        member is removed too.
         """
         refused: dict[MemberId, str] = {}
         by_size: dict[int, list[tuple[MemberId, Bloom]]] = {}
@@ -83,7 +83,10 @@ class Index:
         return refused
 
     def apply(self, member: MemberId, added: tuple[int, ...], withdrawn: tuple[int, ...]) -> str | None:
-        """Apply a delta of a member whose filter is in the index. Returns the reason if the filter was set aside because of it."""
+        """Apply a delta of a member whose filter is in the index.
+
+        Returns the reason if the filter was set aside because of it.
+        """
         bloom = self._blooms[member]
         positions = bloom.apply(added, withdrawn)
         if bloom.claims_everything:

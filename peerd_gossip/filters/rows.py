@@ -1,12 +1,13 @@
 """Bloom filters of one size, stored bit-sliced: one row for each bit position, one bit in it for each member.
 
-The possible holders of a key are the AND of seven rows. Each row is one Python int as wide as the cluster, so a lookup is a
-few machine-code loops over 125 bytes for a thousand members, without a loop over members.
+The possible holders of a key are the AND of seven rows. Each row is one Python int as wide as the cluster, so a lookup
+is a few machine-code loops over 125 bytes for a thousand members, without a loop over members.
 
-Reads are cheap, writes are not: a new filter sets a bit in half of all rows. A new filter therefore stays *fresh*, stored as
-received and checked separately (about 0.5 µs each), until there are enough to merge all of them into the rows in one pass. The
-same pass clears the columns of members that left. A pass over a large table would block everything else for half a second, so
-each call that changes the table does a part of it; until the pass is finished, its filters still count as fresh.
+Reads are cheap, writes are not: a new filter sets a bit in half of all rows. A new filter therefore stays *fresh*,
+stored as received and checked separately (about 0.5 µs each), until there are enough to merge all of them into the rows
+in one pass. The same pass clears the columns of members that left. A pass over a large table would block everything
+else for half a second, so each call that changes the table does a part of it; until the pass is finished, its filters
+still count as fresh.
 """
 
 from collections.abc import Iterable
@@ -39,7 +40,7 @@ class RowTable:
     """The filters of several members, each of 2^size_log2 bits."""
 
     def __init__(self, size_log2: int, *, rows_at_once: int = ROWS_AT_ONCE) -> None:
-        """Each change processes `rows_at_once` rows of the pass for every filter that it brings, at most SHARES_MAX times that."""
+        """Each change processes `rows_at_once` rows of the pass for each of its filters, up to SHARES_MAX filters."""
         self.size_log2 = size_log2
         self._rows_at_once = rows_at_once
         self._mask = (1 << size_log2) - 1
@@ -64,7 +65,10 @@ class RowTable:
         return len(self._rows) * (8 + 28 + len(self._members) // 30 * 4)
 
     def put(self, filters: Iterable[tuple[MemberId, Bloom]]) -> None:
-        """Add or replace these filters. The table keeps a reference to each Bloom and reads it later; it does not copy."""
+        """Add or replace these filters.
+
+        The table keeps a reference to each Bloom and reads it later; it does not copy.
+        """
         shares = 0
         for member, bloom in filters:
             shares += 1

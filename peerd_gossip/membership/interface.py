@@ -17,8 +17,8 @@ class Greeter(Protocol):
     async def greet(self, address: str, name: str | None, *, leaving: bool = False, timeout_s: float) -> Roster:
         """Greet the node at `address`. The first entry of the answer is that node itself.
 
-        With TLS the node's certificate must contain `name`, or the address if `name` is None. Raises PeerUnavailable if the node does
-        not answer, and MessageRefused if the answer is invalid.
+        With TLS the node's certificate must contain `name`, or the address if `name` is None. Raises PeerUnavailable if
+        the node does not answer, and MessageRefused if the answer is invalid.
         """
 
 
@@ -38,4 +38,7 @@ class Membership(Protocol):
         """Tell the others that this member will not return. Takes a limited time, and only logs a failure."""
 
     async def round_trips(self) -> Mapping[str, float]:
-        """Return the round-trip times to members in seconds, by name, if the engine measures them. May take a few seconds."""
+        """Return the round-trip times to members in seconds, by name, if the engine measures them.
+
+        May take a few seconds.
+        """

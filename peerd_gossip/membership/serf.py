@@ -1,12 +1,12 @@
 """Membership by HashiCorp Serf: SWIM with Lifeguard, run by a Serf agent (a child process, or an existing agent).
 
-The agent's tags contain this member's data, and other members are read from the tags of their agents. Members are thus found
-however their agents were started, and agents of other programs in the same Serf cluster are ignored. A child agent's name
-in Serf is `<name>.<life>`, new at each start, because Serf would refuse a known name at another address.
+The agent's tags contain this member's data, and other members are read from the tags of their agents. Members are thus
+found however their agents were started, and agents of other programs in the same Serf cluster are ignored. A child
+agent's name in Serf is `<name>.<life>`, new at each start, because Serf would refuse a known name at another address.
 
 Three sources keep the member list correct: the agent's event stream; the full list, which is read every few seconds and
-whenever an unknown member contacts this node (the stream is about a second late); and, after the agent has died, the last
-list, which stays valid until the new agent has had time to find all members again.
+whenever an unknown member contacts this node (the stream is about a second late); and, after the agent has died, the
+last list, which stays valid until the new agent has had time to find all members again.
 """
 
 import asyncio
@@ -82,7 +82,10 @@ class SerfMembership:
             yield
 
     def heard_from(self, member: Member) -> None:
-        """An unknown member contacted this node. The agent may know it already, before its event arrives: read the list at once."""
+        """An unknown member contacted this node.
+
+        The agent may know it already, before its event arrives: read the list at once.
+        """
         if member not in self._members.values():
             self._sync_now.set()
 
@@ -103,7 +106,8 @@ class SerfMembership:
                     await client.leave()
                     await agent.wait_for_exit()
         except (SerfError, SerfUnavailable, TimeoutError) as error:
-            # When several members leave at once, the agent keeps informing others for seconds. Those that stay have been informed by now.
+            # When several members leave at once, the agent keeps informing others for seconds. Those that stay have
+            # been informed by now.
             log.info("stopping the Serf agent before it has left the cluster: %s", str(error) or "timed out")
 
     async def round_trips(self) -> Mapping[str, float]:
@@ -135,7 +139,10 @@ class SerfMembership:
     # Starting and connecting to the agent
 
     async def _keep_running(self, me: Member, report: Report, started: asyncio.Future[None]) -> None:
-        """Start or connect to an agent, again whenever it is lost. Errors before the first one answers are set on `started`."""
+        """Start or connect to an agent, again whenever it is lost.
+
+        Errors before the first one answers are set on `started`.
+        """
         pause = self._config.timing.restart_s
         is_logged = False
         while True:
@@ -221,7 +228,7 @@ class SerfMembership:
                 await self._wait_for_change(client, counts, until=until if settled else min(until, settled_at))
 
     async def _keep_tags(self, client: SerfClient, me: Member) -> None:
-        """Set our tags again if they are missing: an agent loses tags set over RPC when it reloads its configuration (SIGHUP)."""
+        """Set our tags again if they are missing: an agent loses them when it reloads its configuration (SIGHUP)."""
         wanted = tags_of(me)
         tags = (await client.statistics()).get("tags", {})
         if not self._leaving and any(tags.get(tag, "") != value for tag, value in wanted.items()):
@@ -312,7 +319,7 @@ class SerfMembership:
 
 
 async def _counts(client: SerfClient) -> Mapping[str, str]:
-    """Return values from an agent's statistics that change when members join, fail, leave or are removed, or its own tags change."""
+    """Return those of an agent's statistics that change with the state of any member, or with its own tags."""
     statistics = await client.statistics()
     counts = statistics.get("serf", {})
     return statistics.get("tags", {}) | {

@@ -1,8 +1,8 @@
 """A Serf agent as a child process: configuration, start and stop.
 
-An agent survives when its parent is killed with SIGKILL, and keeps its port. Therefore `setpriv` makes the kernel kill the agent
-when this process dies. If an old agent survives anyway, it is never mistaken for ours: each start uses a new RPC port and RPC
-key, and a bind address in use is an error.
+An agent survives when its parent is killed with SIGKILL, and keeps its port. Therefore `setpriv` makes the kernel kill
+the agent when this process dies. If an old agent survives anyway, it is never mistaken for ours: each start uses a new
+RPC port and RPC key, and a bind address in use is an error.
 """
 
 import asyncio
@@ -57,17 +57,18 @@ class SerfTiming:
     full_read_min_s: float = 0.25
     """Minimum time between two reads of the full list."""
     full_read_max_s: float = 60.0
-    """Maximum time between two reads of the full list: changed tags whose event was lost change no count. For 3,000 members a read blocks
-    the event loop for 50 ms."""
+    """Maximum time between two reads of the full list: changed tags whose event was lost change no count. For 3,000
+    members a read blocks the event loop for 50 ms."""
     join_s: float = 1.0
     """Time between two attempts to join while no other node is reached; doubles up to ten times this value."""
     settle_s: float = 15.0
-    """After a restart, an agent may not know all members yet. During this time, members missing from its list do not count as failed."""
+    """After a restart, an agent may not know all members yet. During this time, members missing from its list do not
+    count as failed."""
     restart_s: float = 0.5
     """Pause before a dead agent is restarted; doubles up to ten times this value while starts fail."""
     merge_s: float = 30.0
-    """Time between two attempts to join a listed address where no known member is. Agents that started together, or on two sides of a
-    partition, may have formed separate groups, and Serf itself never searches outside its own group."""
+    """Time between two attempts to join a listed address where no known member is. Agents that started together, or on
+    two sides of a partition, may have formed separate groups, and Serf itself never searches outside its own group."""
     leave_s: float = 5.0
 
 
@@ -75,13 +76,14 @@ class SerfTiming:
 class SerfConfig:
     """Configuration of membership by Serf.
 
-    With `rpc_addr`, an existing agent is used: it gets our tags, loses them when this member leaves, and stays in its cluster.
-    If this process is killed, the agent still reports the member as alive.
-    Otherwise a new agent is started with `bind` and the other fields.
+    With `rpc_addr`, an existing agent is used: it gets our tags, loses them when this member leaves, and stays in its
+    cluster. If this process is killed, the agent still reports the member as alive. Otherwise a new agent is started
+    with `bind` and the other fields.
     """
 
     join: Sequence[str] = ()
-    """`host:port` of other agents' bind addresses (default port: 7946). Names are resolved, and a few addresses tried at a time."""
+    """`host:port` of other agents' bind addresses (default port: 7946). Names are resolved, and a few addresses tried
+    at a time."""
     bind: str = "0.0.0.0:7946"
     advertise: str | None = None
     """`host:port` at which others reach the agent. Without a port Serf advertises 7946, whatever `bind` says."""
@@ -93,8 +95,8 @@ class SerfConfig:
     rpc_auth: str | None = None
     """Token of the existing agent's `rpc_auth`; `read_rpc_token` reads it from a file."""
     previous_port: int | None = None
-    """Port that the agents of this cluster used before a change. The nodes in `join` are also tried at this port, so that agents on both
-    ports form one cluster during a rolling update."""
+    """Port that the agents of this cluster used before a change. The nodes in `join` are also tried at this port, so
+    that agents on both ports form one cluster during a rolling update."""
     executable: str = "serf"
     profile: str = "lan"
     timing: SerfTiming = SerfTiming()
@@ -135,10 +137,10 @@ def check_tags(tags: Mapping[str, str]) -> None:
 
 
 def forget_names(snapshot: Path, prefix: str) -> None:
-    """Remove members whose name begins with `prefix`, which are earlier incarnations of this node, from a Serf snapshot.
+    """Remove this node's earlier incarnations, whose names begin with `prefix`, from a Serf snapshot.
 
-    An agent that finds its own address under another name in the snapshot joins itself, counts that as success and tries no other
-    address.
+    An agent that finds its own address under another name in the snapshot joins itself, counts that as success and
+    tries no other address.
     """
     with suppress(FileNotFoundError):
         lines = snapshot.read_text("utf-8", "replace").splitlines(keepends=True)
@@ -242,7 +244,10 @@ def _configuration(config: SerfConfig, name: str) -> dict[str, object]:
 
 
 def _free_port() -> int:
-    """Return a port that is free now. If another program takes it before the agent does, the agent exits and is restarted."""
+    """Return a port that is free now.
+
+    If another program takes it before the agent does, the agent exits and is restarted.
+    """
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])

@@ -1,9 +1,10 @@
 """An asyncio client for the RPC of a Serf agent: requests with time-outs, and member events.
 
-An agent processes the requests of a connection one after the other, and a join can take half a minute, so requests that must
-not wait need a separate connection. A lost connection is not reopened; serf.py creates a new one.
+An agent processes the requests of a connection one after the other, and a join can take half a minute, so requests that
+must not wait need a separate connection. A lost connection is not reopened; serf.py creates a new one.
 
-The packages on PyPI do not fit: serf-python is for Python 2, serfclient has no event streams, and asyncserf fails with current anyio.
+The packages on PyPI do not fit: serf-python is for Python 2, serfclient has no event streams, and asyncserf fails with
+current anyio.
 """
 
 from __future__ import annotations
@@ -57,8 +58,9 @@ class SerfClient:
     ) -> AsyncIterator[SerfClient]:
         """Connect, and authenticate if there is a key.
 
-        Raises SerfUnavailable if nothing answers at `address`, and SerfError if the agent refuses the connection or is not a Serf agent.
-        Each request raises the same errors if the agent does not answer within `timeout_s`, or answers with an error.
+        Raises SerfUnavailable if nothing answers at `address`, and SerfError if the agent refuses the connection or is
+        not a Serf agent. Each request raises the same errors if the agent does not answer within `timeout_s`, or
+        answers with an error.
         """
         host, port = split_address(address)
         try:
@@ -115,7 +117,9 @@ class SerfClient:
         return members - failed - left - 1
 
     async def events(self) -> AsyncIterator[tuple[SerfMember, ...]]:
-        """Yield the members of each event. The agent combines a burst of changes into one event, about a second after the first.
+        """Yield the members of each event.
+
+        The agent combines a burst of changes into one event, about a second after the first.
 
         Raises SerfUnavailable if the connection is lost. Call it only once per connection.
         """

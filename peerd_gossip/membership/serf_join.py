@@ -20,8 +20,8 @@ JOIN_AT_ONCE = 3
 """The agent dials all addresses of a request one after the other, up to ten seconds each."""
 
 PREVIOUS_PORT_NODES = 3
-"""On average, this many nodes of a cluster try the previous port of a missing node, not all thousand: another program may use that port
-by now."""
+"""On average, this many nodes of a cluster try the previous port of a missing node, not all thousand: another program
+may use that port by now."""
 
 Node = tuple[str, ...]
 """Possible addresses of one node, the most likely first."""
@@ -58,8 +58,8 @@ class JoinList:
     async def join_some(self, client: SerfClient, *, known: AbstractSet[str], former: AbstractSet[str]) -> bool:
         """Join a few random nodes; returns whether one was reached.
 
-        `known` are the addresses of agents that ours considers alive. If it is empty, the `former` addresses are tried too: their agents may
-        still run after ours died.
+        `known` are the addresses of agents that ours considers alive. If it is empty, the `former` addresses are tried
+        too: their agents may still run after ours died.
         """
         nodes = await self._resolved()
         if not known:

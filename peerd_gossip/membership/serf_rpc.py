@@ -1,12 +1,12 @@
 """The RPC protocol of a Serf agent: converts between bytes and messages, without sockets.
 
-The agent uses MessagePack over TCP ("RPC Protocol" in Serf's documentation). Each message is a header, followed by a body for some
-commands. A request's header is {Command, Seq}; a response's header is {Seq, Error}, with the Seq of its request. The records
-of a stream are also responses, and all have the Seq of the `stream` command.
+The agent uses MessagePack over TCP ("RPC Protocol" in Serf's documentation). Each message is a header, followed by a
+body for some commands. A request's header is {Command, Seq}; a response's header is {Seq, Error}, with the Seq of its
+request. The records of a stream are also responses, and all have the Seq of the `stream` command.
 
-The agent's codec uses MessagePack's old raw type for strings, from before the format had a type for binary data. Names and
-addresses therefore both arrive as bytes, and are decoded by the fields that know their type. The agent is trusted but
-may be faulty: its messages are limited in size and checked, and SerfError names the fault.
+The agent's codec uses MessagePack's old raw type for strings, from before the format had a type for binary data. Names
+and addresses therefore both arrive as bytes, and are decoded by the fields that know their type. The agent is trusted
+but may be faulty: its messages are limited in size and checked, and SerfError names the fault.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Coordinate:
     adjustment: FiniteFloat
 
     def round_trip_to(self, other: Coordinate) -> float:
-        """Estimate the round-trip time in seconds: distance plus both heights, plus the adjustments if the sum stays positive."""
+        """Estimate the round trip in seconds: distance plus both heights, plus the adjustments if it stays positive."""
         distance = math.dist(self.vector, other.vector) + self.height + other.height
         adjusted = distance + self.adjustment + other.adjustment
         return adjusted if adjusted > 0 else distance
@@ -160,7 +160,9 @@ class SerfConnection:
                 self._refused = seq
             return Response(seq, error, {})
         if error and seq == self._refused:
-            return None  # An agent that requires a token does not read the request's body as such, and refuses it as a second command.
+            # An agent that requires a token does not read the request's body as such, and refuses it as a second
+            # command.
+            return None
         if seq not in self._streams:
             raise SerfError(f"the agent answered request {seq}, which was never sent")
         if error:

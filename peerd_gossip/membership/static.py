@@ -1,8 +1,8 @@
-"""Membership by a list of addresses or a DNS name: members greet each other regularly and pass on the members they know.
+"""Membership by a list of addresses or a DNS name: members greet each other regularly and pass on whom they know.
 
-Each member greets every other about once a second, less often if that one sends messages anyway. With n² greetings this suits a
-laptop, tests and up to a few dozen nodes. One reachable address in the list is enough, because the answer lists all other members.
-Names are resolved again every ten seconds, so a Kubernetes headless service also works.
+Each member greets every other about once a second, less often if that one sends messages anyway. With n² greetings this
+suits a laptop, tests and up to a few dozen nodes. One reachable address in the list is enough, because the answer lists
+all other members. Names are resolved again every ten seconds, so a Kubernetes headless service also works.
 """
 
 import asyncio
@@ -36,9 +36,11 @@ class StaticTiming:
     """Time between two rounds of greetings. A shorter time detects failures sooner, and costs n² messages per round."""
     answer_s: float = 1.0
     failed_after_s: float = 5.0
-    """A member that has not answered for this time has failed. It covers a few rounds, so that one lost answer is not a failure."""
+    """A member that has not answered for this time has failed. It covers a few rounds, so that one lost answer is not a
+    failure."""
     trusted_s: float = 2.5
-    """Skip the greeting of a member that sent a message since the last round, unless its last answer is older than this."""
+    """Skip the greeting of a member that sent a message since the last round, unless its last answer is older than
+    this."""
     forget_after_s: float = 3600.0
     resolve_s: float = 10.0
 
@@ -264,8 +266,8 @@ class StaticMembership:
         now = self._clock()
         for name, known in list(self._known.items()):
             silent_s = now - known.answered
-            # Failed only if the last greeting got no answer. With many silent members, a round can take so long that a live one was not
-            # greeted.
+            # Failed only if the last greeting got no answer. With many silent members, a round can take so long that a
+            # live one was not greeted.
             if silent_s > self._timing.failed_after_s and known.alive and known.missed:
                 known.alive = False
                 report(known.member, MemberState.FAILED)

@@ -1,8 +1,9 @@
 """The messages on the wire, and their limits.
 
-Only this module uses protobuf. `decode_frame` and the other decoders return frozen values that satisfy all limits below. For
-other input they raise MessageRefused with a label for the counter: `malformed` (not protobuf, columns of unequal length,
-contradictory sizes, numbers out of range), `oversize` (more than a message may contain) or `protocol` (another protocol version).
+Only this module uses protobuf. `decode_frame` and the other decoders return frozen values that satisfy all limits
+below. For other input they raise MessageRefused with a label for the counter: `malformed` (not protobuf, columns of
+unequal length, contradictory sizes, numbers out of range), `oversize` (more than a message may contain) or `protocol`
+(another protocol version).
 """
 
 import zlib
@@ -41,7 +42,10 @@ _STATES_BY_NUMBER = {int(number): state for state, number in _STATES.items()}
 
 
 class Stamp(NamedTuple):
-    """Epoch and version of a member's filter. Of two stamps of one member, the greater one is newer; epoch 0 means no filter."""
+    """Epoch and version of a member's filter.
+
+    Of two stamps of one member, the greater one is newer; epoch 0 means no filter.
+    """
 
     member: MemberId
     epoch: int
@@ -50,7 +54,10 @@ class Stamp(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Delta:
-    """A change of a member's filter, from `stamp.version - 1` to `stamp.version`. With `farewell` the member leaves, and no more follow."""
+    """A change of a member's filter, from `stamp.version - 1` to `stamp.version`.
+
+    With `farewell` the member leaves, and no more follow.
+    """
 
     stamp: Stamp
     added: tuple[int, ...] = ()

@@ -1,4 +1,7 @@
-"""The few members that receive rumours from this one. Chosen at random and kept for a while, because each needs an open connection."""
+"""The few members that receive rumours from this one.
+
+Chosen at random and kept for a while, because each needs an open connection.
+"""
 
 import random
 from collections.abc import Collection, Iterator, Sequence

@@ -1,8 +1,9 @@
 """A member's own filter: collects advertised and withdrawn keys, and publishes them as deltas or as a new filter.
 
-Each version contains all keys advertised and withdrawn since the previous one; a key that was added and removed in between does
-not appear. Usually the next version is a delta. It is a whole filter with a new epoch if the filter has become too full, if
-tombstones exceed a quarter of its keys, or if the delta would be larger than the filter. It has space for a quarter more keys.
+Each version contains all keys advertised and withdrawn since the previous one; a key that was added and removed in
+between does not appear. Usually the next version is a delta. It is a whole filter with a new epoch if the filter has
+become too full, if tombstones exceed a quarter of its keys, or if the delta would be larger than the filter. It has
+space for a quarter more keys.
 """
 
 import logging

@@ -1,17 +1,19 @@
-"""Replicates Bloom filters between members: decides what to send to whom, and when. It does no I/O; clock and randomness are arguments.
+"""Replicates Bloom filters between members: decides what to send to whom, and when.
+
+It does no I/O; clock and randomness are arguments.
 
 Changes spread as rumours, and a regular comparison finds what rumours missed:
 
-* **Rumours.** A member sends each change to a few partners, a few times, and members for which it is new do the same. After a few
-  rounds nearly every member has it ("rumor mongering", Demers et al., "Epidemic algorithms for replicated database maintenance",
-  1987, section 1.4). A member with few changes sends them at once, a busy one once per interval.
-* **Push/pull.** At an interval, a member compares versions with one of a few others, which change over time (anti-entropy, section
-  1.3 there): it sends a Digest, receives Versions for the buckets that differ, and then each side requests or receives what it
-  lacks. This repairs lost rumours, and gives a new member all filters.
+* **Rumours.** A member sends each change to a few partners, a few times, and members for which it is new do the same.
+  After a few rounds nearly every member has it ("rumor mongering", Demers et al., "Epidemic algorithms for replicated
+  database maintenance", 1987, section 1.4). A member with few changes sends them at once, a busy one once per interval.
+* **Push/pull.** At an interval, a member compares versions with one of a few others, which change over time
+  (anti-entropy, section 1.3 there): it sends a Digest, receives Versions for the buckets that differ, and then each
+  side requests or receives what it lacks. This repairs lost rumours, and gives a new member all filters.
 
-A filter with a given epoch and version is the same on every member, so versions alone show what is missing. Deltas are applied in
-order: one that arrives early waits for its predecessors, and missing ones are requested. This module handles versions only;
-store.py has the contents of the filters.
+A filter with a given epoch and version is the same on every member, so versions alone show what is missing. Deltas are
+applied in order: one that arrives early waits for its predecessors, and missing ones are requested. This module handles
+versions only; store.py has the contents of the filters.
 """
 
 import random
@@ -146,7 +148,10 @@ class Replica:
     # Calls by membership
 
     def members_changed(self, live: Collection[MemberId], *, now: float) -> None:
-        """Set the live members; `live` may include this one. Filters of members that are no longer live are hidden for `away_s`."""
+        """Set the live members; `live` may include this one.
+
+        Filters of members that are no longer live are hidden for `away_s`.
+        """
         members = set(live).difference([self.me], self._departed)
         gone = self._live.keys() - members
         joined = members - self._live.keys()
@@ -160,7 +165,8 @@ class Replica:
         self._live = {member: place for place, member in enumerate(self._others)}
         self._partners.keep(self._live, self._others)
         for member in sorted(joined):
-            # A few members start a push/pull with a new member at once and spread the news. In a small cluster all members do.
+            # A few members start a push/pull with a new member at once and spread the news. In a small cluster all
+            # members do.
             if self._rng.random() < 8 / len(self._others):
                 self._outbox.append((member, Digest(self._versions.sums())))
         if joined:
@@ -207,7 +213,10 @@ class Replica:
     # Messages
 
     def receive(self, message: Message, sender: MemberId, *, now: float) -> None:
-        """Handle a message of another member. Messages from senders that are not live members are counted and dropped."""
+        """Handle a message of another member.
+
+        Messages from senders that are not live members are counted and dropped.
+        """
         if sender not in self._live or self._leaving:
             self.counters.from_unknown += 1
             return

@@ -1,9 +1,9 @@
 """The news that a member still has to send, and how often.
 
-While there is little news, small deltas are sent whole, which is the fastest way. For larger deltas, and for all when there is
-much news, only the stamp is sent, and members that lack the data request it. Each member then receives the data about once, not
-with every rumour, and of several versions of a filter only the last is sent. Each piece of news is sent in a few rounds and
-then dropped; push/pull repairs what it missed (replicator.py).
+While there is little news, small deltas are sent whole, which is the fastest way. For larger deltas, and for all when
+there is much news, only the stamp is sent, and members that lack the data request it. Each member then receives the
+data about once, not with every rumour, and of several versions of a filter only the last is sent. Each piece of news is
+sent in a few rounds and then dropped; push/pull repairs what it missed (replicator.py).
 """
 
 from peerd_gossip.member import MemberId

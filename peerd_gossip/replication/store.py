@@ -1,8 +1,8 @@
 """The contents of the members' filters; replicator.py handles only their versions.
 
-`FilterStore` keeps this member's own filter, the index of the others, the filters of members that are temporarily gone, and recent
-deltas, so that a member that missed a few does not need a whole filter. The simulation has a store of its own, in which
-members share equal versions; therefore the store is separate from replication.
+`FilterStore` keeps this member's own filter, the index of the others, the filters of members that are temporarily gone,
+and recent deltas, so that a member that missed a few does not need a whole filter. The simulation has a store of its
+own, in which members share equal versions; therefore the store is separate from replication.
 """
 
 from collections.abc import Iterable, Sequence

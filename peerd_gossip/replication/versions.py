@@ -1,8 +1,8 @@
 """The version vector: the stamp of each member's filter, with checksums that show where two vectors differ.
 
-Members are divided into 64 buckets by the low bits of their id. The checksum of a bucket is the XOR of the hashes of its stamps,
-updated with each change. Equal vectors have equal checksums, and otherwise only the buckets that differ are listed. Two members
-with the same data thus confirm it with 512 bytes, whatever the size of the cluster.
+Members are divided into 64 buckets by the low bits of their id. The checksum of a bucket is the XOR of the hashes of
+its stamps, updated with each change. Equal vectors have equal checksums, and otherwise only the buckets that differ are
+listed. Two members with the same data thus confirm it with 512 bytes, whatever the size of the cluster.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,7 +14,7 @@ _WORD = (1 << 64) - 1
 
 
 def stamp_hash(stamp: Stamp) -> int:
-    """Hash a stamp to 64 bits: the finaliser of SplitMix64 (Steele, Lea and Flood, 2014) over member, epoch and version."""
+    """Hash member, epoch and version to 64 bits, with the finaliser of SplitMix64 (Steele, Lea and Flood, 2014)."""
     x = (stamp.member ^ (stamp.epoch << 32 | stamp.version) * 0x9E3779B97F4A7C15) & _WORD
     x = ((x ^ (x >> 30)) * 0xBF58476D1CE4E5B9) & _WORD
     x = ((x ^ (x >> 27)) * 0x94D049BB133111EB) & _WORD

@@ -1,8 +1,8 @@
 """A simulated cluster: replicas, a network between them, and a membership engine that reports changes late.
 
-The simulation is a heap of scheduled events and a clock that jumps from one to the next. Its faults are those of real networks:
-messages lost, delayed, duplicated and reordered; members that are slow, crash and restart; a network partition. `faults`
-counts the faults, so that tests can check that they occurred.
+The simulation is a heap of scheduled events and a clock that jumps from one to the next. Its faults are those of real
+networks: messages lost, delayed, duplicated and reordered; members that are slow, crash and restart; a network
+partition. `faults` counts the faults, so that tests can check that they occurred.
 """
 
 import heapq
@@ -61,7 +61,10 @@ class SimulatedNode:
 
 
 class Cluster:
-    """Members n0 to n<members - 1>. At the start they know each other, hold `keys` keys each, and have exchanged all filters."""
+    """Members n0 to n<members - 1>.
+
+    At the start they know each other, hold `keys` keys each, and have exchanged all filters.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,10 @@ class Cluster:
     # Controls for tests
 
     def run(self, seconds: float, *, until: Callable[[], bool] | None = None, check_every: float = 0.05) -> bool:
-        """Advance the clock. With `until`, stop early and return True once it holds; it is checked every `check_every` seconds."""
+        """Advance the clock.
+
+        With `until`, stop early and return True once it holds; it is checked every `check_every` seconds.
+        """
         end = self.now + seconds
         check = self.now
         while True:
@@ -253,7 +259,8 @@ class Cluster:
         def change() -> None:
             if self.nodes.get(node.replica.me) is not node:
                 return
-            # An engine that reports a failure has checked just now, so members that returned meanwhile do not count as failed.
+            # An engine that reports a failure has checked just now, so members that returned meanwhile do not count as
+            # failed.
             lost = {m for m in gone if m not in self.nodes or self.nodes[m].side != node.side}
             node.view = (node.view | {m for m in joined if m in self.nodes and self.nodes[m].side == node.side}) - lost
             node.replica.members_changed(node.view, now=self.now)

@@ -91,7 +91,10 @@ def restart(cluster: Cluster, *, members: int = 100) -> Outcome:
 
 
 def partition(cluster: Cluster, *, seconds: float = 30) -> Outcome:
-    """Partition the network while members on both sides add and withdraw keys; measure when indexes are identical after it heals."""
+    """Partition the network while members on both sides add and withdraw keys.
+
+    Measure when indexes are identical after it heals.
+    """
     cluster.cut()
     for _ in range(int(seconds)):
         cluster.run(1)

@@ -1,8 +1,8 @@
 """The contents of filters, stored once for a whole simulated cluster.
 
-A filter with a given epoch and version is the same on every member, so simulated members only need to hold versions. `Truth` has the
-deltas and filters that each member published; a member's data follows from its versions. A few members also have a real store
-and index, whose results are compared with `Truth`.
+A filter with a given epoch and version is the same on every member, so simulated members only need to hold versions.
+`Truth` has the deltas and filters that each member published; a member's data follows from its versions. A few members
+also have a real store and index, whose results are compared with `Truth`.
 """
 
 from collections.abc import Sequence

@@ -15,14 +15,15 @@ AGE_S_MAX = 600.0
 CHANNELS_MAX = 1024
 
 CONNECT_S = 10.0
-"""For TCP, TLS and HTTP/2 together, which take at least four round trips, and seconds when processors are busy. With a shorter
-limit, every attempt could fail at the same point."""
+"""For TCP, TLS and HTTP/2 together, which take at least four round trips, and seconds when processors are busy. With a
+shorter limit, every attempt could fail at the same point."""
 
 _OPTIONS = [
     ("grpc.use_local_subchannel_pool", 1),  # each channel has its own credentials
     ("grpc.client_idle_timeout_ms", 60_000),  # the channel then closes its connection and reopens it when needed
     ("grpc.initial_reconnect_backoff_ms", 200),
-    # gRPC's name misleads: this is the time-out of an attempt, not a pause ("GRPC Connection Backoff Protocol", MIN_CONNECT_TIMEOUT).
+    # gRPC's name misleads: this is the time-out of an attempt, not a pause ("GRPC Connection Backoff Protocol",
+    # MIN_CONNECT_TIMEOUT).
     ("grpc.min_reconnect_backoff_ms", round(CONNECT_S * 1000)),
     ("grpc.max_reconnect_backoff_ms", 1_000),
 ]
@@ -61,7 +62,8 @@ class Channels:
     def failed(self, address: str, name: str | None, error: Exception) -> bool:
         """Handle a failed call. Returns whether the channel was given up because the address is unreachable.
 
-        As long as a channel is open, gRPC keeps reconnecting by itself: with a thousand unreachable nodes, a thousand times a second.
+        As long as a channel is open, gRPC keeps reconnecting by itself: with a thousand unreachable nodes, a thousand
+        times a second.
         """
         if not isinstance(error, grpc.aio.AioRpcError) or error.code() is not grpc.StatusCode.UNAVAILABLE:
             return False

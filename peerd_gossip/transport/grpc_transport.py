@@ -1,7 +1,7 @@
 """Sends and receives messages over gRPC: one stream with each peer, kept open while it is used.
 
-Each peer has its own send queue, limited in bytes, so a peer that reads slowly delays no other. Messages that do not fit are
-dropped and counted; replication repairs the loss. Either side can open the stream, and both sides then use it.
+Each peer has its own send queue, limited in bytes, so a peer that reads slowly delays no other. Messages that do not
+fit are dropped and counted; replication repairs the loss. Either side can open the stream, and both sides then use it.
 """
 
 import asyncio
@@ -81,7 +81,7 @@ class MessageHandler(Protocol):
     """Receives what other nodes send. Its methods are called on the event loop."""
 
     def on_message(self, message: Message, sender: MemberId) -> None:
-        """Handle a message from a member that has identified itself with a Hello (and, with TLS, by its certificate)."""
+        """Handle a message from a member that has identified itself by a Hello and, with TLS, its certificate."""
 
     def on_greeting(self, greeting: Greeting) -> Roster:
         """Handle a greeting and return the answer; its first entry is this node itself."""
@@ -129,7 +129,10 @@ class Link:
         self._filled.set()
 
     async def get(self) -> bytes | None:
-        """Return the next frame, or None after the last one. Calling this means that the previous frame has been sent."""
+        """Return the next frame, or None after the last one.
+
+        Calling this means that the previous frame has been sent.
+        """
         while not self._frames:
             self._drained.set()
             if self._closed:
@@ -192,7 +195,7 @@ class GrpcTransport:
             await self._channels.close()
 
     def send(self, member: Member, message: Message) -> bool:
-        """Queue a message; returns False if it was dropped, because the queue is full or the member did not answer just now."""
+        """Queue a message; returns False if it was dropped because the queue is full or the member is unreachable."""
         link = self._links.get(member.id) or self._open(member)
         if link is None or not link.put(self._encode(message)):
             self.counters.frames_dropped += 1
@@ -211,7 +214,10 @@ class GrpcTransport:
         self._outages.suppress(member.gossip_addr)
 
     async def finish(self) -> None:
-        """Send all queued messages and close the streams; when this returns, the others have received them. The caller sets a time-out."""
+        """Send all queued messages and close the streams; when this returns, the others have received them.
+
+        The caller sets a time-out.
+        """
         links = {*self._links.values(), *self._serving}
         for link in links:
             link.close()
@@ -243,7 +249,8 @@ class GrpcTransport:
         if self._tasks is None or member.id in self._ended:
             return None
         try:
-            # Not in the task: another call on this channel may fail before the task starts, and the channel would then be closed.
+            # Not in the task: another call on this channel may fail before the task starts, and the channel would then
+            # be closed.
             call = self._channels.to(member.gossip_addr, member.name).stream_stream(EXCHANGE)()
         except GossipUnavailable as error:  # our certificates are being replaced
             log.info("cannot open a gossip stream to %s yet: %s", member.name, error)
@@ -396,8 +403,8 @@ class GrpcTransport:
             writer = tasks.create_task(self._write(call, link, idle_s))
             await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
             if not reader.done() and isinstance(call, grpc.aio.StreamStreamCall):
-                # Cancelling the call now would discard frames that were written but not sent. The other side ends the call when it has read
-                # all.
+                # Cancelling the call now would discard frames that were written but not sent. The other side ends the
+                # call when it has read all.
                 await call.done_writing()
                 await asyncio.wait((reader,), timeout=STOP_S)
             reader.cancel()

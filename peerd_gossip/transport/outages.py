@@ -1,4 +1,4 @@
-"""Nodes that stay unreachable: one warning each after a minute, with the reason, and one line when the node answers again."""
+"""Nodes that stay unreachable: one warning each after a minute, with the reason, and one line when they are back."""
 
 import logging
 import time
@@ -50,7 +50,7 @@ class Outages:
             outage.is_logged = self._warnings.warn(log, (address, outage.since), text)
 
     def suppress(self, address: str) -> None:
-        """Log no warning about this address until it answers: the node has left, or the log names the reason already."""
+        """Log no warning about this address until it answers: the node has left, or the log has the reason."""
         self._suppressed[address] = True
 
     def answered(self, address: str) -> None:

@@ -1,6 +1,7 @@
 """Certificates for gossip: read from files, and read again when the files change.
 
-A member's certificate contains the name `<member's name>.peerd`; both sides of a connection check that it belongs to the expected member.
+A member's certificate contains the name `<member's name>.peerd`; both sides of a connection check that it belongs to
+the expected member.
 """
 
 import logging
@@ -39,7 +40,10 @@ def tls_name(name: str) -> str:
 
 
 def server_credentials(files: TlsFiles) -> grpc.ServerCredentials:
-    """Credentials that require a client certificate of the CA. The files are checked for changes before each handshake."""
+    """Credentials that require a client certificate of the CA.
+
+    The files are checked for changes before each handshake.
+    """
     last = files.read()
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:

@@ -1,6 +1,7 @@
 """Logs when certificates prevent two nodes from talking, which it recognizes by gRPC's error for a failed call.
 
-It does not log nodes that are down, restart, or have given their address to another node: such failures end without help.
+It does not log nodes that are down, restart, or have given their address to another node: such failures end without
+help.
 """
 
 import logging
@@ -23,13 +24,15 @@ WARNINGS_MAX = 10
 """Warnings within that time. When a thousand nodes fail, one CA is the reason for all."""
 
 REFUSED_S = 3.0
-"""How long a node must keep disconnecting us before that counts as a refusal; a node that is stopping does it for a moment."""
+"""How long a node must keep disconnecting us before that counts as a refusal; a node that is stopping does it for a
+moment."""
 
 REFUSING_MAX = 1024  # addresses
 
 _VERIFY_FAILED = re.compile(r"CERTIFICATE_VERIFY_FAILED: ([^:]+)")
 _OTHER_CA = re.compile(r"issuer|signature|self.signed")
-# The peer closed an established connection before sending anything. If it closes during the handshake, gRPC reports that instead.
+# The peer closed an established connection before sending anything. If it closes during the handshake, gRPC reports
+# that instead.
 _CLOSED = re.compile(r"last error: UNAVAILABLE: \S+ (Socket closed|recvmsg:Connection reset)")
 
 
@@ -61,7 +64,10 @@ class TlsErrors:
         return True
 
     def _refusal(self, address: str, details: str) -> str | None:
-        """With TLS 1.3 a client learns only after the handshake that its certificate is refused; gRPC then reports a closed connection."""
+        """With TLS 1.3 a client learns only after the handshake that its certificate is refused.
+
+        GRPC then reports a closed connection.
+        """
         if not _CLOSED.search(details):
             self._refused_since.pop(address, None)
             return None

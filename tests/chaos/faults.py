@@ -70,7 +70,10 @@ class Faults:
 
     @property
     def are_complete(self) -> bool:
-        """Whether each kind has occurred. Raises the exception if a lane has failed, because it causes no more faults then."""
+        """Whether each kind has occurred.
+
+        Raises the exception if a lane has failed, because it causes no more faults then.
+        """
         for lane in self._lanes_running:
             if lane.done():
                 lane.result()

@@ -1,7 +1,8 @@
 """A node that sends faulty responses: a proxy between its peer listener, which is on loopback, and the other nodes.
 
-The proxy has the node's certificate, forwards requests, and falsifies the responses. Wrong bytes do not match the checksums in the
-response: ranges of a node with a valid certificate that also forges checksums cannot be detected (docs/design.md, "Trust").
+The proxy has the node's certificate, forwards requests, and falsifies the responses. Wrong bytes do not match the
+checksums in the response: ranges of a node with a valid certificate that also forges checksums cannot be detected
+(docs/design.md, "Trust").
 """
 
 import contextlib
@@ -53,8 +54,8 @@ _FOR_RANGES = {Lie.WRONG_BYTES, Lie.WRONG_RANGE}
 class Deck:
     """Lies in random order. Every kind occurs once before any is repeated.
 
-    Other nodes avoid a node for a while after they detect a lie. Therefore all responses with ranges of content are false, but only one in
-    five of the others, which lead to them.
+    Other nodes avoid a node for a while after they detect a lie. Therefore all responses with ranges of content are
+    false, but only one in five of the others, which lead to them.
     """
 
     def __init__(self, rng: random.Random) -> None:

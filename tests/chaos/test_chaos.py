@@ -1,7 +1,7 @@
-"""Eight nodes serve pulls and reads while nodes and upstream fail and one node lies: no request fails, and no byte is wrong.
+"""Eight nodes serve pulls and reads while nodes and upstream fail and one node lies: all get the right bytes.
 
-Clients fall back to the origin as containerd does (`tests/support/client.py`). If the origin is down too, they retry the pull, as the kubelet
-does. This is allowed only during a real outage of upstream.
+Clients fall back to the origin as containerd does (`tests/support/client.py`). If the origin is down too, they retry
+the pull, as the kubelet does. This is allowed only during a real outage of upstream.
 """
 
 import os

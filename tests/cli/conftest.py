@@ -16,7 +16,8 @@ from app.demo.image import Image, Platform, make_image
 from app.demo.registry import Registry, serving
 
 ScriptedResponse = tuple[int, dict[str, str], bytes]
-"""Status, headers and body of a response. The double sends them unchanged, then closes the connection, even if the body is incomplete."""
+"""Status, headers and body of a response. The double sends them unchanged, then closes the connection, even if the body
+is incomplete."""
 
 
 def encoded(scripted: ScriptedResponse) -> bytes:

@@ -1,8 +1,9 @@
 """A separate Docker daemon for tests, with its own processes, network and data.
 
-It runs twice. `building` uses this machine's network without a bridge: builds can reach package registries, and the machine's
-configuration does not change. `serving` uses a network namespace, so that published ports cannot conflict with others. Both use a
-process namespace, so that the daemon's processes end with it, and the daemon ends with the tests.
+It runs twice. `building` uses this machine's network without a bridge: builds can reach package registries, and the
+machine's configuration does not change. `serving` uses a network namespace, so that published ports cannot conflict
+with others. Both use a process namespace, so that the daemon's processes end with it, and the daemon ends with the
+tests.
 
 Images take minutes to build. They are stored in the user's cache folder and reused by later runs.
 """
@@ -36,7 +37,10 @@ class Daemon:
     program: Program
 
     def environment(self, **more: str) -> dict[str, str]:
-        """Environment variables for clients of this daemon. They select Docker's classic builder, which every version has."""
+        """Environment variables for clients of this daemon.
+
+        They select Docker's classic builder, which every version has.
+        """
         mine = {"DOCKER_HOST": f"unix://{self.socket}", "DOCKER_BUILDKIT": "0", "COMPOSE_DOCKER_CLI_BUILD": "0"}
         return os.environ | mine | more
 

@@ -57,7 +57,10 @@ def share_from(pulled: dict[str, Any], source: str) -> float:
 
 
 def test_images_are_shared_while_nodes_come_and_go(project: Project, images: list[Image]) -> None:
-    """Runs the commands of the docs. A layout replaces Docker Hub, and the project's registry replaces registry.example."""
+    """Runs the commands of the docs.
+
+    A layout replaces Docker Hub, and the project's registry replaces registry.example.
+    """
     first, second = images
     project.replace("docker://docker.io/library/nginx", f"oci:{first.layout}:{first.tag}")
     project.replace("registry.example", REGISTRY_PUBLISHED)

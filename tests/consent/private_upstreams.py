@@ -90,7 +90,10 @@ http {{
 
 @dataclass(frozen=True)
 class SignedStore:
-    """nginx with signed URLs. As in Azure's SAS, `sig` and `sv` are the signature, which is not part of the cache key."""
+    """nginx with signed URLs.
+
+    As in Azure's SAS, `sig` and `sv` are the signature, which is not part of the cache key.
+    """
 
     port: int
     folder: Path

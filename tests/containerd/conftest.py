@@ -38,6 +38,9 @@ def executor() -> Iterator[ThreadPoolExecutor]:
 
 @pytest.fixture(scope="module")
 def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
-    """Three machines. Node b reads containerd's blobs through its API, which is the default. The others read its files."""
+    """Three machines.
+
+    Node b reads containerd's blobs through its API, which is the default. The others read its files.
+    """
     with running_fleet(new_folder(), 3, by_api={"b"}) as fleet:
         yield fleet

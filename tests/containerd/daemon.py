@@ -79,7 +79,10 @@ class Containerd:
         self.configure(cri.format(hosts_dir=hosts_dir, images=images) if hosts_dir else "", version=version)
 
     def configure(self, cri: str, *, version: int) -> None:
-        """Write `config.toml` with these sections of the CRI plugin, or disable the plugin if there are none. Files in `conf.d` are imported."""
+        """Write `config.toml` with these sections of the CRI plugin, or disable the plugin if there are none.
+
+        Files in `conf.d` are imported.
+        """
         disabled = [_NRI_PLUGIN] if cri else [_NRI_PLUGIN, _CRI_PLUGIN]
         self.config.write_text(_CONFIG.format(version=version, folder=self.folder, disabled=disabled) + cri)
 

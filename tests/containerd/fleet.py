@@ -1,7 +1,8 @@
 """The machines of a cluster, each with a containerd and a peerd node, and a real registry on the same network.
 
-Each machine is configured as an operator would do it: containerd's `config_path` names a folder, the options of peerd name containerd's
-configuration and the mirrored registry, and `peerd certs` creates the certificates for mutual TLS. All other options have their defaults.
+Each machine is configured as an operator would do it: containerd's `config_path` names a folder, the options of peerd
+name containerd's configuration and the mirrored registry, and `peerd certs` creates the certificates for mutual TLS.
+All other options have their defaults.
 """
 
 import io
@@ -189,8 +190,9 @@ def running_fleet(
 ) -> Iterator[Fleet]:
     """Run the machines a, b, … within this block. Yields when each node sees all others alive.
 
-    `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only through its API.
-    `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in `Host`.
+    `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only
+    through its API. `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in
+    `Host`.
     """
     with ExitStack() as stack:
         net = stack.enter_context(network())

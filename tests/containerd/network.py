@@ -1,6 +1,7 @@
 """Hosts for tests: network namespaces, connected by a bridge in a separate namespace.
 
-They are isolated from the machine's own network. All networks use the same addresses, from 198.18.0.0/15 (RFC 2544, for network tests).
+They are isolated from the machine's own network. All networks use the same addresses, from 198.18.0.0/15 (RFC 2544, for
+network tests).
 """
 
 import ctypes
@@ -57,7 +58,8 @@ class Host:
         bucket_kib = max(32, mbit_per_s * 5 // 2)
         rate = ("rate", f"{mbit_per_s}mbit", "burst", f"{bucket_kib}kb", "latency", "100ms")
         for namespace, device in ends if both_ways else ends[:1]:
-            # Packets larger than the bucket are dropped, and those of veth have up to 64 KiB. So limit them to a quarter of the bucket.
+            # Packets larger than the bucket are dropped, and those of veth have up to 64 KiB. So limit them to a
+            # quarter of the bucket.
             _ip("-n", namespace, "link", "set", device, "gso_max_size", str(min(bucket_kib << 8, 64 << 10)))
             command = ("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
             subprocess.run(command, check=True, timeout=10)
@@ -128,7 +130,10 @@ def _inside(name: str, function: Callable[[], Result]) -> Result:
 
 
 def _disable_bridge_netfilter() -> None:
-    """Stop the kernel from passing the bridge's frames to iptables, as Docker configures it. It would cost CPU time that a real switch does not use."""
+    """Stop the kernel from passing the bridge's frames to iptables, as Docker configures it.
+
+    It would cost CPU time that a real switch does not use.
+    """
     for setting in Path("/proc/sys/net/bridge").glob("bridge-nf-call-*"):
         setting.write_text("0")
 

@@ -1,4 +1,7 @@
-"""A registry with one image that records requests. Tests use it in place of peerd, of a cache and of the registry itself."""
+"""A registry with one image that records requests.
+
+Tests use it in place of peerd, of a cache and of the registry itself.
+"""
 
 import socket
 import ssl
@@ -51,7 +54,10 @@ def tiny_registry(
     tls: ssl.SSLContext | None = None,
     root: str = "/v2/",
 ) -> Iterator[TinyRegistry]:
-    """Run a registry within this block. Each request appends the registry's URL to `order`. Repositories are below `root`."""
+    """Run a registry within this block.
+
+    Each request appends the registry's URL to `order`. Repositories are below `root`.
+    """
 
     class Handler(_Handler):
         def do_HEAD(self) -> None:

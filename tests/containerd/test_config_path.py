@@ -1,4 +1,7 @@
-"""Several folders in `config_path`. containerd reads only the first one with an entry, so peerd's entries include the settings of later folders."""
+"""Several folders in `config_path`.
+
+containerd reads only the first one with an entry, so peerd's entries include the settings of later folders.
+"""
 
 import datetime as dt
 import ipaddress

@@ -71,7 +71,7 @@ CONFIGURATIONS = {
 
 @pytest.fixture(scope="module", params=["cluster", "upstream"])
 def fleet(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> Iterator[Fleet]:
-    """Three machines whose containerd discards unpacked layers, and a registry with a password, for each value of `--consent`."""
+    """For each value of `--consent`: three machines that discard unpacked layers, and a registry with a password."""
     containerd = partial(Containerd, programs=containerd_2(), images="discard_unpacked_layers = true")
     options = ("--consent", request.param)
     with running_fleet(new_folder(), 3, *options, with_password=True, containerd=containerd) as fleet:

@@ -1,7 +1,8 @@
 """A pull succeeds whatever peerd's upstream answers.
 
-containerd sends its requests first to peerd, and then to the registry. In these tests, peerd's upstream is a faulty server, and the registry
-that containerd uses is correct. So a pull can only fail because of peerd's response to the fault.
+containerd sends its requests first to peerd, and then to the registry. In these tests, peerd's upstream is a faulty
+server, and the registry that containerd uses is correct. So a pull can only fail because of peerd's response to the
+fault.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -21,7 +22,8 @@ from tests.upstream.conversation import Asked, Script, Wire, part, response
 
 CHUNK_BYTES = 1 << 20
 FORBIDDEN_STATUSES = (403, 408, 429)
-"""peerd must not send these: containerd would repeat the request five times immediately or fail, instead of falling back to the registry."""
+"""peerd must not send these: containerd would repeat the request five times immediately or fail, instead of falling
+back to the registry."""
 
 
 @pytest.fixture(scope="module")
@@ -94,7 +96,10 @@ LIES: Mapping[str, Fault] = {
 
 
 def publish(origin: Origin, repository: str, image: OciImage, faulty: Callable[[str], Fault | None]) -> None:
-    """Serve an image from `origin`. `faulty` returns the fault for a kind of request (tag, manifest or blob), or None."""
+    """Serve an image from `origin`.
+
+    `faulty` returns the fault for a kind of request (tag, manifest or blob), or None.
+    """
 
     def add(kind: str, place: str, digest: Digest) -> None:
         data, fault = image.blobs[digest], faulty(kind)

@@ -1,6 +1,9 @@
-"""Parallel ranges, as containerd 2.x requests them for a layer. Each request is for the rest of the layer, and aborted when its range is complete.
+"""Parallel ranges, as containerd 2.x requests them for a layer.
 
-See core/remotes/docker/fetcher.go in containerd: `Range: bytes=<offset>-`, `max_concurrent_layer_downloads` ranges at a time.
+Each request is for the rest of the layer, and aborted when its range is complete.
+
+See core/remotes/docker/fetcher.go in containerd: `Range: bytes=<offset>-`, `max_concurrent_layer_downloads` ranges at a
+time.
 """
 
 from collections.abc import Callable, Iterator

@@ -30,7 +30,10 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
 
 @pytest.fixture(scope="module")
 def images(fleet: Fleet) -> dict[str, OciImage]:
-    """Ten images, by name. Each has one layer in common with all others, two layers in common with some, and one that no other image has."""
+    """Ten images, by name.
+
+    Each has one layer in common with all others, two layers in common with some, and one that no other image has.
+    """
     layers = {seed: random_layer(seed, LAYER_BYTES) for seed in ["base", "left", "right", *map(str, range(IMAGES))]}
     made = {}
     for number in range(IMAGES):

@@ -1,4 +1,7 @@
-"""Images in containerd that peerd can read only through containerd's API, which is the default. The registry is not available."""
+"""Images in containerd that peerd can read only through containerd's API, which is the default.
+
+The registry is not available.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""A running node installs its mirrors again if another program rewrites the files, but not after `peerd hosts restore`."""
+"""A running node installs its mirrors again if a program rewrites the files, but not after `peerd hosts restore`."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""The cache, fetching and reading as in a node, with fake sources, and checks for the time after all reads have ended."""
+"""The cache, fetching and reading as in a node, with fake sources, and checks after all reads have ended."""
 
 import asyncio
 import gc

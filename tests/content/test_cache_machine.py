@@ -1,4 +1,4 @@
-"""Compares the chunk cache with a dict: after eviction, purges, restarts, power loss and bit rot, `check` accepts no wrong byte."""
+"""Compares the chunk cache with a dict: after eviction, purges, restarts, power loss and bit rot, no byte is wrong."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""containerd deletes a blob before this node has hashed it for its first client, which takes seconds for a large one."""
+"""containerd deletes a blob before this node has hashed it for its first client, which may take seconds."""
 
 import asyncio
 from pathlib import Path

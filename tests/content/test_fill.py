@@ -189,7 +189,7 @@ async def test_slow_bytes_are_released_after_a_time(fill: Fill) -> None:
 
 
 async def test_failed_chunk_keeps_only_the_space_of_received_bytes(fill: Fill) -> None:
-    """Otherwise an upstream that sends one byte of each chunk would fill the disk with space that the cache does not count."""
+    """Otherwise an upstream that sends one byte of each chunk would fill the disk without the cache counting it."""
     open_sink(fill).write(DATA[:5000])
     reserved = os.fstat(fill.where[0].fileno()).st_blocks * 512
     fill.fail(SourceUnavailable("gone"))

@@ -472,7 +472,8 @@ async def test_pass_waits_for_a_slow_reader(tmp_path: Path) -> None:
                     if len(got) % (10 * CHUNK) == 0:
                         await asyncio.sleep(0.3)  # Three times as long as a pass waits for other readers.
         assert got == data
-        # A second pass is possible on a busy machine, if the first reaches a chunk whose separate request has not failed yet.
+        # A second pass is possible on a busy machine, if the first reaches a chunk whose separate request has not
+        # failed yet.
         assert [span for _, span in upstream.fetched].count(ByteRange(0, len(data))) <= 2
         await core.assert_nothing_is_left_behind()
 
@@ -497,7 +498,8 @@ async def test_pass_is_not_repeated_after_its_reader_has_left(tmp_path: Path) ->
         with core.reader.reading(content, entry) as reading, pytest.raises(TimeoutError):
             async with asyncio.timeout(0.5), aclosing(reading.slices(ByteRange(0, 6 * CHUNK))) as slices:
                 async for _ in slices:
-                    # While the client has the first chunk, the pass reaches the last one, which the client has not requested.
+                    # While the client has the first chunk, the pass reaches the last one, which the client has not
+                    # requested.
                     is_reading.set()
                     while not core.flights.pending(entry) >> 5:
                         await asyncio.sleep(0.001)

@@ -61,9 +61,10 @@ def quiet() -> Iterator[None]:
 
 @dataclass(frozen=True)
 class Client:
-    """Reads from `first` to `last` (in 1/10,000 of the size), and disconnects after `leaves_after` slices unless that is None.
+    """Reads from `first` to `last` (in 1/10,000 of the size), and disconnects after `leaves_after` slices, if set.
 
-    Before that, it tests `checks` times whether all bytes are cached. `within_chunk`: it stops at the end of the first chunk.
+    Before that, it tests `checks` times whether all bytes are cached. `within_chunk`: it stops at the end of the first
+    chunk.
     """
 
     first: int

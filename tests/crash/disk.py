@@ -1,14 +1,17 @@
 """Simulates a disk that loses unsynced writes in a power failure.
 
-It records the states of a real folder: Python's audit events (PEP 578) announce each creation, renaming or deletion, and the recorder then
-saves what has changed. From this history it creates folders as a power failure could have left them:
+It records the states of a real folder: Python's audit events (PEP 578) announce each creation, renaming or deletion,
+and the recorder then saves what has changed. From this history it creates folders as a power failure could have left
+them:
 
 - Names (creations, renames, deletions) are those after one of the steps, as on a journaling file system.
-- Each sector of a file has any of the contents that it had since it was last synced, including zeros. Sectors are independent.
+- Each sector of a file has any of the contents that it had since it was last synced, including zeros. Sectors are
+  independent.
 - So is the file's length. Bytes beyond the known sectors are zeros.
 
-Data may therefore be older or newer than the names, and a write may be torn at any multiple of 512 bytes. Only the order of names is kept.
-This loses more than real file systems do; ext4, for example, writes new blocks before the names that refer to them.
+Data may therefore be older or newer than the names, and a write may be torn at any multiple of 512 bytes. Only the
+order of names is kept. This loses more than real file systems do; ext4, for example, writes new blocks before the names
+that refer to them.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""`kill -9` during downloads: the node never serves incomplete chunks, and still serves complete ones without upstream."""
+"""`kill -9` during downloads: the node never serves incomplete chunks, and serves complete ones without upstream."""
 
 import os
 import random
@@ -31,9 +31,11 @@ PARALLEL_FILES = 10
 FILE_BYTES = (6 << 20) + 12_345
 CHUNK_BYTES = 256 << 10
 FIRST_DELAY_SECONDS_MAX = 0.5
-"""Maximum delay of the first kill. Later delays adapt to the number of downloads that were complete or had not started."""
+"""Maximum delay of the first kill. Later delays adapt to the number of downloads that were complete or had not
+started."""
 LOST_CHUNK_EVERY = 5
-"""Once in this number of rounds, request a lost chunk while upstream is down. Rarely, because the node retries for ten seconds."""
+"""Once in this number of rounds, request a lost chunk while upstream is down. Rarely, because the node retries for ten
+seconds."""
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +58,7 @@ def read_range(node: Node, blob_store: BlobStore, name: str, span: ByteRange) ->
 
 
 def stored_chunks(cache: Path) -> dict[int, set[int]]:
-    """The chunks that are complete according to the cache's files, by the size of the file, which is unique in this test."""
+    """The complete chunks according to the cache's files, by the size of the file, which is unique in this test."""
     found: dict[int, set[int]] = {}
     for folder in Layout(cache).contents():
         if not (folder / "meta.json").exists():  # The node was killed before it wrote the metadata.

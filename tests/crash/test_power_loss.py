@@ -175,7 +175,10 @@ class PowerLoss(RuleBasedStateMachine):
 
     @rule(text=TEXTS, seed=SEEDS)
     def receive_everything_twice(self, text: str, seed: int) -> None:
-        """Downloads chunks in any order, one of them wrong. They are evicted during a read, downloaded again and verified."""
+        """Downloads chunks in any order, one of them wrong.
+
+        They are evicted during a read, downloaded again and verified.
+        """
         rng = random.Random(seed)
         self.create(text, digest=True)
         count = -(-len(DATA[text]) // CHUNK)
@@ -300,7 +303,10 @@ META = Meta(ContentKey.of_unverified(DIGEST, TEXT), len(DATA[TEXT]), CHUNK, DIGE
 
 
 async def store_and_verify(cache: ChunkCache) -> Path:
-    """Store and verify content, of which one chunk was wrong at first. Returns a copy of its files from before the correction."""
+    """Store and verify content, of which one chunk was wrong at first.
+
+    Returns a copy of its files from before the correction.
+    """
     entry = cache.create(META)
     entry.readers += 1
     for index in range(entry.meta.chunks):

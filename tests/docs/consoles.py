@@ -1,7 +1,7 @@
 """The commands in `console` blocks of the docs, and the test that runs each of them.
 
-Tests get the commands from here, so that they run exactly what readers see. Each command must belong to exactly one test;
-tests/docs/test_consoles.py checks this.
+Tests get the commands from here, so that they run exactly what readers see. Each command must belong to exactly one
+test; tests/docs/test_consoles.py checks this.
 """
 
 import re

@@ -1,8 +1,8 @@
 """Runs every `sh` and `python` block of the docs.
 
-The `sh` blocks of a page run in order, in one shell and in a separate folder. (tests/docs/consoles.py lists the tests that run `console`
-blocks.) The shell has its own network namespace with only the loopback interface, so that the documented ports are free, and its own PID
-namespace, so that all its processes end with it.
+The `sh` blocks of a page run in order, in one shell and in a separate folder. (tests/docs/consoles.py lists the tests
+that run `console` blocks.) The shell has its own network namespace with only the loopback interface, so that the
+documented ports are free, and its own PID namespace, so that all its processes end with it.
 """
 
 import json

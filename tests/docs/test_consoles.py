@@ -1,7 +1,7 @@
 """Runs the commands in `console` blocks, except those that belong to another test (tests/docs/consoles.py).
 
-Commands that run tests only collect them, because the current test run already includes them. `make` runs with `--dry-run`, except for
-`make demo`.
+Commands that run tests only collect them, because the current test run already includes them. `make` runs with
+`--dry-run`, except for `make demo`.
 """
 
 import json
@@ -34,7 +34,10 @@ def named(line: Line) -> str:
 
 
 def run(command: str, folder: Path, *, around: Sequence[str] = (), **environ: str) -> str:
-    """The output of a command in a reader's shell. An error fails the test. `around` is a command that runs the shell."""
+    """The output of a command in a reader's shell.
+
+    An error fails the test. `around` is a command that runs the shell.
+    """
     mine = {name: value for name, value in reader_environ().items() if not name.startswith(("MAKE", "MFLAGS"))}
     result = subprocess.run(
         [*around, "bash", "-eu", "-c", command],

@@ -1,4 +1,7 @@
-"""Members that Serf finds, but that do not trust each other's certificates. `peerd doctor` reports them on both sides, and the log names them."""
+"""Members that Serf finds, but that do not trust each other's certificates.
+
+`peerd doctor` reports them on both sides, and the log names them.
+"""
 
 import json
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""Repeated SIGTERM under load: the node completes all responses, and refuses new clients immediately so that they use another node."""
+"""Repeated SIGTERM under load: the node completes all responses, and refuses new clients at once."""
 
 import json
 import os
@@ -112,7 +112,10 @@ class Client:
 
 
 def watch(node: Node, stop: threading.Event, statuses: list[int | None]) -> None:
-    """Request `/readyz` repeatedly on new connections. Adds each changed status to `statuses`: None if there is no response."""
+    """Request `/readyz` repeatedly on new connections.
+
+    Adds each changed status to `statuses`: None if there is no response.
+    """
     while not stop.is_set():
         status: int | None
         try:
@@ -135,7 +138,10 @@ def nodes(new_folder: Callable[[], Path], blob_store: BlobStore) -> Iterator[lis
 
 @contextmanager
 def load(nodes: Sequence[Node], store: BlobStore, files: Sequence[bytes], seed: str) -> Iterator[tuple[Observed, list]]:
-    """Run clients of both nodes within this block. Yields their observations and the statuses of `/readyz` on the first node."""
+    """Run clients of both nodes within this block.
+
+    Yields their observations and the statuses of `/readyz` on the first node.
+    """
     observed, stop, ready = Observed(), threading.Event(), []
     first, second = nodes
     with ThreadPoolExecutor(CLIENTS_OF_STOPPED_NODE + CLIENTS_OF_OTHER_NODE + 1) as threads:

@@ -1,4 +1,4 @@
-"""A new peerd process takes over while clients read: overlaybd, which stalls after four attempts, and a slow client of the old process."""
+"""A new process takes over while clients read: overlaybd, which stalls after four attempts, and a slow client."""
 
 import json
 import os
@@ -85,7 +85,10 @@ def reading(node: Node, url: str, data: bytes) -> Iterator[Load]:
 
 @contextmanager
 def slow_client(node: Node, url: str, data: bytes) -> Iterator[Callable[[], None]]:
-    """Run a client that reads a file in small pieces within this block. Yields a function that reads the rest quickly and checks all bytes."""
+    """Run a client that reads a file in small pieces within this block.
+
+    Yields a function that reads the rest quickly and checks all bytes.
+    """
     no_pause = Event()
 
     def read(wire: Wire) -> tuple[bytes, End]:

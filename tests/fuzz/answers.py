@@ -30,8 +30,8 @@ def answers(data: bytes) -> list[Answer]:
 def _has_no_body(data: bytes) -> bool:
     """Whether the first response is to a HEAD request: the next one starts where its body would.
 
-    The headers do not show this. It works because no body in these tests starts like a response. Interim responses never have a body, so they
-    are skipped (RFC 9110, section 15.2).
+    The headers do not show this. It works because no body in these tests starts like a response. Interim responses
+    never have a body, so they are skipped (RFC 9110, section 15.2).
     """
     head, _, rest = data.partition(b"\r\n\r\n")
     while head.startswith(b"HTTP/1.1 1"):

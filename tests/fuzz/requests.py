@@ -225,7 +225,10 @@ FRAMINGS = [
 
 @dataclass(frozen=True, repr=False)
 class Conversation:
-    """The pieces to send on a connection. `is_complete` means that all requests are complete, so the node must answer each."""
+    """The pieces to send on a connection.
+
+    `is_complete` means that all requests are complete, so the node must answer each.
+    """
 
     pieces: tuple[bytes, ...]
     is_complete: bool

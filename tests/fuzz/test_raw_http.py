@@ -1,4 +1,4 @@
-"""Random bytes on each HTTP listener: the node sends HTTP responses or closes the connection, and nothing else happens."""
+"""Random bytes on each HTTP listener: the node sends HTTP responses or closes the connection, and nothing else."""
 
 import socket
 import time

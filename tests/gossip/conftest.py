@@ -11,7 +11,8 @@ import pytest
 from tests.support.tables import Figures
 
 TOLERANCE = 10
-"""Tests wait this many times longer than the documented times, because machines may be busy, and print the measured times."""
+"""Tests wait this many times longer than the documented times, because machines may be busy, and print the measured
+times."""
 
 
 @pytest.fixture

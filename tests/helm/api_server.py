@@ -1,7 +1,7 @@
 """The part of the Kubernetes API that Helm, kubectl and the chart's Jobs use, in memory.
 
-Debian has no package of an API server. This one stores objects, supports lists and watches, and authorises service accounts by the stored roles. It
-does not validate objects: test_rendering.py does that with Kubernetes' own schemas.
+Debian has no package of an API server. This one stores objects, supports lists and watches, and authorises service
+accounts by the stored roles. It does not validate objects: test_rendering.py does that with Kubernetes' own schemas.
 """
 
 import json

@@ -1,7 +1,7 @@
 """A small cluster: an API server, two nodes that run pods, and one node that does not respond.
 
-Each node is a network namespace, so pods can use the addresses and ports of the chart's defaults. The containers' commands really run: `peerd`, and
-the scripts of the chart's Jobs.
+Each node is a network namespace, so pods can use the addresses and ports of the chart's defaults. The containers'
+commands really run: `peerd`, and the scripts of the chart's Jobs.
 """
 
 import http.client
@@ -45,7 +45,8 @@ class Cluster:
         """Called with the name of each node when its pod is ready, before the next pod is replaced."""
         self._folder = folder
         self._missing = missing
-        # These threads persist, because a program is killed when the thread that started it ends (PR_SET_PDEATHSIG of prctl(2)).
+        # These threads persist, because a program is killed when the thread that started it ends (PR_SET_PDEATHSIG of
+        # prctl(2)).
         self._controllers = {kind: ThreadPoolExecutor(1) for kind in ("DaemonSet", "Job")}
         self._stopping = ThreadPoolExecutor(len(hosts))
         self._pending: list[Future[None]] = []
@@ -182,7 +183,8 @@ class Cluster:
         )
         self.programs[node] = program
         if previous is not None:
-            # Until then, the previous process answers the probes. In a real cluster, `minReadySeconds` leaves this time.
+            # Until then, the previous process answers the probes. In a real cluster, `minReadySeconds` leaves this
+            # time.
             program.wait_until(lambda: _waits_for_previous(log, log_size), "running next to the previous one")
             program.wait_until_ready()
             assert previous.end() == 0
@@ -238,7 +240,7 @@ def running_cluster(folder: Path, *, missing: Sequence[str] = (MISSING_NODE,)) -
 
 
 def _waits_for_previous(log: Path, position: int) -> bool:
-    """Whether the log after `position` shows that the new process takes over from the previous one, or waits for its end."""
+    """Whether the log after `position` shows that the new process takes over, or waits for the old one to end."""
     text = log.read_bytes()[position:]
     return b"taking over from the peerd" in text or b"waiting while another" in text
 

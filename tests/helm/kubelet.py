@@ -1,7 +1,10 @@
-"""Runs the containers of the chart's pods like a kubelet. Folders of the test replace the node's folders and the volumes.
+"""Runs the containers of the chart's pods like a kubelet.
 
-Paths of mounts are not mounted, but replaced by those folders in commands and environment variables. Only `/etc/containerd` is also mounted,
-because containerd's configuration contains paths in it. As in the chart, processes have no capabilities. They run as root, which owns the folders.
+Folders of the test replace the node's folders and the volumes.
+
+Paths of mounts are not mounted, but replaced by those folders in commands and environment variables. Only
+`/etc/containerd` is also mounted, because containerd's configuration contains paths in it. As in the chart, processes
+have no capabilities. They run as root, which owns the folders.
 """
 
 import base64

@@ -1,6 +1,7 @@
 """The server's side of `kubectl exec` without a terminal or input: a WebSocket with several channels.
 
-See RFC 6455 and Kubernetes' subprotocol `v5.channel.k8s.io`: the first byte of a frame is its channel. Data from the client is ignored.
+See RFC 6455 and Kubernetes' subprotocol `v5.channel.k8s.io`: the first byte of a frame is its channel. Data from the
+client is ignored.
 """
 
 import base64

@@ -44,7 +44,10 @@ class Administrator:
         self._path = ":".join([*map(str, programs), os.environ["PATH"]])
 
     def run(self, text: str, arguments: str = "", *, code: int = 0) -> str:
-        """Run the first remaining command that contains `text`, with further arguments. Returns its output. Fails if the exit code is not `code`."""
+        """Run the first remaining command that contains `text`, with further arguments.
+
+        Returns its output. Fails if the exit code is not `code`.
+        """
         line = next(line for line in self.remaining if text in line)
         self.remaining.remove(line)
         return self.shell(f"{line} {arguments}", code=code)

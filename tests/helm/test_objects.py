@@ -118,7 +118,10 @@ class TestPod:
 
     @WITH_ALL_VALUES
     def test_rolling_update_strategy(self, values: str, rendered: Rendered) -> None:
-        """Kubernetes accepts either `maxSurge` or `maxUnavailable`. It never schedules two pods with the same host port on one node."""
+        """Kubernetes accepts either `maxSurge` or `maxUnavailable`.
+
+        It never schedules two pods with the same host port on one node.
+        """
         documents = rendered(values)
         update = peerd_of(documents)["spec"]["updateStrategy"]["rollingUpdate"]
         takes_over = environment(documents).get("PEERD_TAKE_OVER") == "true"
@@ -128,7 +131,10 @@ class TestPod:
         assert not any("ports" in one for one in containers(peerd_of(documents)["spec"]["template"]["spec"]))
 
     def test_old_pod_waits_for_slow_start(self, rendered: Rendered) -> None:
-        """Until the new process is ready, the old one answers the new pod's probes. With the requested CPU, a start takes 35 seconds."""
+        """Until the new process is ready, the old one answers the new pod's probes.
+
+        With the requested CPU, a start takes 35 seconds.
+        """
         assert peerd_of(rendered("take-over"))["spec"]["minReadySeconds"] >= 35
 
     @WITH_ALL_VALUES
@@ -138,7 +144,10 @@ class TestPod:
         assert peerd_of(documents)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] >= drain + 15
 
     def test_defaults_under_disk_pressure_and_on_full_nodes(self, rendered: Rendered) -> None:
-        """The kubelet admits only critical pods under pressure. Such a pod would evict others if it came in addition."""
+        """The kubelet admits only critical pods under pressure.
+
+        Such a pod would evict others if it came in addition.
+        """
         documents = rendered("defaults")
         assert {pod["priorityClassName"] for _, pod in pod_specs(documents)} == {"system-node-critical"}
         strategy = peerd_of(documents)["spec"]["updateStrategy"]
@@ -362,7 +371,10 @@ class TestStartupTaint:
 
 
 def scrape_address(endpoint: dict[str, Any], address: str) -> str:
-    """The address at which Prometheus scrapes a pod without declared ports. Regular expressions in relabel_config match the whole value."""
+    """The address at which Prometheus scrapes a pod without declared ports.
+
+    Regular expressions in relabel_config match the whole value.
+    """
     labels = {"__meta_kubernetes_pod_container_name": "peerd", "__meta_kubernetes_pod_ip": address}
     target = address
     for rule in endpoint["relabelings"]:

@@ -54,7 +54,7 @@ def test_install_upgrade_uninstall(tmp_path: Path) -> None:
 
 
 def check_install(cluster: Cluster) -> None:
-    """Check that nodes answer the kubelet's probes, know each other by certificates of the chart's CA, and have mirror files."""
+    """Check that nodes answer the kubelet's probes, trust each other by the chart's CA, and have mirror files."""
     notes = cluster.helm("install", "peerd", CHART).stdout.partition("NOTES:")[2]
     daemon_set = cluster.api.get(("daemonsets", "peerd-ns", "peerd"))
     assert daemon_set is not None
@@ -113,7 +113,10 @@ def check_install(cluster: Cluster) -> None:
 
 
 def check_doctor(cluster: Cluster) -> None:
-    """Check that commands by `kubectl exec` have the options of the node. containerd does not run, and the clock may not be synchronised."""
+    """Check that commands by `kubectl exec` have the options of the node.
+
+    containerd does not run, and the clock may not be synchronised.
+    """
     for name in cluster.hosts:
         findings = json.loads(cluster.execute(name, "peerd", "doctor", "--json"))
         ok_subjects = {one["subject"] for one in findings if one["verdict"] == "ok"}
@@ -147,7 +150,7 @@ def check_upgrade(cluster: Cluster) -> None:
 
 
 def check_uninstall(cluster: Cluster, before: set[Key]) -> None:
-    """Check that uninstalling first stops peerd, then restores the files on every ready node, and then deletes the objects."""
+    """Check that uninstalling stops peerd, then restores the files on every ready node, then deletes the objects."""
     started = len(cluster.api.requests)
     cluster.helm("uninstall", "peerd")
     assert cluster.programs == {}

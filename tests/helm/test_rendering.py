@@ -270,7 +270,7 @@ def test_version_of_chart() -> None:
 
 
 def test_paths_of_later_folders() -> None:
-    """Mirror files contain absolute paths of certificates in these folders, and the first folder may be a link to a later one."""
+    """Mirror files have absolute paths of certificates in these folders; the first may be a link to a later one."""
     folders = ["/etc/containerd/certs.d", "/etc/docker/certs.d", "/opt/certs.d"]
     documents = render({"peerd": {"containerd": {"hostsDir": folders[0], "laterHostsDirs": folders}}})
     mounts = {one["mountPath"]: one for one in serve_of(documents)["volumeMounts"]}

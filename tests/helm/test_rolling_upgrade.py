@@ -97,7 +97,7 @@ def serf_port(cluster: Cluster, name: str) -> int:
 
 
 def check_reused_values(cluster: Cluster) -> None:
-    """Check that `--reuse-values` also keeps the previous chart's defaults, and `--reset-then-reuse-values` only the values that users have set."""
+    """Check that `--reuse-values` keeps the previous chart's defaults, and `--reset-then-reuse-values` does not."""
     reused = dry_run_upgrade(cluster, "--reuse-values")
     options = environment(reused)
     assert (options["PEERD_SERF_BIND"], options["PEERD_JOIN"]) == ("0.0.0.0:7946", "peerd-members.peerd-ns.svc:7946")

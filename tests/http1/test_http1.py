@@ -172,7 +172,7 @@ def test_a_body_that_breaks_off_names_what_is_missing(ends: Ends) -> None:
 
 @pytest.mark.parametrize("body", [b"9\r\nhello", b"5\r\nhello\r\n", b"5\r\nhello\r\n0\r\n"])
 def test_what_chunks_brought_before_they_broke_off_is_given_and_then_it_is_an_error(ends: Ends, body: bytes) -> None:
-    """There are servers that close after the last chunk, before the line that ends the body: all of it is here, and only that is not known."""
+    """Some servers close after the last chunk, before the line that ends the body."""
     response = answered(ends, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
     received = bytearray()
     with pytest.raises(ConnectionError):

@@ -24,7 +24,10 @@ def hub() -> Iterator[Hub]:
 
 
 def options(hub: Hub) -> list[str]:
-    """The options of a node for this hub. Its large files are on `localhost`, so that redirects lead to another origin."""
+    """The options of a node for this hub.
+
+    Its large files are on `localhost`, so that redirects lead to another origin.
+    """
     return [
         "--hub",
         f"hf={hub.url}",
@@ -75,7 +78,7 @@ def client(tmp_path: Path) -> Callable[..., Client]:
 
 @pytest.fixture(scope="session")
 def real_model() -> dict[str, bytes]:
-    """The files of `sentence-transformers/all-MiniLM-L6-v2`, downloaded from the Hugging Face Hub once on this machine."""
+    """The files of `sentence-transformers/all-MiniLM-L6-v2`, downloaded once from the Hugging Face Hub."""
     home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "peerd-tests" / "hub"
     wanted = ["*.json", "*.txt", "model.safetensors"]
     try:

@@ -1,4 +1,7 @@
-"""transformers loads a real model through a node, with only HF_ENDPOINT set. `make soak` installs the required packages."""
+"""transformers loads a real model through a node, with only HF_ENDPOINT set.
+
+`make soak` installs the required packages.
+"""
 
 import json
 import subprocess

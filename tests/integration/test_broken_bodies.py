@@ -1,4 +1,7 @@
-"""If a node cannot complete a body, it closes the connection in an orderly way. All sent bytes are correct, and the body never looks complete."""
+"""If a node cannot complete a body, it closes the connection in an orderly way.
+
+All sent bytes are correct, and the body never looks complete.
+"""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -125,7 +128,10 @@ def test_blob_with_correct_digest_is_served_despite_wrong_headers(node: Node, or
 
 
 def test_containerd_can_resume_incomplete_body(node: Node, origin: Origin) -> None:
-    """After an orderly close, containerd requests the remaining bytes with Range. They are available once upstream is."""
+    """After an orderly close, containerd requests the remaining bytes with Range.
+
+    They are available once upstream is.
+    """
     data = made.content("goes on", SIZE)
     path = f"/v2/team/app/blobs/{made.digest_of(data)}"
     origin.at(path, breaking(data, "ends early"))

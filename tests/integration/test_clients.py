@@ -1,4 +1,7 @@
-"""Pulls through a node by clients that send the registry in the path: skopeo and Podman with registries.conf, crane and oras with the image name."""
+"""Pulls by clients that send the registry in the path.
+
+skopeo and Podman take it from registries.conf, and crane and oras from the image name.
+"""
 
 import json
 import os

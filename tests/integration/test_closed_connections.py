@@ -1,4 +1,7 @@
-"""Clients that close the connection before a response ends. The node counts the bytes sent, and reports who closed the connection."""
+"""Clients that close the connection before a response ends.
+
+The node counts the bytes sent, and reports who closed the connection.
+"""
 
 import json
 from collections.abc import Callable, Iterator

@@ -22,7 +22,8 @@ ASKED_MAX = 2
 """The tag's home asks upstream once for its own client, and once for all other nodes."""
 
 AS_CONTAINERD = {"Cache-Control": "max-stale=0"}
-"""For other clients, each node that has waited for a second also probes the registry, to find out whether it is down."""
+"""For other clients, each node that has waited for a second also probes the registry, to find out whether it is
+down."""
 
 TYPE = "application/vnd.oci.image.manifest.v1+json"
 MANIFEST = json.dumps({"schemaVersion": 2, "mediaType": TYPE, "layers": []}).encode()

@@ -125,7 +125,8 @@ def test_node_password_is_sent_only_to_its_registry(
     asked = origin.asked_for(path)
     assert asked
     assert {one.authorization for one in asked} == {None}
-    # For requests by URL, clients must send a credential themselves. The node does not add its own, even for this registry.
+    # For requests by URL, clients must send a credential themselves. The node does not add its own, even for this
+    # registry.
     digest = htpasswd_registry.push_blob("team/app", made.content("by URL alone", 1000))
     assert trusted_node.ask(f"/blobs/{htpasswd_registry.url}/v2/team/app/blobs/{digest}").status == 401
 

@@ -1,4 +1,7 @@
-"""The fast path for repeated requests gives the same responses as the regular path, which `If-Match: *` selects. This condition is always true."""
+"""The fast path for repeated requests gives the same responses as the regular path, which `If-Match: *` selects.
+
+This condition is always true.
+"""
 
 import hashlib
 import json
@@ -102,7 +105,7 @@ def test_both_paths_give_same_error(node: Node, origin: Origin, endpoint: str) -
 
 
 def test_chunk_in_progress_gives_same_response(node_without_prefetch: Node, origin: Origin) -> None:
-    """If a client requests one range after the other on one connection, the fast path serves chunks in progress from the third request on."""
+    """For consecutive ranges on one connection, the fast path serves chunks in progress from the third on."""
     node = node_without_prefetch
     target = f"/blobs/{origin.at('/followed', file(DATA, ETag='followed'))}"
     with node.connect() as wire:

@@ -399,7 +399,8 @@ def test_slow_client_gets_complete_uncached_file(node: Node, origin: Origin) -> 
     url = origin.at("/slow-client", file(data))
     with node.connect() as wire:
         head = wire.begin(f"/blobs/{url}")
-        # The complete file fits into the buffers of the sockets, so the node finishes before the client reads the first byte.
+        # The complete file fits into the buffers of the sockets, so the node finishes before the client reads the first
+        # byte.
         node.program.wait_until(lambda: ended(node), "done sending")
         body, _ = wire.read(len(data))
     assert head.status == 200
@@ -419,7 +420,8 @@ def test_two_versions_are_never_mixed(node: Node, origin: Origin, when: str) -> 
     async def script(asked: Asked, wire: Wire) -> None:
         if when == "within one body" and asked.headers.get("range", "").startswith("bytes=3"):
             current[0] = 1
-        # RFC 9110, section 13.1.5: if the requested version no longer exists, send the complete new version instead of a range.
+        # RFC 9110, section 13.1.5: if the requested version no longer exists, send the complete new version instead of
+        # a range.
         tag = f'"{current[0]}"'
         if asked.headers.get("if-range", tag) != tag:
             await wire.send(response(200, versions[current[0]], ETag=tag))

@@ -1,4 +1,4 @@
-"""containerd logs in through a node: the node forwards the registry's challenge, and uses the credential that containerd sends in response."""
+"""containerd logs in through a node, which forwards the registry's challenge and uses containerd's credential."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -32,7 +32,10 @@ def challenge(origin: Origin, tokens: str = "anonymous", **parameters: str) -> s
 
 
 def blob(origin: Origin, name: str, opened_by: str, *, otherwise: int = 401, tokens: str = "anonymous") -> str:
-    """Create a blob that requires the token `opened_by`. The registry answers other tokens with `otherwise`. Returns the request target at a node."""
+    """Create a blob that requires the token `opened_by`.
+
+    The registry answers other tokens with `otherwise`. Returns the request target at a node.
+    """
     data = made.content(name, 1000)
     path = f"/v2/team/{made.digest_of(data)[-12:]}/blobs/{made.digest_of(data)}"
 

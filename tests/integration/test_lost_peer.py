@@ -56,7 +56,8 @@ def test_download_survives_loss_of_sending_node(
     for holder in [sender] if other_source == "upstream" else [sender, other]:
         assert holder.ask(target).body == data
     wait_until_agreed([sender, reader, other])
-    # The reader is the home of some chunks, so it has already downloaded these. Count only what it receives from now on.
+    # The reader is the home of some chunks, so it has already downloaded these. Count only what it receives from now
+    # on.
     received, from_registry = received_bytes(reader, "peer"), registry.sent_of(digest)
 
     with nullcontext() if other_source == "upstream" else registry.program.stopped(), reader.connect() as client:

@@ -1,4 +1,7 @@
-"""Two upstream hosts serve different bytes for the same digest. Clients of the honest host never receive bytes of the lying one."""
+"""Two upstream hosts serve different bytes for the same digest.
+
+Clients of the honest host never receive bytes of the lying one.
+"""
 
 import hashlib
 from collections.abc import Iterator, Sequence
@@ -21,7 +24,10 @@ RANGES = [(1_500_000, 2_600_000), (0, 0), (SIZE - 70_000, SIZE - 1)]
 
 @dataclass(frozen=True)
 class Claim:
-    """A digest for which both hosts serve content. `honest` and `liar` are the request targets at a node for the two hosts."""
+    """A digest for which both hosts serve content.
+
+    `honest` and `liar` are the request targets at a node for the two hosts.
+    """
 
     digest: str
     true: bytes

@@ -216,7 +216,7 @@ def pushed(registry: Registry) -> Callable[[str, bytes, str], None]:
 def test_blobs_and_manifests_are_served_on_their_own_paths(
     nodes: list[Node], registry: Registry, pushed: Callable[[str, bytes, str], None]
 ) -> None:
-    """The node responds like the registry itself, also for a blob whose bytes are a manifest, and for one that was pushed as both."""
+    """The node responds like the registry, also for a blob whose bytes are a manifest, and one pushed as both."""
     config, layer = b"{}", made.content("a layer", 5 << 20)
     for data in (config, layer):
         registry.push_blob("kinds", data)

@@ -57,7 +57,10 @@ def nodes(cluster: Cluster, authority: Path, registry: Registry) -> list[Node]:
 
 
 def client_tls(identity: Path | None = None) -> ssl.SSLContext:
-    """TLS settings of a client that accepts any server certificate. `identity` is the folder with its own certificate, if it has one."""
+    """TLS settings of a client that accepts any server certificate.
+
+    `identity` is the folder with its own certificate, if it has one.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

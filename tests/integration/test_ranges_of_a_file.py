@@ -63,12 +63,16 @@ def s3_presigned(number: int) -> str:
 
 
 def asks(chance: random.Random, signature: Signature) -> Iterator[Ask]:
-    """Yield random requests. Sizes from one byte to `LARGEST` are distributed logarithmically. Every eighth request has two to four ranges."""
+    """Yield random requests.
+
+    Sizes from one byte to `LARGEST` are distributed logarithmically. Every eighth request has two to four ranges.
+    """
     for number in count():
         ranges = []
         for place in range(chance.randint(2, 4) if number % 8 == 0 else 1):
             size = min(LARGEST, int(2 ** chance.uniform(0, 24)))
-            # Each range is in a different quarter of the file, because nodes may answer overlapping ranges with the complete file.
+            # Each range is in a different quarter of the file, because nodes may answer overlapping ranges with the
+            # complete file.
             low, high = (place * SIZE // 4, (place + 1) * SIZE // 4) if number % 8 == 0 else (0, SIZE)
             first = chance.randrange(low, high - size + 1)
             ranges.append((first, first + size - 1))

@@ -1,4 +1,4 @@
-"""How long the peer listener sends a chunk to a node that reads slowly or not at all, without TLS and with mutual TLS."""
+"""How long the peer listener sends a chunk to a node that reads slowly or not at all, with and without TLS."""
 
 import json
 import socket
@@ -33,7 +33,10 @@ AskForChunk = Callable[[], socket.socket]
 
 @pytest.fixture(scope="module", params=["plain", "tls"])
 def ask_for_chunk(request: pytest.FixtureRequest, cluster: Cluster, authority: Path, origin: Origin) -> AskForChunk:
-    """A function that requests a cached chunk from a node, like another node does. Returns the connection, from which the response can be read."""
+    """A function that requests a cached chunk from a node, like another node does.
+
+    Returns the connection, from which the response can be read.
+    """
     trust = [
         [part for option, end in (("ca", "ca.crt"), ("cert", f"{name}.crt"), ("key", f"{name}.key"))
          for part in (f"--tls-{option}", str(authority / end))]

@@ -1,4 +1,7 @@
-"""A registry with a slow connection. Nodes forward received bytes immediately, and count each as progress, even if a piece takes long to complete."""
+"""A registry with a slow connection.
+
+Nodes forward received bytes immediately, and count each as progress, even if a piece takes long to complete.
+"""
 
 import asyncio
 import threading

@@ -20,7 +20,10 @@ PATH = f"team/app/blobs/{made.digest_of(DATA)}"
 
 
 class Authorities:
-    """Three CAs: one trusted by the system, one set with --upstream-ca, and an unknown one. Each has a registry on localhost."""
+    """Three CAs: one trusted by the system, one set with --upstream-ca, and an unknown one.
+
+    Each has a registry on localhost.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.handshakes: list[str] = []

@@ -15,7 +15,8 @@ from tests.support.registry import Registry
 
 SIZE = 24 << 20
 PROBES = 0.01
-"""The share of bytes in upstream's log that are not part of chunks. Nodes find the size of a file by requesting its first bytes."""
+"""The share of bytes in upstream's log that are not part of chunks. Nodes find the size of a file by requesting its
+first bytes."""
 
 
 @pytest.fixture(scope="module")

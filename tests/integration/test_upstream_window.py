@@ -18,7 +18,8 @@ from tests.upstream.conversation import Asked, Wire
 CHUNKS = 48
 SIZE = CHUNKS << 20
 AWAITED, AT_FIRST, BEHIND, AT_MOST = 1, 2, 7, 8
-"""Numbers of chunks. The one that the client waits for is requested immediately, and may be one of the prefetched chunks."""
+"""Numbers of chunks. The one that the client waits for is requested immediately, and may be one of the prefetched
+chunks."""
 TIMEOUT_SECONDS = 30
 
 
@@ -31,8 +32,8 @@ def node(cluster: Cluster) -> Node:
 class Held:
     """A file of which only the chunks that a test allows are sent, in the order of the requests.
 
-    Requests count as concurrent until their response begins. Its end would be too late, because a node that has received the last byte of a chunk
-    may request the next chunk before this server notices the end.
+    Requests count as concurrent until their response begins. Its end would be too late, because a node that has
+    received the last byte of a chunk may request the next chunk before this server notices the end.
     """
 
     def __init__(self, data: bytes) -> None:

@@ -27,7 +27,7 @@ class Account:
         return cls(folder, {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)})
 
     def command_prefix(self, pod: str, **more_variables: str) -> list[str]:
-        """The beginning of a command line that runs a command as in this pod, with its environment variables and its own /run.
+        """The beginning of a command line that runs as in this pod, with its environment and its own /run.
 
         It uses a mount namespace, because the path of the files is fixed: /var/run is a link to /run.
         """

@@ -1,7 +1,8 @@
 """A fake API server: events, pods and nodes over TLS, with the checks of a real one, and with faults that tests choose.
 
-Each body is checked against Kubernetes' published OpenAPI description (kubernetes-validate). This module adds the checks of names, namespaces and
-versions, which are not in it. If a real API server is installed, `test_api.py` and `test_nodes.py` run the same tests with it.
+Each body is checked against Kubernetes' published OpenAPI description (kubernetes-validate). This module adds the
+checks of names, namespaces and versions, which are not in it. If a real API server is installed, `test_api.py` and
+`test_nodes.py` run the same tests with it.
 """
 
 import json

@@ -1,6 +1,7 @@
-"""Repeats pulls, ranges, broken connections, purges, failing upstreams and restarts of a peer: the use of resources must not grow.
+"""Repeats pulls, ranges, broken connections, purges, failing upstreams and restarts: resource use must not grow.
 
-Each lap uses new content. The cache has room for a few laps, so nodes must also free the memory that they use per blob or file.
+Each lap uses new content. The cache has room for a few laps, so nodes must also free the memory that they use per blob
+or file.
 """
 
 import os
@@ -32,7 +33,8 @@ SLACK = {"files": 8, "sockets": 24, "threads": 16, "MiB": 16}
 """Allowed growth: connection and thread pools fill up to their limits, and the allocator keeps some memory."""
 
 TASKS_SLACK = 8
-"""Each of the two other nodes may have a second gossip stream, with four tasks. There are more laps than this, so that one task per lap is found."""
+"""Each of the two other nodes may have a second gossip stream, with four tasks. There are more laps than this, so that
+one task per lap is found."""
 
 
 @pytest.fixture(scope="module")
@@ -93,11 +95,13 @@ def test_use_of_resources_does_not_grow(
         curve = curves[node.name]
         for kind, slack in SLACK.items():
             before = max(one[kind] for one in curve[:WARM_LAPS])
-            # The minimum of several laps: a leak shows in all of them, a peak or garbage that is not collected yet does not.
+            # The minimum of several laps: a leak shows in all of them, a peak or garbage that is not collected yet does
+            # not.
             after = min(one[kind] for one in curve[-max(3, len(curve) // 3) :])
             files = "\n".join(open_files(node.program.pid))
             assert after <= before + slack, f"{node.name}: {kind} grew from {before} to {after}\n{files}"
-        # Fetches in the background go on for a while if their upstream fails, so tasks are only counted once these have ended.
+        # Fetches in the background go on for a while if their upstream fails, so tasks are only counted once these have
+        # ended.
         node.program.wait_until(
             lambda node=node: used_resources(node)["tasks"] <= idle[node.name] + TASKS_SLACK,
             f"back to {idle[node.name]} tasks, with {used_resources(node)['tasks']}",

@@ -15,7 +15,10 @@ GOSSIP_ADDRESS = "127.0.0.99:0"
 
 @contextmanager
 def running_liar(seed: Node, texts: Iterable[str]) -> Iterator[None]:
-    """Let such a member join `seed` within this block. It advertises `texts`, in the format of `app.cache.advertised`."""
+    """Let such a member join `seed` within this block.
+
+    It advertises `texts`, in the format of `app.cache.advertised`.
+    """
     keys = [key_hash(text) for text in texts]
     ended: asyncio.Event
     loop: asyncio.AbstractEventLoop

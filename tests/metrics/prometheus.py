@@ -25,7 +25,8 @@ ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy/prometheus/alerts.yaml"
 
 FASTER = 60
-"""Windows and `for` in the rules are this many times shorter: seconds instead of minutes. Scrapes are as many times more frequent."""
+"""Windows and `for` in the rules are this many times shorter: seconds instead of minutes. Scrapes are as many times
+more frequent."""
 
 HOLDS_WITHIN_SECONDS = 180.0
 """Several times the longest wait in the rules, because windows fill slowly on a busy machine."""

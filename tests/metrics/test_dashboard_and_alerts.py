@@ -1,7 +1,7 @@
-"""Real nodes, a real Prometheus, and real faults: each query of the dashboard has a result, and each alert fires for its fault.
+"""Real nodes, Prometheus and faults: each query of the dashboard has a result, and each alert fires for its fault.
 
-No other alert may fire for the cluster with the fault. tests/metrics/prometheus.py accelerates the rules; `promtool test rules` checks the
-original ones (deploy/prometheus/alerts_test.yaml).
+No other alert may fire for the cluster with the fault. tests/metrics/prometheus.py accelerates the rules;
+`promtool test rules` checks the original ones (deploy/prometheus/alerts_test.yaml).
 """
 
 import signal

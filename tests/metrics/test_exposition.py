@@ -63,7 +63,10 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, htpasswd_registry: Registry, blob_store: BlobStore) -> list[Node]:
-    """Two nodes that have downloaded the same layer and file in turn, with a credential and a signature, and a different file each."""
+    """Two nodes that have downloaded a layer and a file in turn, with a credential and a signature.
+
+    Each has also downloaded a file of its own.
+    """
     nodes = cluster(2, "--registry", f"reg.test={htpasswd_registry.url}", "--consent", "upstream")
     data = made.content("layer", SIZE)
     layer = f"/v2/team/app/blobs/{htpasswd_registry.push_blob('team/app', data)}?ns=reg.test"

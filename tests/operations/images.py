@@ -68,7 +68,10 @@ def layer(seed: str, size: int = 3 * MIB) -> Document:
 
 
 def image(seed: str, layers: Sequence[Document], other_platform: Sequence[Document] = ()) -> Image:
-    """Create an image for this machine's platform; `other_platform` has the layers for another one in the same index."""
+    """Create an image for this machine's platform.
+
+    `other_platform` has the layers for another one in the same index.
+    """
     here = Platform.here()
     other = Platform("linux", "s390x")
     own_manifest, own_blobs = _manifest(seed, here, layers)
@@ -81,7 +84,10 @@ def image(seed: str, layers: Sequence[Document], other_platform: Sequence[Docume
 
 
 def push_nested(registry: Registry, repository: str, built: Image, depth: int, platform: Platform | None) -> int:
-    """Push an image as tag 1, with `depth` more indexes above its own, whose entries name `platform`. Returns its size."""
+    """Push an image as tag 1, with `depth` more indexes above its own, whose entries name `platform`.
+
+    Returns its size.
+    """
     size = built.size
     registry.push(repository, "1", built)
     for _ in range(depth):

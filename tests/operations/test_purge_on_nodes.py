@@ -136,7 +136,8 @@ def test_the_purge_of_a_url_removes_all_versions_and_ignores_signatures(
         file = write(blob_store.files / "versions.bin", version, 2_500_000 + len(version))
         # A file changed within this second could change again with the same timestamp, so it is not cached.
         os.utime(file, (time.time() - age,) * 2)
-        # Wait until --tag-ttl has passed. Otherwise the second version would not be noticed: another signature is the same name.
+        # Wait until --tag-ttl has passed. Otherwise the second version would not be noticed: another signature is the
+        # same name.
         node = nodes[0]
         node.program.wait_until(
             partial(_reads, node, f"{url}?sv=1&sig=one", 2_500_000 + len(version)), f"reading {version}"

@@ -21,7 +21,8 @@ HELM = {
     "rke2": ("--kube-version", "v1.33.4+rke2r1"),
     "talos": ("--set", "peerd.platform=talos"),
 }
-"""Options by which Helm recognises a platform. Talos needs an explicit value, because `helm template` cannot look up nodes."""
+"""Options by which Helm recognises a platform. Talos needs an explicit value, because `helm template` cannot look up
+nodes."""
 READ_ONLY = {"talos": "/etc/cri"}
 """Read-only folders. Other mounts below them may be writable."""
 

@@ -1,4 +1,7 @@
-"""Mirrors on each platform. Folders next to this file contain the platforms' configuration files, with their paths on a node."""
+"""Mirrors on each platform.
+
+Folders next to this file contain the platforms' configuration files, with their paths on a node.
+"""
 
 import tomllib
 from collections.abc import Iterator

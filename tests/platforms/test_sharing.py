@@ -1,4 +1,7 @@
-"""Pulls like a kubelet, by containerd with each platform's configuration files. Images come from peers, also after restarts."""
+"""Pulls like a kubelet, by containerd with each platform's configuration files.
+
+Images come from peers, also after restarts.
+"""
 
 import subprocess
 import time

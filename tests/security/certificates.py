@@ -101,7 +101,10 @@ def running_cluster(folder: Path) -> Iterator[Cluster]:
 
 
 def tls_session(address: tuple[str, int], tls: ssl.SSLContext) -> ssl.SSLSession | None:
-    """Connect to a listener that accepts the certificate. Returns the session, with which TLS can resume the connection."""
+    """Connect to a listener that accepts the certificate.
+
+    Returns the session, with which TLS can resume the connection.
+    """
     with tls.wrap_socket(socket.create_connection(address, timeout=20)) as connection:
         connection.sendall(first_request(connection))
         assert connection.recv(65536), "the listener does not respond"

@@ -1,4 +1,4 @@
-"""Servers on a host in a network namespace: a listener that no client may reach, DNS with changing answers, and HTTP servers that redirect."""
+"""Servers in a network namespace: a listener that no client may reach, DNS with changing answers, and redirects."""
 
 import socket
 import struct
@@ -49,7 +49,10 @@ def running_listener(host: Host, addresses: Sequence[str], port: int) -> Iterato
 
 
 class Dns:
-    """A DNS server (RFC 1035, section 4). `table` has the successive answers for each name; the last one is repeated."""
+    """A DNS server (RFC 1035, section 4).
+
+    `table` has the successive answers for each name; the last one is repeated.
+    """
 
     def __init__(self, table: Mapping[str, Sequence[Sequence[str]]]) -> None:
         self._answers = table
@@ -112,7 +115,10 @@ _REDIRECTS = (301, 302, 303, 307, 308)
 
 
 class RedirectHandler(BaseHTTPRequestHandler):
-    """`/hop/<hops>/<n>` redirects to target n after this number of other redirects. `/v2/realm<n>/…` requires a token from target n. Other paths are a file."""
+    """`/hop/<hops>/<n>` redirects to target n after this number of other redirects.
+
+    `/v2/realm<n>/…` requires a token from target n. Other paths are a file.
+    """
 
     targets: Sequence[str] = ()
 

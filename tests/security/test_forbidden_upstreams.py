@@ -1,7 +1,7 @@
 """No URL, redirect or DNS answer makes a node connect to a private address.
 
-The node, DNS, the servers and the listener that must not be reached run in one network namespace, which also has a public address.
-The only exception are private hosts to which a listed registry in the same network refers.
+The node, DNS, the servers and the listener that must not be reached run in one network namespace, which also has a
+public address. The only exception are private hosts to which a listed registry in the same network refers.
 """
 
 import subprocess

@@ -50,7 +50,8 @@ UNKNOWN_CLIENTS = {
     "that is not valid yet": "not yet valid",
     "of the CA that was replaced": "signature|issuer|self-signed",
 }
-"""Kinds of clients, with a pattern for OpenSSL's error in the log of the peer listener. gRPC does not report its handshakes."""
+"""Kinds of clients, with a pattern for OpenSSL's error in the log of the peer listener. gRPC does not report its
+handshakes."""
 
 
 def certificate_of(client_kind: str, cluster: Cluster, folder: Path) -> Path | None:

@@ -1,4 +1,4 @@
-"""Requests that offer to switch to another protocol are answered as if they did not, and so are the requests after them."""
+"""Requests that offer to switch protocols are answered as if they did not, and so are the requests after them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence

@@ -1,6 +1,7 @@
-"""The listener for other nodes sends the right bytes to fast and slow clients, and its connections end correctly at any time.
+"""The listener for other nodes sends the right bytes to fast and slow clients, and ends connections correctly.
 
-Clients are blocking sockets with Python's TLS, as in other nodes. One test needs a message that Python cannot send, and uses `openssl s_client`.
+Clients are blocking sockets with Python's TLS, as in other nodes. One test needs a message that Python cannot send, and
+uses `openssl s_client`.
 """
 
 import asyncio
@@ -66,7 +67,7 @@ def file(tmp_path_factory):
 
 
 def sending(fd: int) -> Callable[..., Any]:
-    """An application that sends 20 bytes of the file from offset 10 for `/10/20`, and repeats them 300 times for `/10/20/300`."""
+    """An application that sends 20 bytes of the file from offset 10 for `/10/20`, and 300 times for `/10/20/300`."""
 
     async def app(scope, _receive, send):
         offset, count, *more = map(int, scope["path"][1:].split("/"))

@@ -1,4 +1,4 @@
-"""A client that pauses anywhere in a response receives the right bytes, whatever happens to the cache's files meanwhile."""
+"""A client that pauses anywhere in a response receives the right bytes, whatever happens to the cache meanwhile."""
 
 import asyncio
 import os

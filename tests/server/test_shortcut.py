@@ -1,4 +1,4 @@
-"""Which requests the shortcut responds to, after a route has found the same target, and with which headers and metrics."""
+"""Which requests the shortcut answers after a route has found the same target, and with which headers and metrics."""
 
 import asyncio
 import os

@@ -1,8 +1,9 @@
 """An HTTP client that behaves like containerd 1.6 (remotes/docker: resolver.go, fetcher.go, httpreadseeker.go).
 
-If the node answers 404 or 5xx, or does not answer, the client falls back to the origin. If a body ends early with an orderly close, the client
-resumes at the same byte with `Range`, and asks the node first again. It fails if a connection is reset, or if a mirror's response would also make
-containerd fail. It downloads up to three blobs of an image in parallel.
+If the node answers 404 or 5xx, or does not answer, the client falls back to the origin. If a body ends early with an
+orderly close, the client resumes at the same byte with `Range`, and asks the node first again. It fails if a connection
+is reset, or if a mirror's response would also make containerd fail. It downloads up to three blobs of an image in
+parallel.
 """
 
 import hashlib
@@ -92,10 +93,13 @@ class Client:
     tally: Tally = field(default_factory=Tally)
     on_bytes: Callable[[int], None] = lambda _: None
     known: Mapping[str, bytes] = field(default_factory=dict, repr=False)
-    """Expected content by digest. The client compares received bytes with it, and only hashes other content: in benchmarks, the nodes need the CPU."""
+    """Expected content by digest. The client compares received bytes with it, and only hashes other content: in
+    benchmarks, the nodes need the CPU."""
 
     def pull(self, place_of: Callable[[str], Place], tag: str, target: str, held: set[str]) -> None:
-        """Pull an image whose index must have the digest `target`. Skips the blobs in `held`, and adds each verified blob to it.
+        """Pull an image whose index must have the digest `target`.
+
+        Skips the blobs in `held`, and adds each verified blob to it.
 
         `place_of` returns the locations of `manifests/<reference>` and `blobs/<digest>` in its repository.
         """
@@ -199,7 +203,10 @@ class Client:
 
     @staticmethod
     def _check(target: str, head: Head, asked: str, start: int, *, of_node: bool) -> None:
-        """Check that a response is correct, or lets the client fall back. After any other response of a mirror, containerd's pull would fail."""
+        """Check that a response is correct, or lets the client fall back.
+
+        After any other response of a mirror, containerd's pull would fail.
+        """
         if head.status not in (200, 206):
             if of_node and head.status != 404 and head.status < 500:
                 raise ClientFailed(f"{target}: the node answered {head.status}")
@@ -211,7 +218,7 @@ class Client:
 
 
 def in_registry(origin: Address, name: str, repository: str) -> Callable[[str], Place]:
-    """Where to find the items of a repository: at a node, with `name` as the registry's name, and at the registry itself."""
+    """Where the items of a repository are: at a node, with `name` as the registry's name, and at the registry."""
     return lambda what: Place(f"/v2/{repository}/{what}?ns={name}", origin, f"/v2/{repository}/{what}")
 
 

@@ -18,8 +18,8 @@ PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs"}
 def disk(folder: Path, file_system: str, *, read_ahead_kib: int) -> Iterator[Path]:
     """Create a file system on a loop device within this block. Returns its root folder.
 
-    Nothing remains after this process, even if it is killed: the mount is detached immediately, so it ends when its last open file is closed. The
-    loop device and its image are released with it.
+    Nothing remains after this process, even if it is killed: the mount is detached immediately, so it ends when its
+    last open file is closed. The loop device and its image are released with it.
     """
     need_root()
     image, mount_point = folder / "image", folder / "mount"

@@ -1,4 +1,7 @@
-"""Runs nodes with mutual TLS and without containerd, each on a separate host of a test network. Tests send them HTTP requests."""
+"""Runs nodes with mutual TLS and without containerd, each on a separate host of a test network.
+
+Tests send them HTTP requests.
+"""
 
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,8 +32,8 @@ def running_hosted_nodes(
 ) -> Iterator[dict[str, HostedNode]]:
     """Run a node on each host within this block. Returns them by host name, once each node sees all others alive.
 
-    `options` apply to all nodes, and `own` has more options by host name. Certificates are in `folder/certs`. `membership` is `static` or
-    `serf`. `program` is the path of another version of peerd.
+    `options` apply to all nodes, and `own` has more options by host name. Certificates are in `folder/certs`.
+    `membership` is `static` or `serf`. `program` is the path of another version of peerd.
     """
     trust = certificates(folder / "certs", hosts)
     if membership == "serf":

@@ -1,8 +1,9 @@
 """Simulates the Hugging Face Hub, with repositories in memory.
 
-Like the real hub, it redirects `HEAD` and `GET` of a small file within the hub, and those of a large file to a storage server with a signed URL.
-Lists have several pages, and responses offer Xet storage. Except for its README, a gated repository answers 401 without a token, and 403 to an
-unknown token. Its description and its lists are public, with the hashes of large files masked.
+Like the real hub, it redirects `HEAD` and `GET` of a small file within the hub, and those of a large file to a storage
+server with a signed URL. Lists have several pages, and responses offer Xet storage. Except for its README, a gated
+repository answers 401 without a token, and 403 to an unknown token. Its description and its lists are public, with the
+hashes of large files masked.
 """
 
 import hashlib
@@ -34,7 +35,8 @@ class Repository:
 
     Attributes:
         tokens: the tokens with which it can be read; None for a public repository.
-        hides_files: whether clients without access get 404 for its files, but can read its description. Some servers other than the Hugging Face Hub do this.
+        hides_files: whether clients without access get 404 for its files, but can read its description. Some servers
+            other than the Hugging Face Hub do this.
         is_private: whether clients without access get nothing of it.
         public: the files that need no token, in addition to the README.
     """
@@ -71,7 +73,8 @@ class Hub:
         has_lists: whether it has `tree`.
         offers_xet: whether it does. It has no such storage, so clients that ask it directly need False.
         page_files: entries on each page of a list.
-        fetch_seconds: how long after the first request for a large file a mirror has it, and which method waits for that.
+        fetch_seconds: how long after the first request for a large file a mirror has it, and which method waits for
+            that.
         before: called with the target and the token of each request. It may wait, or return a status for the response.
     """
 

@@ -17,7 +17,10 @@ OLD_PACKAGES = Path(sys.prefix) / "old-hub"
 
 @dataclass
 class Client:
-    """A client of one endpoint. `home` is its cache. Without an endpoint, it uses the real hub and this machine's settings."""
+    """A client of one endpoint.
+
+    `home` is its cache. Without an endpoint, it uses the real hub and this machine's settings.
+    """
 
     endpoint: str | None
     home: Path

@@ -1,6 +1,7 @@
 """Simulates a machine with other configuration files: one thread has its own /etc, /run and /var/lib.
 
-Paths are the real ones, so the tested code needs no options to find files. The host and other threads do not see the changes.
+Paths are the real ones, so the tested code needs no options to find files. The host and other threads do not see the
+changes.
 """
 
 import ctypes

@@ -1,4 +1,7 @@
-"""Generates test data quickly. It is the same in each run and never repeats, so tests detect bytes at wrong positions."""
+"""Generates test data quickly.
+
+It is the same in each run and never repeats, so tests detect bytes at wrong positions.
+"""
 
 import hashlib
 from collections.abc import Iterator
@@ -10,7 +13,10 @@ _PIECE_BYTES = 4 << 20
 
 
 def pieces(seed: str, size: int) -> Iterator[bytes]:
-    """Yield `size` bytes that depend only on `seed`, in pieces of up to 4 MiB. AES in counter mode generates several GiB per second."""
+    """Yield `size` bytes that depend only on `seed`, in pieces of up to 4 MiB.
+
+    AES in counter mode generates several GiB per second.
+    """
     secret = hashlib.sha256(seed.encode()).digest()
     stream = Cipher(algorithms.AES(secret[:16]), modes.CTR(secret[16:])).encryptor()
     zeros = bytes(_PIECE_BYTES)

@@ -1,7 +1,7 @@
 """What tests need from the machine: root, and programs.
 
-A test that lacks something is skipped, and the end of the run lists the reasons. With `PEERD_TEST_NEEDS=required`, as in
-CI, it fails instead.
+A test that lacks something is skipped, and the end of the run lists the reasons. With `PEERD_TEST_NEEDS=required`, as
+in CI, it fails instead.
 """
 
 import os

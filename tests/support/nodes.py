@@ -82,8 +82,8 @@ def running_nodes(
 ) -> Iterator[list[Node]]:
     """Run nodes on 127.0.0.1, 127.0.0.2 and so on within this block. Returns them once each node sees all others alive.
 
-    `trust` has the options for mutual TLS of each node; without it, nodes use `--insecure-peers`. `each` has other options of each node.
-    `membership` is `static` or `serf`.
+    `trust` has the options for mutual TLS of each node; without it, nodes use `--insecure-peers`. `each` has other
+    options of each node. `membership` is `static` or `serf`.
     """
     with ExitStack() as stack:
         nodes: list[Node] = []
@@ -112,9 +112,10 @@ def running_alone(folder: Path, *options: str, around: Sequence[str] = ()) -> It
 
 
 def wait_until_agreed(nodes: Sequence[Node]) -> None:
-    """Wait until each node knows the number of keys that every other node has, and these numbers stay the same for `SETTLED_SECONDS`.
+    """Wait until each node knows how many keys every other has, and these numbers stay for `SETTLED_SECONDS`.
 
-    The delay is needed because the number does not show all changes: the key of a verified blob replaces that of the unverified one.
+    The delay is needed because the number does not show all changes: the key of a verified blob replaces that of the
+    unverified one.
     """
     last: list[dict[str, int]] = []
     since = time.monotonic()
@@ -136,7 +137,10 @@ def joining(seed: Node, membership: str) -> list[str]:
 
 
 def start_node(folder: Path, name: str, host: str, options: Sequence[str], *, around: Sequence[str] = ()) -> Node:
-    """Start a node at an address, without waiting until it is ready. `around` is put before its command, e.g. `env A=b`."""
+    """Start a node at an address, without waiting until it is ready.
+
+    `around` is put before its command, e.g. `env A=b`.
+    """
     if "serf" in options:
         installed("serf", "serf")
     http, peer, gossip, serf = (free_port(host) for _ in range(4))

@@ -81,7 +81,10 @@ class _Writer:
         return {"mediaType": media_type, "digest": f"sha256:{hexadecimal}", "size": len(data)}
 
     def layer(self, seed: str, size: int) -> tuple[dict[str, object], str]:
-        """Write a layer with one file. Returns its description and the digest of its tar archive. Gzip does not compress it, to save time."""
+        """Write a layer with one file.
+
+        Returns its description and the digest of its tar archive. Gzip does not compress it, to save time.
+        """
         whole, unpacked = hashlib.sha256(), hashlib.sha256()
         packer = zlib.compressobj(0, wbits=31)
         path = self._blobs / "being-made"

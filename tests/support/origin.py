@@ -73,7 +73,10 @@ def _path(asked: Asked) -> str:
 
 
 def file(data: bytes, **headers: str) -> Script:
-    """A script that serves a file correctly, with support for ranges. In the names of `headers`, underscores replace dashes, e.g. `Last_Modified`."""
+    """A script that serves a file correctly, with support for ranges.
+
+    In the names of `headers`, underscores replace dashes, e.g. `Last_Modified`.
+    """
 
     async def script(asked: Asked, wire: Wire) -> None:
         if asked.method == "HEAD":
@@ -94,7 +97,10 @@ def always(answer: bytes) -> Script:
 
 
 def then_close(answer: bytes) -> Script:
-    """A script that sends a response and closes the connection. This ends a body without a length, and truncates others."""
+    """A script that sends a response and closes the connection.
+
+    This ends a body without a length, and truncates others.
+    """
 
     async def script(_asked: Asked, wire: Wire) -> None:
         await wire.send(answer)

@@ -1,4 +1,4 @@
-"""Reads files like overlaybd: first one byte, to get the size from Content-Range, and then ranges, with up to four attempts within milliseconds.
+"""Reads files like overlaybd: one byte to get the size, then ranges, with up to four attempts within milliseconds.
 
 After these, overlaybd itself retries with growing pauses, while the container stalls.
 """

@@ -4,7 +4,8 @@ import os
 import random
 import socket
 
-# Below Linux' ephemeral ports (ip_local_port_range begins at 32768), so that no client connection uses the port before the server listens.
+# Below Linux' ephemeral ports (ip_local_port_range begins at 32768), so that no client connection uses the port before
+# the server listens.
 _FIRST, _LAST = 15_000, 32_000
 _chance = random.Random(os.getpid())
 

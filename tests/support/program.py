@@ -1,4 +1,4 @@
-"""Runs real servers as child processes of a test: starts them, waits until they are ready, and stops them by process ID."""
+"""Runs real servers as child processes: starts them, waits until they are ready, and stops them by process ID."""
 
 import os
 import signal
@@ -18,7 +18,8 @@ ENDED_WITHIN_SECONDS = 20.0
 LOG_LINES_SHOWN = 25
 
 _PARENT = ThreadPoolExecutor(1, thread_name_prefix="parent")
-"""The thread that starts all processes. The kernel kills them when this thread ends (PR_SET_PDEATHSIG of prctl(2)), so it must persist."""
+"""The thread that starts all processes. The kernel kills them when this thread ends (PR_SET_PDEATHSIG of prctl(2)), so
+it must persist."""
 
 RUNNING: list["Program"] = []
 """All running programs. Their logs are shown when a test fails."""
@@ -45,7 +46,8 @@ class Program:
             if not key.startswith("PEERD_") and not key.lower().endswith("_proxy")
         }
         with self.log.open("ab") as output:
-            # setpriv replaces itself with the command, so the process ID is the server's. If the tests are killed, so is the server.
+            # setpriv replaces itself with the command, so the process ID is the server's. If the tests are killed, so
+            # is the server.
             started = _PARENT.submit(
                 subprocess.Popen,
                 [installed("setpriv", "util-linux"), "--pdeathsig", "KILL", "--", *self._command],

@@ -1,7 +1,7 @@
 """A listener on loopback that the code under test must not connect to.
 
-Tests of the guard name a trap as the forbidden upstream. If the guard breaks, the request then reaches the test and not a
-service of the machine's network. tests/upstream/test_addresses.py checks the classification of all other addresses.
+Tests of the guard name a trap as the forbidden upstream. If the guard breaks, the request then reaches the test and not
+a service of the machine's network. tests/upstream/test_addresses.py checks the classification of all other addresses.
 """
 
 import socket

@@ -1,4 +1,6 @@
-"""An event loop with a virtual clock. When all tasks sleep, the clock jumps to the next deadline, so results do not depend on the machine's load.
+"""An event loop with a virtual clock.
+
+When all tasks sleep, the clock jumps to the next deadline, so results do not depend on the machine's load.
 
 Use it only for code without sockets and threads, because these take real time, which this clock does not measure.
 """

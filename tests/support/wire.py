@@ -1,4 +1,4 @@
-"""HTTP/1.1 on a raw socket, for details that libraries hide: how a body ended, and request targets without any changes."""
+"""HTTP/1.1 on a raw socket, for details that libraries hide: how a body ended, and unchanged request targets."""
 
 import re
 import socket

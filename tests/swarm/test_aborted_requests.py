@@ -36,7 +36,7 @@ END_BYTES = 60_000
 
 
 async def test_an_aborted_request_frees_its_thread() -> None:
-    """A node that sends a byte now and then is never silent for long, but its threads would be missing for other nodes."""
+    """A node that sends a byte now and then is never silent for long, but would keep threads from other nodes."""
     is_over = threading.Event()
 
     def drips(connection: socket.socket, size: int) -> None:

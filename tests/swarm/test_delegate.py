@@ -95,7 +95,10 @@ async def test_the_next_home_is_asked_for_manifests_while_the_first_is_silent() 
 async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its connection to upstream may be broken. It is still asked, because upstream may be slow for all nodes, or have been slow only once."""
+    """Its connection to upstream may be broken.
+
+    It is still asked, because upstream may be slow for all nodes, or have been slow only once.
+    """
     now, asked, answers_after = 0.0, 0, 100
     monkeypatch.setattr(delegate, "time", SimpleNamespace(monotonic=lambda: now))
 

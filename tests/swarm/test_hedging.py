@@ -79,7 +79,10 @@ def test_a_delay_of_the_own_event_loop_does_not_count_against_the_node() -> None
 
 
 def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float, Verdict]]:
-    """Check a request when its watch asks for it, until it is complete or has stalled. `share_at` is its progress by time."""
+    """Check a request when its watch asks for it, until it is complete or has stalled.
+
+    `share_at` is its progress by time.
+    """
     watch, now = Watch(SIZE, usual, 0.0), 0.0
     results = []
     while share_at(now := now + watch.interval) < 1 and now < 60:

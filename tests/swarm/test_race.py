@@ -48,7 +48,10 @@ class Sink:
 
 @dataclass
 class Cluster:
-    """Nodes that answer by script, and the calls about them. The first one is asked, and the others are available for hedged requests."""
+    """Nodes that answer by script, and the calls about them.
+
+    The first one is asked, and the others are available for hedged requests.
+    """
 
     scripts: dict[str, Script]
     usual: float | None = 0.01

@@ -110,7 +110,10 @@ def test_a_slow_node_is_asked_after_the_others(ranking: Ranking) -> None:
 
 
 def test_small_responses_do_not_count_for_the_usual_duration(ranking: Ranking) -> None:
-    """An image's configuration of 2 KB comes first; extrapolated from it, a stalled node would be noticed after minutes."""
+    """An image's configuration of 2 KB comes first.
+
+    Extrapolated from it, a stalled node would be noticed after minutes.
+    """
     ranking.sent(A, 2_000, 0.02)
     assert ranking.usual_seconds(1 << 20) is None
     ranking.sent(A, 1 << 20, 0.1)

@@ -77,7 +77,7 @@ def test_parallel_blobs_share_the_link_of_a_node() -> None:
 
 
 def test_layers_finish_one_after_the_other() -> None:
-    """A client that reads three of eight layers in parallel can begin the next one earlier than if all finish together."""
+    """A client that reads three of eight layers at a time can begin the next earlier than if all end together."""
     shipped = flash_crowd(60, seed=1, chunks=256, contents=8)
     by_turns = flash_crowd(60, seed=1, chunks=256, contents=8, choices=Choices(eldest=False))
     assert shipped.median < by_turns.median

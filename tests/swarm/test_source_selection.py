@@ -247,7 +247,7 @@ def test_every_question_ends_and_asks_no_holder_twice_in_a_round(seed, count, zo
 
 
 def coming(asking: SourceSelector, member: str, received: list[int]) -> bool:
-    """Return whether `member` is still asked after these answers that it is fetching the chunk, each with its received bytes."""
+    """Return whether `member` is still asked after it has answered with these numbers of received bytes."""
     for count in received:
         step = asking.next()
         if not isinstance(step, Ask) or step.member != member:

@@ -28,7 +28,10 @@ class Authority:
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def server(self, host: str, *, clients_of: "Authority | None" = None) -> ssl.SSLContext:
-        """A TLS context for a server with this name or address. It requires a certificate from `clients_of`, if given."""
+        """A TLS context for a server with this name or address.
+
+        It requires a certificate from `clients_of`, if given.
+        """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.issue(host))
         if clients_of is not None:

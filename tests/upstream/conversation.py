@@ -75,7 +75,10 @@ class Upstream:
 def response(
     status: int = 200, body: bytes = b"", *, length: int | None = None, framed: bool = True, **headers: str
 ) -> bytes:
-    """A response. Underscores in header names stand for dashes. `length` replaces the true Content-Length; `framed=False` omits it."""
+    """A response.
+
+    Underscores in header names stand for dashes. `length` replaces the true Content-Length; `framed=False` omits it.
+    """
     lines = [f"HTTP/1.1 {status} Whatever"]
     if framed:
         lines.append(f"Content-Length: {len(body) if length is None else length}")

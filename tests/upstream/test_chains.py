@@ -1,4 +1,7 @@
-"""Which certificate chains are accepted. The expected results are those of Go's `crypto/x509`, which a test confirms."""
+"""Which certificate chains are accepted.
+
+The expected results are those of Go's `crypto/x509`, which a test confirms.
+"""
 
 import json
 import ssl

@@ -1,4 +1,7 @@
-"""Requests with `client_only=True` find out what upstream would send to the client itself: without the node's credential and remembered responses."""
+"""Requests with `client_only=True` find out what upstream would send to the client itself.
+
+They use neither the node's credential nor remembered responses.
+"""
 
 import json
 from base64 import b64encode

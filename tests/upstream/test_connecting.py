@@ -1,6 +1,7 @@
 """Connections to upstreams: addresses, certificates and proxies.
 
-All addresses here are on loopback, and the proxies connect only there, so that even a broken guard sends nothing elsewhere.
+All addresses here are on loopback, and the proxies connect only there, so that even a broken guard sends nothing
+elsewhere.
 """
 
 import asyncio

@@ -17,7 +17,10 @@ InstallHelper = Callable[..., Path]
 
 @pytest.fixture
 def install_helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> InstallHelper:
-    """Installs `docker-credential-test` with this output. Returns the file to which it appends the requested servers."""
+    """Installs `docker-credential-test` with this output.
+
+    Returns the file to which it appends the requested servers.
+    """
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     requests = tmp_path / "requests"
     requests.touch()

@@ -25,7 +25,7 @@ def entry(name: str) -> dict[str, str]:
 
 @pytest.fixture
 def config_with(tmp_path: Path) -> Callable[..., UpstreamConfig]:
-    """`config_with(port, {key: name})`: a configuration with example.local at this port, and a credential file with these entries."""
+    """`config_with(port, {key: name})`: a configuration with example.local at this port, and these credentials."""
 
     def make(port: int, names: dict[str, str]) -> UpstreamConfig:
         path = tmp_path / "config.json"
@@ -186,7 +186,7 @@ async def test_node_logs_in_after_a_redirect_only_for_pulls(
         source = await open_source(config_with(origin.port, {store.netloc: "target"}))
         what = file(f"{origin.url}/x") if kind == "file" else blob("example.local")
         with contextlib.nullcontext() if logs_in else pytest.raises(UpstreamRefused):
-            await source.stat(what, alone=kind.endswith("alone"))
+            await source.stat(what, client_only=kind.endswith("alone"))
         if not kind.endswith("alone"):
             with contextlib.suppress(UpstreamRefused):
                 await fetch(source, content(what, len(BLOB), None), 5, 9)
@@ -194,7 +194,10 @@ async def test_node_logs_in_after_a_redirect_only_for_pulls(
 
 
 async def test_redirect_to_login_page(open_source, config_with) -> None:
-    """If the credential is missing, the registry redirects to its login page. After the login, the request starts at the blob's URL again."""
+    """If the credential is missing, the registry redirects to its login page.
+
+    After the login, the request starts at the blob's URL again.
+    """
 
     async def script(asked: Asked, wire: Wire) -> None:
         if asked.authorization == basic("me"):

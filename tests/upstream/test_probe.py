@@ -174,7 +174,7 @@ async def test_slow_body_is_not_waited_for(open_source) -> None:
 
 
 async def test_slow_response_does_not_time_out(open_source) -> None:
-    """A registry that is a cache may have to fetch the file first, so the time-out is longer than for the next bytes of a transfer."""
+    """A registry that is a cache may have to fetch the file first, so it gets longer than for later bytes."""
 
     async def script(asked: Asked, wire: Wire) -> None:
         await asyncio.sleep(0.5)

@@ -212,7 +212,10 @@ async def test_registry_token_is_not_sent_to_blob_store(open_source) -> None:
 
 
 async def test_error_at_remembered_location_is_not_repeated(source: UpstreamSource) -> None:
-    """The next range is requested at the remembered location. If that fails, the request is not repeated at the same URL."""
+    """The next range is requested at the remembered location.
+
+    If that fails, the request is not repeated at the same URL.
+    """
     busy = [response(503, Retry_After="1"), response(403)]
 
     async def script(asked: Asked, wire: Wire) -> None:

@@ -34,8 +34,9 @@ def _addresses(ctx: click.Context, parameter: click.Parameter, values: tuple[str
 def command() -> None:
     """Create a cluster's CA and its nodes' certificates.
 
-    Nodes authenticate each other with certificates of the cluster's CA. Give each node its certificate, its key and the CA's certificate,
-    and set --tls-cert, --tls-key and --tls-ca to these files. The CA's key is only needed to issue certificates; do not copy it to any node.
+    Nodes authenticate each other with certificates of the cluster's CA. Give each node its certificate, its key and the
+    CA's certificate, and set --tls-cert, --tls-key and --tls-ca to these files. The CA's key is only needed to issue
+    certificates; do not copy it to any node.
     """
 
 

@@ -52,9 +52,9 @@ def _size(ctx: click.Context, parameter: click.Parameter, value: str) -> int:  #
 def command(*, count: int, keep: bool, image_size: int) -> None:
     """Run a cluster and a registry on this machine, and show where the bytes come from.
 
-    The demo pulls an image through each node in turn, then another image through all nodes at once, and reads ranges of a file as overlaybd
-    does. Exits with 0 if all bytes were correct, all nodes but the first got at least 95 % of the first image from peers, and the
-    registry sent each of its blobs once.
+    The demo pulls an image through each node in turn, then another image through all nodes at once, and reads ranges of
+    a file as overlaybd does. Exits with 0 if all bytes were correct, all nodes but the first got at least 95 % of the
+    first image from peers, and the registry sent each of its blobs once.
     """
     # Treat SIGTERM like Ctrl-C, so that the nodes are stopped.
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -51,7 +51,7 @@ _COLOURS = {Verdict.OK: "green", Verdict.WARNING: "yellow", Verdict.FAILED: "red
 )
 @json_option
 def command(*, settings: Settings, node: Node | None, overlaybd_config: Path, as_json: bool) -> None:
-    """Check containerd and its mirror files, overlaybd, the node, its peers' ports, its certificate, the clock and the disk.
+    """Check containerd and its mirror files, overlaybd, the node, its peers, its certificate, the clock and the disk.
 
     Prints a line for each check: ok, warning or failed, with a suggested fix. Exits with 1 if a check failed.
     """

@@ -26,8 +26,8 @@ from app.settings import Settings
 def command() -> None:
     """Install, restore or show the hosts.toml files that make containerd pull through this node.
 
-    containerd reads these files at each pull, so it does not need a restart. Other settings in a file are preserved, and a backup of the
-    original file is kept next to it.
+    containerd reads these files at each pull, so it does not need a restart. Other settings in a file are preserved,
+    and a backup of the original file is kept next to it.
     """
 
 
@@ -43,8 +43,8 @@ def command() -> None:
 def install(*, settings: Settings) -> None:
     """Make this node (at --http-addr) the first host of each registry in --hosts. Existing entries are left unchanged.
 
-    Exits with 1 if a file could not be written; the other files are still written. If containerd is not configured to read the files, the
-    command shows what to change.
+    Exits with 1 if a file could not be written; the other files are still written. If containerd is not configured to
+    read the files, the command shows what to change.
     """
     if not settings.hosts:
         raise BadRequest("no registries given; use, for example, --hosts docker.io, or --hosts _default for all")
@@ -68,7 +68,9 @@ def install(*, settings: Settings) -> None:
 )
 @settings_options("hosts", "hosts_dir", "containerd_config", "containerd_socket")
 def restore(*, settings: Settings) -> None:
-    """Restore the original files of --hosts, or all. If a file was edited since, only the entry of this node is removed.
+    """Restore the original files of --hosts, or all.
+
+    If a file was edited since, only the entry of this node is removed.
 
     A running node does not change these files again until it restarts.
 
@@ -103,8 +105,8 @@ def show(*, settings: Settings) -> None:
 def _check_configuration(settings: Settings, *, must_be_valid: bool = True) -> None:
     """Raise PeerdError if containerd's configuration names the folder of the mirror files, but cannot be read.
 
-    If it need not be valid, only print its fault. The chart's pods do not see files that it imports from other folders, and write mirror files
-    nevertheless, which must be shown and restored.
+    If it need not be valid, only print its fault. The chart's pods do not see files that it imports from other folders,
+    and write mirror files nevertheless, which must be shown and restored.
     """
     if settings.hosts_dir is None:
         version = observe_containerd(settings.containerd_socket).version

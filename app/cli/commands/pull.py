@@ -84,7 +84,9 @@ def command(
     exclude: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Download images, files or models through a node and verify all digests. Without --output or --oci-layout the data is not saved.
+    """Download images, files or models through a node and verify all digests.
+
+    Without --output or --oci-layout the data is not saved.
 
     Interrupted downloads resume where they stopped. Exits with 1 if a download fails or a digest does not match.
 

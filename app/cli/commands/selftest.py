@@ -40,9 +40,9 @@ _POLL_SECONDS: Final = 0.5
 def command(*, settings: Settings, node: Node | None) -> None:
     """Send a random file of 16 MiB to this node, from it to all others, and show where each node got it from.
 
-    This command serves the file at the loopback address in --registry selftest.test=http://127.0.0.1:5007. Nodes need the same option, which
-    the Helm chart sets. Afterwards, the file is removed from all nodes. Exits with 1 if a node did not get it from a peer, or if containerd
-    is not configured to use this node.
+    This command serves the file at the loopback address in --registry selftest.test=http://127.0.0.1:5007. Nodes need
+    the same option, which the Helm chart sets. Afterwards, the file is removed from all nodes. Exits with 1 if a node
+    did not get it from a peer, or if containerd is not configured to use this node.
     """
     port = _port(settings)
     node = node or node_at(settings.http_addr)

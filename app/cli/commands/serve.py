@@ -21,8 +21,9 @@ from app.settings import Settings
 def command(settings: Settings) -> None:
     """Run a node until SIGTERM or SIGINT. It then leaves the cluster, completes current responses and exits with 0.
 
-    Every option can also be set by an environment variable (--cache-size is PEERD_CACHE_SIZE; separate list items with spaces) or in the
-    YAML file of --config (cache-size: 10GiB). The command line takes precedence over the environment, and the environment over the file.
+    Every option can also be set by an environment variable (--cache-size is PEERD_CACHE_SIZE; separate list items with
+    spaces) or in the YAML file of --config (cache-size: 10GiB). The command line takes precedence over the environment,
+    and the environment over the file.
     """
     # gRPC's core writes to stderr itself: show only errors. This process does not fork.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")

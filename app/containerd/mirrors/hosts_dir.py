@@ -203,7 +203,10 @@ class HostsDir:
         return sum(entry.exists() and entry.samefile(folder) for entry in self.path.iterdir()) > 1
 
     def _folders(self) -> list[Path]:
-        """The folders of all registries. Raises OSError if there is something else at `path`, or if it cannot be opened."""
+        """The folders of all registries.
+
+        Raises OSError if there is something else at `path`, or if it cannot be opened.
+        """
         if not self.path.exists():
             return []
         return sorted(path for path in self.path.iterdir() if path.is_dir() and not path.name.startswith("."))

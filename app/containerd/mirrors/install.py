@@ -105,7 +105,9 @@ def install_mirrors(
 
 
 def keep_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[MirrorResult]:
-    """Install the mirrors, and restore files that peerd wrote earlier for other registries or in another folder. Blocks.
+    """Install the mirrors, and restore files that peerd wrote earlier for other registries or in another folder.
+
+    Blocks.
 
     A node with `--hosts` serves only these registries, so a file for another one would only delay each pull by a
     request.

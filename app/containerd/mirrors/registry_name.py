@@ -19,7 +19,10 @@ _PORT_IN_FOLDER = re.compile(r"(?P<host>.+)_(?P<port>[0-9]{1,5})_")
 
 @dataclass(frozen=True, slots=True)
 class RegistryName:
-    """`host`, `host:port`, `[IPv6]:port` or `_default`, as `parse_registry_name` accepts it. It is safe as the name of a folder."""
+    """`host`, `host:port`, `[IPv6]:port` or `_default`, as `parse_registry_name` accepts it.
+
+    It is safe as the name of a folder.
+    """
 
     text: str
 

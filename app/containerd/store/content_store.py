@@ -46,7 +46,8 @@ class Timing:
 
     Attributes:
         list_interval_seconds: between listings, for changes without events. One costs containerd a few milliseconds.
-        first_interval_seconds: between the first two listings: containerd does not report when a new subscription is active.
+        first_interval_seconds: between the first two listings: containerd does not report when a new subscription is
+            active.
         quiet_seconds, max_seconds: of a burst of events, see `Coalescer`.
         retry_seconds_min, retry_seconds_max: between attempts to connect, doubling.
         grace_seconds: how long blobs that only containerd's process can read stay shared while it is down.
@@ -413,8 +414,8 @@ def store_for(settings: Settings, executor: Executor, on_change: Callable[[Chang
 class Coalescer:
     """Wakes one waiter for any number of events, so that peerd lists images only once.
 
-    Pulling one image causes a handful of events within milliseconds, and starting a node's pods causes hundreds. The two
-    limits are those of Serf's coalescer (`serf/coalesce.go`).
+    Pulling one image causes a handful of events within milliseconds, and starting a node's pods causes hundreds. The
+    two limits are those of Serf's coalescer (`serf/coalesce.go`).
 
     Attributes:
         quiet_seconds: a burst is over if there is no event for this time.

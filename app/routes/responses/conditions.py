@@ -1,6 +1,7 @@
 """Evaluates conditional requests (RFC 9110, section 13) for content that has an entity tag or a modification time.
 
-Some servers send tags without quotes, such as Azure's blob store for requests without an API version. Clients send them back in the same form.
+Some servers send tags without quotes, such as Azure's blob store for requests without an API version. Clients send them
+back in the same form.
 """
 
 import re
@@ -19,7 +20,10 @@ def if_match_holds(header: str | None, etag: str | None) -> bool:
 
 
 def if_none_match_holds(header: str | None, etag: str | None) -> bool:
-    """Evaluate `If-None-Match` (section 13.1.2), with weak comparison. False: the client has this version; send a 304."""
+    """Evaluate `If-None-Match` (section 13.1.2), with weak comparison.
+
+    False: the client has this version; send a 304.
+    """
     if header is None:
         return True
     if header.strip() == "*":

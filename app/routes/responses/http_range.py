@@ -84,7 +84,9 @@ def _position(digits: str) -> int | None:
 
 
 def resolve(requested: Sequence[RequestedRange] | None, size: int) -> list[ByteRange] | None:
-    """The ranges to send; None for the whole content, with status 200: no range was requested, some overlap, or it is empty.
+    """The ranges to send, or None for the whole content.
+
+    That is sent with status 200 if no range was requested, some overlap, or it is empty.
 
     Raises:
         RangeNotSatisfiable: none of the requested bytes exist.

@@ -119,8 +119,8 @@ async def first_slice(
 class _ProgressTimeout:
     """Ends a time limit when there was no progress for `seconds`.
 
-    It checks immediately before it ends the limit, because received data does not always wake the event loop. This is an
-    object and not a closure: a closure that refers to itself would keep the content's file open until the garbage
+    It checks immediately before it ends the limit, because received data does not always wake the event loop. This is
+    an object and not a closure: a closure that refers to itself would keep the content's file open until the garbage
     collector runs.
     """
 

@@ -34,7 +34,8 @@ DOCUMENT_SECONDS = 1.0
 """Time-out for a node's metadata about a blob or name."""
 
 SILENCE_SECONDS = 30.0
-"""A thread closes its connection after this time without a byte. For chunks, `hedging` decides earlier and wakes the thread."""
+"""A thread closes its connection after this time without a byte. For chunks, `hedging` decides earlier and wakes the
+thread."""
 
 ORDER_SECONDS = 5.0
 """Time-out for the response to an order; the node may have to read all its manifests first."""
@@ -92,7 +93,9 @@ class Declined(SourceUnavailable):
 
 
 class Lane:
-    """Passes the bytes of a request to a sink. After the request is aborted, the lane is closed and passes nothing more.
+    """Passes the bytes of a request to a sink.
+
+    After the request is aborted, the lane is closed and passes nothing more.
 
     Attributes:
         received: number of bytes that the thread has read.
@@ -184,8 +187,8 @@ class PeerClient:
     ) -> NodeStatus:
         """Write `span` to `sink`. With a `lease` document, ask the node as the chunk's home.
 
-        `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its checksum covers the
-        whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
+        `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its
+        checksum covers the whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
 
         Returns what the node reported about itself. Raises Declined, SourceError, and the exceptions of the sink.
         """
@@ -227,8 +230,8 @@ class PeerClient:
         The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one.
         `asker` identifies a request for a chunk in `abort`; other responses must be complete within WHOLE_SECONDS.
 
-        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node cannot
-        be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
+        Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node
+        cannot be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
         """
         pool, certificates = self._connections, self._certificates
         tls = certificates.client() if certificates is not None else None
@@ -269,7 +272,10 @@ def _connect(member: Member, tls: ssl.SSLContext | None) -> Connection:
 
 
 def _receive(response: Response, size: int, skip: int, sink: Lane) -> None:
-    """Write the next `size` bytes of a body to the sink, without the first `skip` bytes. Raises SourceUnavailable if it ends early."""
+    """Write the next `size` bytes of a body to the sink, without the first `skip` bytes.
+
+    Raises SourceUnavailable if it ends early.
+    """
     position = 0
 
     def write(piece: memoryview) -> None:

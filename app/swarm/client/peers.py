@@ -1,4 +1,6 @@
-"""Gets chunks and names from other nodes. This is the I/O part; `source_selection` and `ranking` decide which nodes to ask.
+"""Gets chunks and names from other nodes.
+
+This is the I/O part; `source_selection` and `ranking` decide which nodes to ask.
 
 A chunk is only accepted if it has the checksum that the node sent with it.
 """
@@ -36,14 +38,18 @@ NEXT_SECONDS = 0.25
 """If there is no response after this time, the next node is asked as well."""
 
 SILENT_SECONDS = 0.9
-"""If a request fails after this time, the node did not respond at all: the time-outs for connections and documents are a second."""
+"""If a request fails after this time, the node did not respond at all: the time-outs for connections and documents are
+a second."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChunkRequest:
-    """A request for a chunk to a node that may have it, or to the chunk's home; then `lease_without` has the failed nodes.
+    """A request for a chunk to a node that may have it, or to the chunk's home.
 
-    `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where its chunk begins.
+    Then `lease_without` has the failed nodes.
+
+    `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where
+    its chunk begins.
     """
 
     member: Member
@@ -95,7 +101,8 @@ class Members(Protocol):
 class Peers:
     """Sends requests to other nodes, and records how they behave.
 
-    `received` is called with the number of bytes of each request for a chunk, also of those that fail or are not needed.
+    `received` is called with the number of bytes of each request for a chunk, also of those that fail or are not
+    needed.
     """
 
     def __init__(
@@ -171,7 +178,10 @@ class Peers:
             self.ranking.reported_load(request.member, status.uploads)
 
     def _get_chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> NodeStatus:
-        """Runs in a thread. The duration is measured from here, because the wait for a free thread is not the node's fault."""
+        """Runs in a thread.
+
+        The duration is measured from here, because the wait for a free thread is not the node's fault.
+        """
         lane.begin()
         without = request.lease_without
         lease = None if without is None else {"without": sorted(without), "chunk": request.block_of}

@@ -1,10 +1,12 @@
 """Fetches a chunk from one node, and from a second one in addition if the first is too slow.
 
-The first node's bytes go directly to the sink. Those of the second node are kept in memory until they are complete and verified; then the
-rest of the chunk is taken from them, from the byte that the first node has reached, and the first request is aborted. If the first node
-finishes earlier, the second request is aborted. Upstream is never asked in addition to a node. `hedging` decides whether a node is slow.
+The first node's bytes go directly to the sink. Those of the second node are kept in memory until they are complete and
+verified; then the rest of the chunk is taken from them, from the byte that the first node has reached, and the first
+request is aborted. If the first node finishes earlier, the second request is aborted. Upstream is never asked in
+addition to a node. `hedging` decides whether a node is slow.
 
-Only the first request may be for a run. If the second one wins, the run ends, and its missing chunks are requested anew.
+Only the first request may be for a run. If the second one wins, the run ends, and its missing chunks are requested
+anew.
 """
 
 import asyncio
@@ -62,7 +64,10 @@ class Race:
     _next_check: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
-        """Return when at least the chunk is in the sink. Raises the error of the first request if the second did not succeed either."""
+        """Return when at least the chunk is in the sink.
+
+        Raises the error of the first request if the second did not succeed either.
+        """
         winner = None
         async with asyncio.TaskGroup() as tasks:
             try:
@@ -170,8 +175,8 @@ class Race:
     def _abort(runner: _Runner) -> None:
         """Abort a request. Its thread writes nothing more, and ends with the next byte or time-out.
 
-        A cancelled task keeps its stack frames, one of which refers to the runner. Without removing this cycle, both and the sink's open
-        file would remain until the next garbage collection.
+        A cancelled task keeps its stack frames, one of which refers to the runner. Without removing this cycle, both
+        and the sink's open file would remain until the next garbage collection.
         """
         runner.lane.close()
         if runner.task is not None:
@@ -196,8 +201,8 @@ class Race:
 class PeerOffer:
     """A node that may have the chunk, or the chunk's home, which may grant a lease.
 
-    `another` returns a node that can be asked in addition. `allows_run`: whether the following chunks may be requested too. After a
-    failed `fetch`, `answer`, `alternates` and `received` contain the node's answer.
+    `another` returns a node that can be asked in addition. `allows_run`: whether the following chunks may be requested
+    too. After a failed `fetch`, `answer`, `alternates` and `received` contain the node's answer.
     """
 
     peers: Peers

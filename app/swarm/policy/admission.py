@@ -1,7 +1,7 @@
 """Limits how much a node uploads at the same time, and names alternates when it is busy.
 
-Only complete chunks can be passed on, so a few fast uploads spread data faster than many slow ones. Other requests are declined at once,
-with the names of nodes that recently received the same chunk.
+Only complete chunks can be passed on, so a few fast uploads spread data faster than many slow ones. Other requests are
+declined at once, with the names of nodes that recently received the same chunk.
 """
 
 import math
@@ -11,8 +11,8 @@ from collections.abc import Callable
 from cachetools import FIFOCache
 
 SENDING_AT_ONCE = 8
-"""Number of concurrent uploads, or half of `--max-uploads` if that is more. With fewer, the link idles if receivers are slow; with more,
-each chunk is complete later, and is passed on later."""
+"""Number of concurrent uploads, or half of `--max-uploads` if that is more. With fewer, the link idles if receivers are
+slow; with more, each chunk is complete later, and is passed on later."""
 
 CROWDED_SECONDS = 1.0
 """For this time after it has declined a request, a node sends single chunks: a run would keep a place from others."""
@@ -25,9 +25,9 @@ CHUNKS_KEPT_MAX = 1024
 class Admission:
     """The uploads of one node. Sizes are in bytes, times in seconds.
 
-    `places` is the number of concurrent uploads. If all are in use, half as many further requests may queue, but only for chunks that no other
-    node has received from here or is receiving: the first receiver can pass the chunk on. Otherwise such a chunk would wait behind a hundred
-    other requests.
+    `places` is the number of concurrent uploads. If all are in use, half as many further requests may queue, but only
+    for chunks that no other node has received from here or is receiving: the first receiver can pass the chunk on.
+    Otherwise such a chunk would wait behind a hundred other requests.
     """
 
     def __init__(self, *, uploads_max: int, rate_max: float | None, clock: Callable[[], float]) -> None:
@@ -43,7 +43,10 @@ class Admission:
         self._receivers: FIFOCache[tuple[str, int], tuple[str, ...]] = FIFOCache(CHUNKS_KEPT_MAX)
 
     def admit(self, content: str, chunk: int, size: int) -> bool:
-        """Return whether a chunk of `size` bytes may be uploaded now or queued; if so, it counts until `ended` is called."""
+        """Return whether a chunk of `size` bytes may be uploaded now or queued.
+
+        If so, it counts until `ended` is called.
+        """
         key = content, chunk
         is_first = key not in self._receivers and not self._sending[key]
         is_full = self.in_flight >= min(self._uploads_max, self.places + (self.places // 2 if is_first else 0))
@@ -76,7 +79,10 @@ class Admission:
         return [name for name in self._receivers.get((content, chunk), ()) if name != asker][:ALTERNATES_MAX]
 
     def _allows(self, size: int) -> bool:
-        """Apply the rate limit: a token bucket for one second. A chunk may overdraw it, so that even one larger than the bucket is sent."""
+        """Apply the rate limit: a token bucket for one second.
+
+        A chunk may overdraw it, so that even one larger than the bucket is sent.
+        """
         if self._rate_max is None:
             return True
         now = self._clock()

@@ -1,8 +1,8 @@
 """Remembers which chunks of a blob other nodes have, with one bit per chunk.
 
-Every response of a node contains its bit field for the blob. A node keeps the latest ones, and prefers to request chunks that one of these
-nodes has. With this, thousands of nodes that start the same image take no longer than a hundred; without it, nodes would have to ask at
-random (docs/swarm.md has the simulation).
+Every response of a node contains its bit field for the blob. A node keeps the latest ones, and prefers to request
+chunks that one of these nodes has. With this, thousands of nodes that start the same image take no longer than a
+hundred; without it, nodes would have to ask at random (docs/swarm.md has the simulation).
 
 Bit fields are integers: bit i is chunk i.
 """
@@ -63,14 +63,15 @@ class Bitfields:
         return {member for member, bits in self._of(content).items() if not bits >> chunk & 1}
 
     def fetching(self, content: str, every: int) -> int:
-        """Return how many nodes lack any of the chunks in `every`, which means that they are probably downloading them."""
+        """Return how many nodes lack any of the chunks in `every`, and so are probably downloading them."""
         return sum(bits & every != every for bits in self._of(content).values())
 
     def choose(self, content: str, wanted: int) -> int:
         """Choose the next chunk to fetch from `wanted` (not 0): usually one that a known node has, sometimes any.
 
-        The choice is random, so that nodes download different chunks and can exchange them. Sometimes any chunk is chosen, so that chunks
-        that no node has yet arrive early: the last chunk to arrive is the one for which all nodes wait in the end.
+        The choice is random, so that nodes download different chunks and can exchange them. Sometimes any chunk is
+        chosen, so that chunks that no node has yet arrive early: the last chunk to arrive is the one for which all
+        nodes wait in the end.
         """
         if self._rng.random() >= ANY_SHARE:
             members = list(self._of(content).values())
@@ -81,7 +82,10 @@ class Bitfields:
 
 
 def random_bit(bits: int, rng: random.Random) -> int:
-    """Return one of the set bits: the first at or after a random position, otherwise the lowest. This is random enough and fast."""
+    """Return one of the set bits: the first at or after a random position, otherwise the lowest.
+
+    This is random enough and fast.
+    """
     place = rng.randrange(bits.bit_length())
     if rest := bits >> place:
         return place + (rest & -rest).bit_length() - 1

@@ -1,16 +1,17 @@
 """Detects that a node sends a chunk too slowly, or not at all.
 
-There are two thresholds. If a request takes several times as long as usual and its end is not near, the node is *slow*: another node that
-has the chunk is asked in addition, and the first to finish wins (hedged requests: "The tail at scale", Dean and Barroso, 2013). That node
-sends the whole chunk, and the loser's connection is closed, so a needless hedge takes time on this node's link and costs a TLS handshake.
+There are two thresholds. If a request takes several times as long as usual and its end is not near, the node is *slow*:
+another node that has the chunk is asked in addition, and the first to finish wins (hedged requests: "The tail at
+scale", Dean and Barroso, 2013). That node sends the whole chunk, and the loser's connection is closed, so a needless
+hedge takes time on this node's link and costs a TLS handshake.
 
-If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while. This limit is two
-seconds before the response begins, and one second after that. On slow links the second limit is up to four seconds: if many connections share
-a full link, one may lose several packets in a row and be silent for seconds.
+If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while.
+This limit is two seconds before the response begins, and one second after that. On slow links the second limit is up to
+four seconds: if many connections share a full link, one may lose several packets in a row and be silent for seconds.
 
-Time is measured in checks, which are rare while a request makes progress and cannot be slow yet. Little more than the planned interval
-counts between two checks, even if this process was delayed for longer because its machine is overloaded. Otherwise many nodes on a busy
-machine would consider each other dead and ask upstream.
+Time is measured in checks, which are rare while a request makes progress and cannot be slow yet. Little more than the
+planned interval counts between two checks, even if this process was delayed for longer because its machine is
+overloaded. Otherwise many nodes on a busy machine would consider each other dead and ask upstream.
 """
 
 import math
@@ -20,7 +21,8 @@ CHECK_SECONDS = 0.1
 """Interval of the checks of a request that is late or silent."""
 
 CHECK_SECONDS_MAX = 0.5
-"""Longest interval. It must be much shorter than STALL_SECONDS: only the next check can see that no byte has arrived in between."""
+"""Longest interval. It must be much shorter than STALL_SECONDS: only the next check can see that no byte has arrived in
+between."""
 
 STALL_SECONDS = 1.0
 """A node that sends no byte for this time, within a chunk, has stalled."""
@@ -29,20 +31,22 @@ STALL_SECONDS_MAX = 4.0
 """Maximum of this limit, on slow links."""
 
 ANSWER_SECONDS = 2.0
-"""A node that does not begin to respond within this time has also stalled. The limit is longer because live nodes respond late on full
-links, and because upstream is asked for a chunk twice if the node that fetches it for all is considered dead."""
+"""A node that does not begin to respond within this time has also stalled. The limit is longer because live nodes
+respond late on full links, and because upstream is asked for a chunk twice if the node that fetches it for all is
+considered dead."""
 
 TRICKLE_SECONDS = 10.0
 TRICKLE_BYTES_PER_S = 64 << 10
-"""A node whose average speed is below this after TRICKLE_SECONDS also counts as stalled. Even upstream is a better source then."""
+"""A node whose average speed is below this after TRICKLE_SECONDS also counts as stalled. Even upstream is a better
+source then."""
 
 SLOW_SECONDS_MIN = 0.2
 SLOW_TIMES = 3
 """A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is late."""
 
 REST_SHARE = 2 / 3
-"""A late request is hedged if its rest would take this share of the same limit, or if it has been silent for as long. After twice the
-limit it is always hedged, because the node may have slowed down near the end."""
+"""A late request is hedged if its rest would take this share of the same limit, or if it has been silent for as long.
+After twice the limit it is always hedged, because the node may have slowed down near the end."""
 
 HEDGES_MAX = 6
 """How many other nodes are asked in addition to a slow one, one after the other, because each may be busy."""
@@ -57,7 +61,10 @@ class Verdict(Enum):
 
 
 def first_check_seconds(usual: float | None) -> float:
-    """Return when to check a request for the first time. `usual` is the usual duration for its size, or None if it is unknown."""
+    """Return when to check a request for the first time.
+
+    `usual` is the usual duration for its size, or None if it is unknown.
+    """
     return min(_slow_after(usual), CHECK_SECONDS_MAX)
 
 
@@ -66,7 +73,9 @@ def _slow_after(usual: float | None) -> float:
 
 
 class Watch:
-    """Monitors a request for `size` bytes that began at `now`. `usual` is the usual duration for its size, or None if it is unknown.
+    """Monitors a request for `size` bytes that began at `now`.
+
+    `usual` is the usual duration for its size, or None if it is unknown.
 
     The response may take `answer_seconds` to begin. All times are in seconds, of the same clock.
 

@@ -1,15 +1,16 @@
 """Determines the *home* of a chunk: the node that coordinates its download from upstream.
 
-This uses rendezvous hashing (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998): each node has a score for
-each chunk, and the node with the highest score is its home. All nodes agree without communication, and if a node leaves, only its own
-chunks move.
+This uses rendezvous hashing (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998): each
+node has a score for each chunk, and the node with the highest score is its home. All nodes agree without communication,
+and if a node leaves, only its own chunks move.
 
-Each zone has its own home for the chunk, and one of these is also the home over all zones. A node asks the home of its zone before it uses
-other zones, and the home over all zones before it asks upstream; it skips the homes that it is itself. A home fetches manifests for the
-others (`delegate`), but for a chunk it only decides which node fetches it (`leases`).
+Each zone has its own home for the chunk, and one of these is also the home over all zones. A node asks the home of its
+zone before it uses other zones, and the home over all zones before it asks upstream; it skips the homes that it is
+itself. A home fetches manifests for the others (`delegate`), but for a chunk it only decides which node fetches it
+(`leases`).
 
-A node always asks one with a higher score, even if nodes disagree about which ones are alive. Forwarded requests therefore end, and never
-return to an earlier node.
+A node always asks one with a higher score, even if nodes disagree about which ones are alive. Forwarded requests
+therefore end, and never return to an earlier node.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -49,7 +50,10 @@ class Rendezvous:
         return f"<Rendezvous members={len(self.members)} orders={len(self._orders)}>"
 
     def order(self, chunk: int, *, zone: str | None, first: int = FIRST_KEPT) -> list[Member]:
-        """Return the first nodes of `zone` (None: of all zones) for a chunk, given its `chunk_hash`. The home comes first."""
+        """Return the first nodes of `zone` (None: of all zones) for a chunk, given its `chunk_hash`.
+
+        The home comes first.
+        """
         if first == FIRST_KEPT and (known := self._orders.get((zone, chunk))) is not None:
             return known
         members, hashes = self._of_zone(zone)

@@ -1,16 +1,16 @@
 """Leases for fetching chunks, which a chunk's home grants to the first node that asks.
 
-The chunk is thus downloaded once, directly to a node that needs it, and the home refers all others to this lease holder. A lease does not
-expire: its holder has the chunk afterwards, and can send it to others. A node that finds the lease holder gone, or without the chunk,
-reports this and gets the next lease.
+The chunk is thus downloaded once, directly to a node that needs it, and the home refers all others to this lease
+holder. A lease does not expire: its holder has the chunk afterwards, and can send it to others. A node that finds the
+lease holder gone, or without the chunk, reports this and gets the next lease.
 
-The home over all zones is also the home of its own zone. It grants two leases: one for all zones, whose holder asks upstream, and one for
-its own zone. If the holder of the first is in another zone, the holder of the second downloads the chunk from there. So a chunk is also
-transferred into this zone only once.
+The home over all zones is also the home of its own zone. It grants two leases: one for all zones, whose holder asks
+upstream, and one for its own zone. If the holder of the first is in another zone, the holder of the second downloads
+the chunk from there. So a chunk is also transferred into this zone only once.
 
-A block of a chunk, which a scattered read needs, has a lease of its own at the same home, unless a node has the chunk's lease. Nodes
-that start the same program need each block at the same moment, so the lease holder would have to send it to all of them in turn. The home
-therefore arranges those who ask in a binary tree, and refers each to its parent.
+A block of a chunk, which a scattered read needs, has a lease of its own at the same home, unless a node has the chunk's
+lease. Nodes that start the same program need each block at the same moment, so the lease holder would have to send it
+to all of them in turn. The home therefore arranges those who ask in a binary tree, and refers each to its parent.
 """
 
 from collections.abc import Collection
@@ -24,7 +24,10 @@ BLOCKS_MAX, ASKERS_MAX = 1024, 4096
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """The asker gets the lease. If `ahead` is set, that node has the lease for all zones and must be asked before upstream."""
+    """The asker gets the lease.
+
+    If `ahead` is set, that node has the lease for all zones and must be asked before upstream.
+    """
 
     ahead: str | None = None
 
@@ -43,7 +46,7 @@ class _Lease:
 
 
 class Leases:
-    """The lease holders by chunk, which is identified by the blob's common name and the position of the chunk's first byte."""
+    """The lease holders by chunk, which is identified by the blob's common name and the chunk's first byte."""
 
     def __init__(self) -> None:
         self._leases: FIFOCache[tuple[str, int], _Lease] = FIFOCache(LEASES_MAX)
@@ -54,7 +57,8 @@ class Leases:
     ) -> Granted | HeldBy:
         """Grant the lease to `asker`, unless another node has it.
 
-        `same_zone` says whether the asker is in this node's zone. Nodes in `without` have failed, and lose their lease to the asker.
+        `same_zone` says whether the asker is in this node's zone. Nodes in `without` have failed, and lose their lease
+        to the asker.
         """
         lease = self._leases[content, start] = self._leases.get((content, start)) or _Lease()  # It is now the newest.
         excluded = {None, asker, *without}
@@ -70,7 +74,10 @@ class Leases:
     def ask_for_block(
         self, content: str, chunk_start: int, start: int, asker: str, *, without: Collection[str] = ()
     ) -> Granted | HeldBy:
-        """Like `ask`, for the block at `start` of the chunk at `chunk_start`. Failed ancestors in the tree are skipped."""
+        """Like `ask`, for the block at `start` of the chunk at `chunk_start`.
+
+        Failed ancestors in the tree are skipped.
+        """
         lease_holder = self.lease_holder(content, chunk_start)
         if lease_holder is not None and lease_holder != asker and lease_holder not in without:
             return HeldBy(lease_holder)

@@ -1,8 +1,8 @@
 """Decides in which order nodes are asked for a chunk, based on their earlier behaviour.
 
-Nodes of the same zone come first; among them, those that are not known to be slow, and then those with the least load, by their latest
-reports and this node's own requests. Otherwise the order is random, so that requests are spread over all nodes. Nodes that failed are
-avoided for a while.
+Nodes of the same zone come first; among them, those that are not known to be slow, and then those with the least load,
+by their latest reports and this node's own requests. Otherwise the order is random, so that requests are spread over
+all nodes. Nodes that failed are avoided for a while.
 """
 
 import random
@@ -26,7 +26,8 @@ DENIAL_SECONDS = 5.0
 
 DENIALS_MAX = 10_000
 CONSIDERED_MAX = 16
-"""Number of nodes that are compared. If there are more, this many are chosen at random: a thousand nodes may have a popular chunk."""
+"""Number of nodes that are compared. If there are more, this many are chosen at random: a thousand nodes may have a
+popular chunk."""
 
 SLOW_SHARE = 0.4
 """A node that is slower than this share of the usual speed is asked after the others."""
@@ -48,8 +49,8 @@ OWN_WEIGHT = 2
 
 SILENCE_SHARE = 0.25
 ANSWER_SECONDS_MIN = 0.25
-"""Nodes of a failed rack or zone time out one after the other. Each consecutive one gets only SILENCE_SHARE of the previous time-out, but at
-least ANSWER_SECONDS_MIN, so that a few of them together take little longer than one."""
+"""Nodes of a failed rack or zone time out one after the other. Each consecutive one gets only SILENCE_SHARE of the
+previous time-out, but at least ANSWER_SECONDS_MIN, so that a few of them together take little longer than one."""
 
 LOADS_KEPT_MAX = 64
 FAILED_KEPT_MAX = 256
@@ -146,7 +147,10 @@ class Ranking:
         self._speeds[member.name] = _Speed(size / max(seconds, 1e-6), self._clock() + SPEED_SECONDS)
 
     def failed(self, member: Member) -> None:
-        """The node was unreachable, aborted its response, or stalled. Concurrent requests fail together and count only once."""
+        """The node was unreachable, aborted its response, or stalled.
+
+        Concurrent requests fail together and count only once.
+        """
         known = self._failures.get(member.name)
         if known is not None and known.retry_at > self._clock():
             return

@@ -1,21 +1,26 @@
-"""Decides which node to ask next for a chunk, given the previous answers. It does no I/O, and simulations use the same code.
+"""Decides which node to ask next for a chunk, given the previous answers.
+
+It does no I/O, and simulations use the same code.
 
 The steps, in the order of their cost for the cluster:
 
-1. Nodes of this zone that have the chunk: first those that reported it (`bitfields`), then those that may have the whole blob according to
-   their filters.
-2. The *home* of the chunk in this zone. A home does not download the chunk for others. It grants the first node that asks a *lease* for the
-   next step, and refers all others to this *lease holder*.
-3. A node with a lease of its zone's home may use other zones: it asks nodes there that have the chunk, then the home over all zones.
-4. A node with a lease of the home over all zones asks nodes that may still have the chunk: the one that was its home before this node
-   joined, and nodes that have neighbouring chunks. Then it asks upstream.
+1. Nodes of this zone that have the chunk: first those that reported it (`bitfields`), then those that may have the
+   whole blob according to their filters.
+2. The *home* of the chunk in this zone. A home does not download the chunk for others. It grants the first node that
+   asks a *lease* for the next step, and refers all others to this *lease holder*.
+3. A node with a lease of its zone's home may use other zones: it asks nodes there that have the chunk, then the home
+   over all zones.
+4. A node with a lease of the home over all zones asks nodes that may still have the chunk: the one that was its home
+   before this node joined, and nodes that have neighbouring chunks. Then it asks upstream.
 5. It also asks upstream if every home that it tried has failed, so that peerd never makes a pull fail.
 
-A busy node does not queue requests. It names *alternates*, nodes that recently received the chunk from it, and a few of them are asked. If
-no client waits for the chunk, it is postponed after that and another chunk is fetched. If a client waits, or this node has the lease and
-others wait for it, the steps are repeated after a pause. The answer `COMING` means that the node is fetching the chunk itself.
+A busy node does not queue requests. It names *alternates*, nodes that recently received the chunk from it, and a few of
+them are asked. If no client waits for the chunk, it is postponed after that and another chunk is fetched. If a client
+waits, or this node has the lease and others wait for it, the steps are repeated after a pause. The answer `COMING`
+means that the node is fetching the chunk itself.
 
-If a lease holder fails, or turns out not to have the chunk, the asker reports it to the home, which grants the lease to the next node.
+If a lease holder fails, or turns out not to have the chunk, the asker reports it to the home, which grants the lease to
+the next node.
 """
 
 import random
@@ -45,11 +50,12 @@ NO_PROGRESS_SECONDS = 15.0
 """If no other node reports progress with the chunk for this time, this node asks upstream without a lease."""
 
 LEASE_HOLDER_STALL_SECONDS = 3.0
-"""A lease holder that is fetching the chunk but makes no progress for this time counts as failed, and the next node gets the lease."""
+"""A lease holder that is fetching the chunk but makes no progress for this time counts as failed, and the next node
+gets the lease."""
 
 HOME_STALL_SECONDS = 2 * LEASE_HOLDER_STALL_SECONDS
-"""The same for a home that is fetching the chunk itself: it may first have to wait for a failed lease holder in the same way. If this were
-shorter, all nodes that wait for the home would ask upstream at the same time."""
+"""The same for a home that is fetching the chunk itself: it may first have to wait for a failed lease holder in the
+same way. If this were shorter, all nodes that wait for the home would ask upstream at the same time."""
 
 
 class Role(Enum):
@@ -111,10 +117,12 @@ class ClusterView(Protocol):
         """Return nodes that may have the whole blob according to their filters, and have not reported otherwise."""
 
     def near_holders(self, chunk: int) -> Iterable[str]:
-        """Return nodes that may have neighbouring chunks according to their filters, and have not reported otherwise."""
+        """Return nodes whose filters suggest neighbouring chunks, and that have not reported otherwise."""
 
     def lease_holder(self, chunk: int) -> str | None:
-        """Return the live node to which this node, as the chunk's home, has granted the lease; None if no other node has it.
+        """Return the live node to which this node, as the chunk's home, has granted the lease.
+
+        None if no other node has it.
 
         For a block, this node takes its place in the tree of those that need it, and the result is its parent.
         """
@@ -146,7 +154,7 @@ _LAST = _Stage(4, across=True)
 
 @dataclass(frozen=True, slots=True)
 class _Turn:
-    """The node that must be asked before upstream, in which role, and whether this node may ask other zones meanwhile."""
+    """The node to ask before upstream, in which role, and whether this node may ask other zones meanwhile."""
 
     member: str
     role: Role
@@ -157,8 +165,9 @@ class _Turn:
 class SourceSelector:
     """Finds the sources for one chunk. `next` returns the next step; `answered` takes the answer to it.
 
-    `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not asked either.
-    Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more than a second copy.
+    `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
+    asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
+    than a second copy.
     """
 
     view: ClusterView
@@ -209,7 +218,8 @@ class SourceSelector:
         turn = self._turn()
         across = turn is None or turn.across
         for find in (self.view.known_holders, self.view.whole_holders):
-            # Nodes that were busy may have capacity again. Otherwise the only option would be to wait until the slow node is given up.
+            # Nodes that were busy may have capacity again. Otherwise the only option would be to wait until the slow
+            # node is given up.
             others = (
                 member
                 for member in find(self.chunk)
@@ -307,8 +317,8 @@ class SourceSelector:
     def _turn(self) -> "_Turn | None":
         """Return the node that must be asked before upstream, or None if it is this node's turn.
 
-        This is the home of the zone, and then the home over all zones, until they have granted the lease. If another node has the lease, it
-        is that node until it fails, also if this node is the home that granted the lease.
+        This is the home of the zone, and then the home over all zones, until they have granted the lease. If another
+        node has the lease, it is that node until it fails, also if this node is the home that granted the lease.
         """
         if not self.upstream_allowed or self._homes_failed >= HOMES_MAX:
             return None

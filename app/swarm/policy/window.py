@@ -1,15 +1,18 @@
 """Limits how many chunks a node requests from an upstream at the same time.
 
-All nodes share upstream's link. The more chunks it sends at the same time, the later the first one is complete; until then no node has
-anything to pass on, and the nodes' own links are idle. Therefore only as many chunks are requested as keep upstream's link busy:
+All nodes share upstream's link. The more chunks it sends at the same time, the later the first one is complete; until
+then no node has anything to pass on, and the nodes' own links are idle. Therefore only as many chunks are requested as
+keep upstream's link busy:
 
-* A node begins with two, because it does not know yet how many others begin, and allows one more for each chunk that arrives (slow start:
-  Jacobson, "Congestion avoidance and control", 1988). After an idle period it begins with two again, because a new flash crowd may start.
-* If a node knows of others that fetch the same blob, it requests its share of a common limit, but at least one chunk. On a busy link
-  connections do not progress equally: one of many may take many times as long as the others, and all nodes wait for its chunk.
+* A node begins with two, because it does not know yet how many others begin, and allows one more for each chunk that
+  arrives (slow start: Jacobson, "Congestion avoidance and control", 1988). After an idle period it begins with two
+  again, because a new flash crowd may start.
+* If a node knows of others that fetch the same blob, it requests its share of a common limit, but at least one chunk.
+  On a busy link connections do not progress equally: one of many may take many times as long as the others, and all
+  nodes wait for its chunk.
 
-Chunks for which a client waits are requested immediately, but count towards the limit. One that was already queued when the client needed it
-is requested next (`upstream_queue`).
+Chunks for which a client waits are requested immediately, but count towards the limit. One that was already queued when
+the client needed it is requested next (`upstream_queue`).
 """
 
 AT_ONCE_FIRST = 2
@@ -19,8 +22,8 @@ AT_ONCE_MAX = 8
 """Maximum for one node: as many chunks as it fetches from all sources at the same time (`app/fetching/prefetch.py`)."""
 
 TOGETHER = 8
-"""How many chunks all nodes that fetch the same blob request together, or one each if there are more nodes. A single request would not keep
-the link to a distant upstream busy."""
+"""How many chunks all nodes that fetch the same blob request together, or one each if there are more nodes. A single
+request would not keep the link to a distant upstream busy."""
 
 IDLE_SECONDS = 1.0
 

@@ -1,11 +1,11 @@
 """Access control of the peer listener: the certificate must belong to a member, and to the node that the request names.
 
-The CA may have signed certificates for others, such as removed nodes or other programs. TLS has verified that the certificate is from the
-CA; this module checks its name. A new node may send requests before gossip has announced it everywhere, so unknown names get a short grace
-period.
+The CA may have signed certificates for others, such as removed nodes or other programs. TLS has verified that the
+certificate is from the CA; this module checks its name. A new node may send requests before gossip has announced it
+everywhere, so unknown names get a short grace period.
 
-Without TLS, a browser on this machine can also reach the listener. All requests that change something are POST, and must have a header that a
-web page cannot make the browser send.
+Without TLS, a browser on this machine can also reach the listener. All requests that change something are POST, and
+must have a header that a web page cannot make the browser send.
 """
 
 import asyncio
@@ -28,7 +28,10 @@ _FROM_PEER = protocol.FROM_PEER_HEADER.lower().encode()
 
 
 class MembersOnly:
-    """An ASGI application for members only. `is_member` returns whether gossip knows a name. Without TLS, all nodes are allowed."""
+    """An ASGI application for members only.
+
+    `is_member` returns whether gossip knows a name. Without TLS, all nodes are allowed.
+    """
 
     def __init__(self, app: Callable[..., Any], is_member: Callable[[str], bool]) -> None:
         self._app = app

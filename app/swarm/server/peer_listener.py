@@ -1,7 +1,7 @@
 """The answering side of the peer listener: sends chunks to other nodes, and grants leases as a home. See `protocol`.
 
-Chunks come only from the cache and containerd's store; no request makes this node ask upstream or another node. Orders and the resolution
-of names are handled in `order_routes` and `delegate`.
+Chunks come only from the cache and containerd's store; no request makes this node ask upstream or another node. Orders
+and the resolution of names are handled in `order_routes` and `delegate`.
 """
 
 import asyncio
@@ -95,7 +95,10 @@ class PeerListener:
         )
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
-        """Handle a request. Those for chunks skip the router, because they are a thousand times as frequent as others."""
+        """Handle a request.
+
+        Those for chunks skip the router, because they are a thousand times as frequent as others.
+        """
         key, _, what = scope["path"].removeprefix(_CONTENTS).partition("/")
         if not scope["path"].startswith(_CONTENTS) or (scope["method"], what) not in (("GET", ""), ("POST", "lease")):
             await self._routes(scope, receive, send)
@@ -174,7 +177,10 @@ class PeerListener:
         return _ChunkAnswer(self, entry, chunks, block, self._headers(entry, span, [checksum]), asker)
 
     async def _entry_with(self, key: str, span: ByteRange) -> Entry | None:
-        """Return the cached entry, or containerd's blob if the entry lacks `span`. Raises TimeoutError while that blob is being hashed."""
+        """Return the cached entry, or containerd's blob if the entry lacks `span`.
+
+        Raises TimeoutError while that blob is being hashed.
+        """
         entry = self._entry(key)
         if self._store is None or (entry is not None and (span.stop > entry.meta.size or _has(entry, span))):
             return entry
@@ -185,7 +191,7 @@ class PeerListener:
     async def _lease(
         self, key: str, range_: str, asker: str, until: int, body: AsyncIterator[bytes]
     ) -> "Response | _ChunkAnswer":
-        """Handle a request to this node as the chunk's home: send the chunk, grant a lease, or name the lease holder."""
+        """Handle a request to this node as the chunk's home: send the chunk, grant a lease, or name its holder."""
         span = _one_range(range_)
         try:
             request = protocol.LeaseRequest.model_validate_json(await protocol.read_body(body))
@@ -357,7 +363,7 @@ def _has(entry: Entry, span: ByteRange) -> bool:
 
 
 def _run_in(entry: Entry, span: ByteRange, until: int) -> range:
-    """Return the chunks of `span` and, if that is exactly one, the cached ones after it that end at `until` or before."""
+    """Return the chunks of `span` and, if that is exactly one, the cached ones after it up to `until`."""
     chunks = span.chunks(entry.meta.chunk_size)
     if span != entry.span(chunks.start):
         return chunks
@@ -369,7 +375,10 @@ def _run_in(entry: Entry, span: ByteRange, until: int) -> range:
 
 
 def _one_range(header: str) -> ByteRange | None:
-    """Parse `bytes=a-b`, the only form that nodes send; returns None for anything else, and for more than CHUNK_SIZE_MAX bytes."""
+    """Parse `bytes=a-b`, the only form that nodes send.
+
+    Returns None for anything else, and for more than CHUNK_SIZE_MAX bytes.
+    """
     first, dash, last = header.removeprefix("bytes=").partition("-")
     if not dash or not first.isdecimal() or not last.isdecimal() or max(len(first), len(last)) >= 20:
         return None

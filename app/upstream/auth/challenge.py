@@ -1,4 +1,4 @@
-"""Parses `WWW-Authenticate` (RFC 9110, section 11.6.1), with Docker's parameters (distribution, "Token Authentication Specification")."""
+"""Parses `WWW-Authenticate` (RFC 9110, section 11.6.1), with the parameters of Docker's token authentication."""
 
 import re
 from collections.abc import Mapping

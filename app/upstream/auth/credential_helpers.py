@@ -1,7 +1,7 @@
 """Credential helpers: programs that return the password for a registry, such as `docker-credential-ecr-login`.
 
-This module implements their protocol (docker/docker-credential-helpers), and keeps each result for CACHE_SECONDS. Tokens of cloud registries are
-valid for hours, so they are replaced well before they expire.
+This module implements their protocol (docker/docker-credential-helpers), and keeps each result for CACHE_SECONDS.
+Tokens of cloud registries are valid for hours, so they are replaced well before they expire.
 """
 
 import json

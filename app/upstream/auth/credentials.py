@@ -1,7 +1,8 @@
 """Credentials for registries, from the file of `--registry-auth`.
 
-This module decides which entries of the file apply to a repository. The rules are kubelet's, so an image pull secret that works for pods also works
-here. The file is read again for each login, which is rare, so a rotated secret needs no restart.
+This module decides which entries of the file apply to a repository. The rules are kubelet's, so an image pull secret
+that works for pods also works here. The file is read again for each login, which is rare, so a rotated secret needs no
+restart.
 """
 
 import logging
@@ -54,7 +55,10 @@ class CredentialFile:
         return self._path is None
 
     def check(self) -> None:
-        """Read the file once and warn about entries that cannot be used; raises ValueError for a file that cannot. Blocks on the disk."""
+        """Read the file once and warn about entries that cannot be used; raises ValueError for a file that cannot.
+
+        Blocks on the disk.
+        """
         if self._path is None:
             return
         config = read_docker_config(self._path)
@@ -85,7 +89,10 @@ class CredentialFile:
         return list(dict.fromkeys(credential for credential in found if credential is not None))
 
     def _helper_entry(self, config: DockerConfig, wanted: "_Scope") -> Mapping[str, object]:
-        """The credential helper's entry for the host of `wanted`. As in Docker, it takes precedence over the file's own entry."""
+        """The credential helper's entry for the host of `wanted`.
+
+        As in Docker, it takes precedence over the file's own entry.
+        """
         host = replace(wanted, path=())
         helper = next((name for key, name in config.helpers.items() if _Scope.of_key(key).covers(host)), config.store)
         if helper is None:
@@ -123,7 +130,10 @@ class _Scope:
         )
 
     def covers(self, other: "_Scope") -> bool:
-        """Whether an entry for this place also applies to `other`. As in kubelet, a wildcard matches one label of the host name."""
+        """Whether an entry for this place also applies to `other`.
+
+        As in kubelet, a wildcard matches one label of the host name.
+        """
         labels, others = self.host.split("."), other.host.split(".")
         return (
             self.port == other.port
@@ -137,7 +147,9 @@ class _Scope:
 
 
 def _credential(entry: object) -> Credential | None:
-    """Parse an entry, with the base64 of name and password in `auth`, or both in plain text. None if a credential helper has the password.
+    """Parse an entry, with the base64 of name and password in `auth`, or both in plain text.
+
+    None if a credential helper has the password.
 
     Raises ValueError with a message that contains nothing of the entry.
     """
@@ -160,7 +172,7 @@ def _credential(entry: object) -> Credential | None:
 
 
 def _decoded_pair(encoded: str) -> tuple[str, str] | None:
-    """Name and password in the base64 of `name:password`, with or without padding and line breaks, in either alphabet."""
+    """Name and password from the base64 of `name:password`, in either alphabet; padding and line breaks may vary."""
     text = "".join(encoded.split()).rstrip("=").replace("-", "+").replace("_", "/")
     try:
         # Keep the bytes unchanged, whatever their encoding.

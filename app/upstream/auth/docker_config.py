@@ -1,4 +1,4 @@
-"""Reads a Docker `config.json` (docker/cli, `cli/config/configfile`) or another file with the same entries, such as a Kubernetes image pull secret."""
+"""Reads a Docker `config.json` (docker/cli, `cli/config/configfile`), or the same entries in an image pull secret."""
 
 import json
 from base64 import b64decode
@@ -28,7 +28,10 @@ class DockerConfig:
 
 
 def read_docker_config(path: Path) -> DockerConfig:
-    """Read the file at `path`. Blocks on the disk. Raises ValueError with a message that contains nothing of the file."""
+    """Read the file at `path`.
+
+    Blocks on the disk. Raises ValueError with a message that contains nothing of the file.
+    """
     try:
         with path.open("rb") as file:
             return _parsed(file.read(_BYTES_MAX))

@@ -51,14 +51,18 @@ class LogIns:
         self.challenge: str | None = None
 
     async def __call__(self, hop: Hop, refusal: Answer) -> str | None:
-        """The `Authorization` to send next to `hop`; None if there is nothing more to try. Raises the same errors as `Tokens.login`."""
+        """The `Authorization` to send next to `hop`; None if there is nothing more to try.
+
+        Raises the same errors as `Tokens.login`.
+        """
         origin = hop.url.origin
         if origin == self._first:
             self.challenge = self.challenge or refusal.headers.get("WWW-Authenticate")
         scope = self._scope if origin == self._first else self._redirected(hop.url)
         host = self._hosts.setdefault(origin, _Host())
-        # A 403 after a login has no challenge, but another credential may have the missing permission. If a remembered password is refused, look for
-        # another one: ECR answers 403 to an expired password. A remembered token is kept, because a 403 may apply to a single image.
+        # A 403 after a login has no challenge, but another credential may have the missing permission. If a remembered
+        # password is refused, look for another one: ECR answers 403 to an expired password. A remembered token is kept,
+        # because a 403 may apply to a single image.
         challenge = refusal.headers.get("WWW-Authenticate")
         remembered = [one for one in challenges(hop.authorization) if one.scheme == "basic"]
         host.offered = challenges(challenge) or host.offered or remembered

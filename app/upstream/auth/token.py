@@ -1,11 +1,12 @@
 """Bearer tokens of registries.
 
-This module exchanges a challenge and a credential for an `Authorization` (distribution, "Token Authentication Specification" and "OAuth2 Token
-Authentication"), and remembers it.
+This module exchanges a challenge and a credential for an `Authorization` (distribution, "Token Authentication
+Specification" and "OAuth2 Token Authentication"), and remembers it.
 
-A credential is sent to its registry and to the token server that this registry names in its challenge, as in containers/image, containerd and
-Docker. Logins at token servers need this, and the registry, which gets the password anyway, is trusted to name the right server. But if the
-registry uses TLS, the credential is never sent to a token server without TLS.
+A credential is sent to its registry and to the token server that this registry names in its challenge, as in
+containers/image, containerd and Docker. Logins at token servers need this, and the registry, which gets the password
+anyway, is trusted to name the right server. But if the registry uses TLS, the credential is never sent to a token
+server without TLS.
 """
 
 import asyncio
@@ -37,13 +38,14 @@ _MARGIN_SECONDS_MAX = 10.0
 _EXPIRES_SECONDS_MAX = 3600.0
 _BASIC_SECONDS = 300.0
 _THIS_PROCESS = secrets.token_hex()
-# Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter than that of a layer.
+# Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter
+# than that of a layer.
 _CLIENT_TOKEN_SECONDS_MAX = 60.0
 # Keys contain names from clients, so their number must be limited.
 _LOGINS_MAX = 4096
 _TOKEN_BYTES_MAX = 256 * 1024
-# Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs threads of the same pool, which may
-# have only five.
+# Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs
+# threads of the same pool, which may have only five.
 _LOOKUPS_MAX = 2
 _FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 _URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
@@ -58,7 +60,8 @@ class LoginScope:
         url: the requested URL.
         repository: the name that clients use.
         client_credential: the client's own `Authorization`, if it is to be used instead of the node's credentials.
-        client_only: whether to find out what the client itself would get: without the node's credentials and without remembered tokens for `client_credential`.
+        client_only: whether to find out what the client itself would get: without the node's credentials and without
+            remembered tokens for `client_credential`.
     """
 
     registry: str | None
@@ -69,7 +72,10 @@ class LoginScope:
 
     @property
     def is_remembered(self) -> bool:
-        """Whether tokens may be reused. A token for `client_credential` may remain valid for longer than `client_credential`."""
+        """Whether tokens may be reused.
+
+        A token for `client_credential` may remain valid for longer than `client_credential`.
+        """
         return self.client_credential is None or not self.client_only
 
 
@@ -112,7 +118,8 @@ class Tokens:
     ) -> Login | None:
         """Log in after `refused` was rejected with the challenges `offered`; None if there is nothing more to try.
 
-        Each combination of a credential and a challenge is an attempt. They are numbered from 0, and those before `attempt` are skipped.
+        Each combination of a credential and a challenge is an attempt. They are numbered from 0, and those before
+        `attempt` are skipped.
 
         Raises:
             UpstreamForbidden: the guard forbids requests to the token server.
@@ -179,7 +186,8 @@ class Tokens:
         if self._credentials.is_absent:
             return []
         found = await self._find(scope.url.netloc, scope.url.repository)
-        # Only if the host has no entry, so that a mirror that refuses its own password does not get the one for Docker Hub.
+        # Only if the host has no entry, so that a mirror that refuses its own password does not get the one for Docker
+        # Hub.
         if not found and scope.registry is not None:
             found = await self._find(scope.registry, scope.repository)
         return found
@@ -227,7 +235,10 @@ class Tokens:
 
 
 def _usable(offered: Iterable[Challenge]) -> list[Challenge]:
-    """The supported challenges, bearer tokens first. They need a URL as `realm`; elsewhere, as in Basic, it is only a description."""
+    """The supported challenges, bearer tokens first.
+
+    They need a URL as `realm`; elsewhere, as in Basic, it is only a description.
+    """
     bearer = [one for one in offered if one.scheme == "bearer" and _URL.match(one.parameters.get("realm", ""))]
     return bearer + [one for one in offered if one.scheme == "basic"]
 

@@ -1,7 +1,8 @@
 """Which IP addresses are public.
 
-Other addresses are reachable only from this node or its network: loopback, private networks, the cloud's metadata service. The lists are written out,
-with their sources, because the results of `ipaddress.is_global` have changed between patch releases of Python (CVE-2024-4032).
+Other addresses are reachable only from this node or its network: loopback, private networks, the cloud's metadata
+service. The lists are written out, with their sources, because the results of `ipaddress.is_global` have changed
+between patch releases of Python (CVE-2024-4032).
 """
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
@@ -27,14 +28,14 @@ _NOT_PUBLIC_4 = tuple(
         "203.0.113.0/24",  # documentation (RFC 5737)
         "224.0.0.0/4",  # multicast (RFC 5771)
         "240.0.0.0/4",  # reserved, and 255.255.255.255 (RFC 1112, RFC 919)
-        # Globally reachable according to IANA, but on a machine in Azure it is a service of the platform ("What is IP address
-        # 168.63.129.16?") that returns the machine's extension settings and certificates.
+        # Globally reachable according to IANA, but on a machine in Azure it is a service of the platform ("What is IP
+        # address 168.63.129.16?") that returns the machine's extension settings and certificates.
         "168.63.129.16/32",
     )
 )
 
-# Public IPv6 addresses are all in the global unicast range (IANA IPv6 Address Space). Not in it: ::1, mapped and compatible IPv4, fe80::/10,
-# fc00::/7 (AWS's metadata service is fd00:ec2::254), ff00::/8 …
+# Public IPv6 addresses are all in the global unicast range (IANA IPv6 Address Space). Not in it: ::1, mapped and
+# compatible IPv4, fe80::/10, fc00::/7 (AWS's metadata service is fd00:ec2::254), ff00::/8 …
 _GLOBAL_UNICAST = IPv6Network("2000::/3")
 # Parts of that range that are not public either (IANA IPv6 Special-Purpose Address Registry).
 _NOT_PUBLIC_6 = tuple(
@@ -47,11 +48,12 @@ _NOT_PUBLIC_6 = tuple(
     )
 )
 
-# In a network without IPv4, DNS64 gives *every* IPv4-only host an address in this range (RFC 6052, section 2.1). Check the IPv4 address in its
-# last 32 bits, because connections go there.
+# In a network without IPv4, DNS64 gives *every* IPv4-only host an address in this range (RFC 6052, section 2.1). Check
+# the IPv4 address in its last 32 bits, because connections go there.
 _NAT64 = IPv6Network("64:ff9b::/96")
 
-# Forbidden even for *names* that an option allows: no upstream is there, but the owner of the DNS zone could point the name to them.
+# Forbidden even for *names* that an option allows: no upstream is there, but the owner of the DNS zone could point the
+# name to them.
 _FORBIDDEN_4 = tuple(
     IPv4Network(network)
     for network in (

@@ -1,14 +1,14 @@
 """Decides which hosts and addresses peerd may send requests to, also after DNS and after each redirect.
 
-Allowed are hosts that an option names (`--upstream-allow`, `--registry`, `--hosts`, `--hub`) and, without `--upstream-deny-unlisted`, public
-addresses. Any client on this node can put any URL after `/blobs/`, and any server can redirect anywhere. Without this guard, they could reach
-everything that this node can.
+Allowed are hosts that an option names (`--upstream-allow`, `--registry`, `--hosts`, `--hub`) and, without
+`--upstream-deny-unlisted`, public addresses. Any client on this node can put any URL after `/blobs/`, and any server
+can redirect anywhere. Without this guard, they could reach everything that this node can.
 
-Registries in private networks have their blobs and token servers on other private hosts, which no option names. Such a host is allowed if a
-listed registry with a private address refers this node to it, and only for that request.
+Registries in private networks have their blobs and token servers on other private hosts, which no option names. Such a
+host is allowed if a listed registry with a private address refers this node to it, and only for that request.
 
-`Policy` decides, without I/O. `Guard` resolves names and returns the *addresses* that it has checked. Connections use only these and do not ask
-DNS again, because the second answer may differ (DNS rebinding).
+`Policy` decides, without I/O. `Guard` resolves names and returns the *addresses* that it has checked. Connections use
+only these and do not ask DNS again, because the second answer may differ (DNS rebinding).
 """
 
 import asyncio
@@ -29,8 +29,9 @@ from app.upstream.policy.url import Address, Origin, UpstreamUrl, literal
 
 Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
 
-# Names that do not exist on the Internet: RFC 6761 (localhost), RFC 6762 (local), RFC 8375 (home.arpa), ICANN's resolution 2024.07.29.06 (internal:
-# Google's metadata service is metadata.google.internal), and names with a single label.
+# Names that do not exist on the Internet: RFC 6761 (localhost), RFC 6762 (local), RFC 8375 (home.arpa), ICANN's
+# resolution 2024.07.29.06 (internal: Google's metadata service is metadata.google.internal), and names with a single
+# label.
 _PRIVATE_NAME = re.compile(r"[^.]+|(?:.*\.)?(?:localhost|local|internal|localdomain|home\.arpa|intranet|lan|corp|home)")
 # How many of a name's addresses are tried, of IPv4 and of IPv6 each, because a whole family may be unreachable.
 _ADDRESSES_MAX = 4
@@ -42,8 +43,8 @@ _ALLOWED_URLS_MAX = 256
 class HostPattern:
     """A host glob of `--upstream-allow`: `*.corp.example`, `10.1.*:8080`, `[::1]:*`; `*` and `?` as in a shell.
 
-    Without a port it matches any port. A pattern that looks like an address matches only addresses: otherwise `10.1.*` would allow the name
-    `10.1.evil.example`, with any address that its owner chooses.
+    Without a port it matches any port. A pattern that looks like an address matches only addresses: otherwise `10.1.*`
+    would allow the name `10.1.evil.example`, with any address that its owner chooses.
 
     Or a network, such as `10.0.0.0/8`, with any port. It never includes addresses that are forbidden for allowed names,
     such as those of metadata services.
@@ -121,7 +122,10 @@ class Policy:
             )
 
     def check_proxied_name(self, host: str, port: int) -> None:
-        """Raise UpstreamForbidden for a name that cannot be public. Behind a proxy, this node cannot check the address."""
+        """Raise UpstreamForbidden for a name that cannot be public.
+
+        Behind a proxy, this node cannot check the address.
+        """
         if not self.is_listed(host, port) and literal(host) is None and _PRIVATE_NAME.fullmatch(host):
             raise UpstreamForbidden(
                 f"{host} is a private host name; to allow requests to it through the proxy, use --upstream-allow {host}:{port}",
@@ -162,11 +166,12 @@ class Guard:
 
     Args:
         policy: which hosts are allowed.
-        proxies: from `HTTP_PROXY` and similar variables. Behind a proxy, only the host in the URL is checked, because the proxy resolves it.
+        proxies: from `HTTP_PROXY` and similar variables. Behind a proxy, only the host in the URL is checked, because
+            the proxy resolves it.
         on_refused: called with the reason of each refusal, for `peerd_upstream_refused_total`.
         resolve: DNS; an argument, so that tests can change its answers.
-        timeout_seconds: how long DNS may take. For each name server in /etc/resolv.conf that does not respond, the system waits five seconds before
-            it asks the next one.
+        timeout_seconds: how long DNS may take. For each name server in /etc/resolv.conf that does not respond, the
+            system waits five seconds before it asks the next one.
     """
 
     def __init__(
@@ -183,7 +188,8 @@ class Guard:
         self._on_refused = on_refused
         self._resolve = resolve
         self._timeout_seconds = timeout_seconds
-        # A file of a thousand chunks is requested by the same URL a thousand times, and neither policy nor proxies change.
+        # A file of a thousand chunks is requested by the same URL a thousand times, and neither policy nor proxies
+        # change.
         self._allowed_urls = lru_cache(_ALLOWED_URLS_MAX)(self._parsed)
 
     def url(self, text: str) -> UpstreamUrl:
@@ -200,7 +206,9 @@ class Guard:
         return url
 
     def redirected(self, url: UpstreamUrl, location: str, *, by_registry: bool = False) -> UpstreamUrl:
-        """Check where `url` redirects to. Never blocks. Raises UpstreamForbidden, or UpstreamUnavailable for an invalid `location`.
+        """Check where `url` redirects to.
+
+        Never blocks. Raises UpstreamForbidden, or UpstreamUnavailable for an invalid `location`.
 
         `by_registry`: whether `url` is a registry's API, not a URL that a client chose.
         """
@@ -243,7 +251,10 @@ class Guard:
 
     @contextmanager
     def counting_refusals(self) -> Iterator[None]:
-        """Count an UpstreamForbidden that is raised in this block. Other modules use it for their own rules. Do not nest."""
+        """Count an UpstreamForbidden that is raised in this block.
+
+        Other modules use it for their own rules. Do not nest.
+        """
         try:
             yield
         except UpstreamForbidden as refusal:

@@ -1,7 +1,7 @@
 """Selects the proxy for an upstream, from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
 
-The rules are Go's (golang.org/x/net, `http/httpproxy`), including CIDR blocks and ports in `NO_PROXY`. containerd reads the same variables, and
-a pull through peerd must use the same proxy as one without it.
+The rules are Go's (golang.org/x/net, `http/httpproxy`), including CIDR blocks and ports in `NO_PROXY`. containerd reads
+the same variables, and a pull through peerd must use the same proxy as one without it.
 """
 
 import re
@@ -65,8 +65,8 @@ class Proxies:
 
     Attributes:
         http, https: proxies for upstreams with this scheme.
-        exempt: entries of `NO_PROXY`: `*`, an address, a CIDR block, `example.com` (with subdomains) or `.example.com` (only subdomains). Addresses
-            and names may have a `:port`.
+        exempt: entries of `NO_PROXY`: `*`, an address, a CIDR block, `example.com` (with subdomains) or `.example.com`
+            (only subdomains). Addresses and names may have a `:port`.
     """
 
     http: Proxy | None = None
@@ -75,7 +75,10 @@ class Proxies:
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> Self:
-        """Read the variables, in upper or lower case; upper case takes precedence. Raises ValueError for an invalid proxy."""
+        """Read the variables, in upper or lower case; upper case takes precedence.
+
+        Raises ValueError for an invalid proxy.
+        """
 
         def value(name: str) -> str:
             return environment.get(name) or environment.get(name.lower()) or ""

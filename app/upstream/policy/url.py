@@ -1,7 +1,8 @@
 """Parses and validates URLs of upstreams without changing a byte.
 
-The parsers of libraries change escapes (`%2b` becomes `%2B`), drop tabs, and sort or re-encode queries. This breaks signatures, or lets the
-guard check another host than the one that gets the request. So this module splits the text with the generic expression of RFC 3986.
+The parsers of libraries change escapes (`%2b` becomes `%2B`), drop tabs, and sort or re-encode queries. This breaks
+signatures, or lets the guard check another host than the one that gets the request. So this module splits the text with
+the generic expression of RFC 3986.
 """
 
 import re
@@ -14,8 +15,8 @@ import idna
 from app.errors import BadRequest, UpstreamForbidden
 from app.settings.values import split_host_port
 
-# Enough for a signed URL with a session token (about 2 KiB for S3). nginx refuses request lines beyond 8 KiB, IIS beyond 16 KiB, and Go's server beyond
-# 1 MiB.
+# Enough for a signed URL with a session token (about 2 KiB for S3). nginx refuses request lines beyond 8 KiB, IIS
+# beyond 16 KiB, and Go's server beyond 1 MiB.
 URL_LENGTH_MAX = 16 * 1024
 
 # RFC 3986, appendix B, for URLs with a scheme.
@@ -29,7 +30,8 @@ _TO_ESCAPE = re.compile(r"[^\x21-\x7e]|[\"<>]")
 _UNSENDABLE = re.compile(r"[^\x21-\x7e]")
 # RFC 952 and 1123, plus underscores, which real names contain. No percent-encoding, because resolvers do not decode it.
 _NAME = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?:\.(?!-)[a-z0-9_-]{1,63})*")
-# Hosts that inet_aton(3), and so getaddrinfo(3), may read as an IPv4 address ("ends in a number" in WHATWG URL, host parsing).
+# Hosts that inet_aton(3), and so getaddrinfo(3), may read as an IPv4 address ("ends in a number" in WHATWG URL, host
+# parsing).
 _ENDS_IN_NUMBER = re.compile(r"(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)")
 _PORT = re.compile(r"[0-9]{1,5}")
 
@@ -40,7 +42,10 @@ Address = IPv4Address | IPv6Address
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Scheme, host and port (RFC 6454), the scope of a credential. `host` is lower case; IPv6 addresses have no brackets."""
+    """Scheme, host and port (RFC 6454), the scope of a credential.
+
+    `host` is lower case; IPv6 addresses have no brackets.
+    """
 
     scheme: str
     host: str
@@ -70,7 +75,8 @@ class UpstreamUrl:
     Attributes:
         origin: the server to connect to.
         netloc: host and port as in the original text, for `Host`, which some signatures include.
-        target: path and query as in the original text, for the request line. Hidden in `repr`, because it may contain a signature.
+        target: path and query as in the original text, for the request line. Hidden in `repr`, because it may contain a
+            signature.
         referrer: the listed registry that redirected to this URL, which may then have a private address (see `guard`).
         registry: the registry whose API this URL belongs to, or that led to it by redirects or as its token server.
             Its TLS settings apply (see `trust`). None for a URL that a client chose.
@@ -88,7 +94,8 @@ class UpstreamUrl:
 
         Raises:
             BadRequest: the URL is invalid, or has characters that a request line cannot contain.
-            UpstreamForbidden: the URL has another scheme, user information, or a host that some programs read as an address and others as a name.
+            UpstreamForbidden: the URL has another scheme, user information, or a host that some programs read as an
+                address and others as a name.
         """
         if len(text) > URL_LENGTH_MAX:
             raise BadRequest(f"the URL has {len(text)} characters; the maximum is {URL_LENGTH_MAX}")
@@ -105,10 +112,12 @@ class UpstreamUrl:
         return cls(_origin(scheme, netloc), netloc, (path or "/") + query)
 
     def redirected(self, location: str) -> Self:
-        """The target of a redirect from this URL with `Location: <location>` (RFC 9110, section 10.2.2); raises the same errors as `parse`.
+        """The target of a redirect from this URL with `Location: <location>` (RFC 9110, section 10.2.2).
 
-        Invalid characters are escaped, as in browsers, curl and Go. Existing escapes are unchanged, because a signature may include them.
-        `location` has one character for each byte (Latin-1).
+        Raises the same errors as `parse`.
+
+        Invalid characters are escaped, as in browsers, curl and Go. Existing escapes are unchanged, because a signature
+        may include them. `location` has one character for each byte (Latin-1).
         """
         scheme, netloc, path, query = _REFERENCE.fullmatch(location).groups()  # type: ignore[union-attr]  # It matches any text.
         if scheme is not None and netloc is None:

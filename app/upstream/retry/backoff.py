@@ -27,10 +27,11 @@ from app.errors import (
 from app.upstream.messages import Answer, Hop, Send
 from app.upstream.retry.rate_limits import Gates, Pause
 
-# Statuses for a failure of this one request. A retry often succeeds. Cloudflare answers 520 to 524 if the server behind it fails.
+# Statuses for a failure of this one request. A retry often succeeds. Cloudflare answers 520 to 524 if the server behind
+# it fails.
 _TRANSIENT = frozenset({408, 500, 502, 504, 520, 521, 522, 523, 524})
-# First pause if upstream sends no Retry-After. It doubles each time, with full jitter, so that a thousand nodes that were refused together do not
-# retry together (Brooker, "Exponential Backoff and Jitter", 2015).
+# First pause if upstream sends no Retry-After. It doubles each time, with full jitter, so that a thousand nodes that
+# were refused together do not retry together (Brooker, "Exponential Backoff and Jitter", 2015).
 _PAUSE_SECONDS = 0.25
 # After a failure that took longer than this, do not retry immediately, because a client is waiting.
 _QUICK_SECONDS = 1.0

@@ -38,7 +38,8 @@ _LIMIT_HEADERS = ("Retry-After", "RateLimit")
 _TURN_SECONDS_MAX = 30.0
 # By how much each successful transfer raises the limit, because the refusal may have had another reason.
 _RAISE = 0.25
-# How often a transfer is repeated. One refusal may find out the limit, and another one whether it has risen. After that, the file is the reason.
+# How often a transfer is repeated. One refusal may find out the limit, and another one whether it has risen. After
+# that, the file is the reason.
 _REPEATS_MAX = 2
 
 
@@ -148,7 +149,10 @@ class _Transfers:
                 self._leave()
 
     async def _enter(self, *, is_next: bool) -> bool:
-        """Wait for a place, before all others if `is_next`. Returns False if that took too long, and the transfer begins without one."""
+        """Wait for a place, before all others if `is_next`.
+
+        Returns False if that took too long, and the transfer begins without one.
+        """
         if not self._waiting and self._running + 1 <= self._limit:
             self._running += 1
             return True

@@ -1,7 +1,7 @@
 """Checks upstream's responses, and writes their bodies to a sink.
 
-A response to a range request must say which bytes it has, the total size, and the version. A body must have exactly the expected length. Clients
-receive these bytes directly, and a misplaced byte would be a corrupt disk in a container.
+A response to a range request must say which bytes it has, the total size, and the version. A body must have exactly the
+expected length. Clients receive these bytes directly, and a misplaced byte would be a corrupt disk in a container.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,11 +16,13 @@ from app.upstream.transport.dialler import reason
 
 # Less than a chunk, so that clients get its beginning while the rest arrives.
 _ENOUGH_BYTES = 512 << 10
-# On a slow line, received bytes are passed on after this time: clients wait for the first byte, and `--mirror-timeout` requires progress.
+# On a slow line, received bytes are passed on after this time: clients wait for the first byte, and `--mirror-timeout`
+# requires progress.
 _READ_SECONDS_MAX = 0.5
 
 REFUSES_RANGES = frozenset({400, 405, 501})
-"""Statuses of servers that cannot handle a `Range` header, but do not ignore it as they should (RFC 9110, section 14.2)."""
+"""Statuses of servers that cannot handle a `Range` header, but do not ignore it as they should (RFC 9110, section
+14.2)."""
 
 Accepts = Callable[[Stat], bool]
 """Whether a response of this version may be used."""
@@ -49,7 +51,8 @@ def content_length(headers: Mapping[str, str]) -> int | None:
 def content_encoding(headers: Mapping[str, str]) -> str | None:
     """The value of `Content-Encoding`; None for unencoded bytes.
 
-    Requests accept only `identity`, but some servers ignore that for files that they store encoded (S3, nginx with `gzip_static always`).
+    Requests accept only `identity`, but some servers ignore that for files that they store encoded (S3, nginx with
+    `gzip_static always`).
     """
     encoding: str = headers.get("Content-Encoding", "").strip()
     return None if encoding.lower() in ("", "identity") else encoding
@@ -70,13 +73,13 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
         answer: the response to a request for `span`.
         span: the requested range.
         stat: size and version, from the first request for this file.
-        accepts: decides whether bytes of another version may be combined with these. None if the content has a digest: then a different `ETag` only
-            means another replica.
+        accepts: decides whether bytes of another version may be combined with these. None if the content has a digest:
+            then a different `ETag` only means another replica.
 
     Raises:
         ContentChanged: the response is for another version.
-        RangesUnsupported: the response has the whole file, in the right version; or the server cannot handle ranges. Only the first request for a
-            file without a digest finds that out, see `probe_file`.
+        RangesUnsupported: the response has the whole file, in the right version; or the server cannot handle ranges.
+            Only the first request for a file without a digest finds that out, see `probe_file`.
         SourceLied: the response contradicts itself or `stat`.
         PeerdError: as `failure`, for other statuses.
     """
@@ -111,7 +114,10 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
 
 
 def check_whole(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
-    """Raise unless `answer` has the whole file in the version that `stat` describes; raises the same errors as `check_part`."""
+    """Raise unless `answer` has the whole file in the version that `stat` describes.
+
+    Raises the same errors as `check_part`.
+    """
     refuse_partial(answer, "the content")
     _check_encoding(answer, stat, accepts)
     length = content_length(answer.headers)
@@ -121,7 +127,9 @@ def check_whole(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
 
 
 def refuse_partial(answer: Answer, what: str) -> None:
-    """Raise unless `answer` has all of `what`, which was requested without a range; raises SourceLied or the errors of `failure`.
+    """Raise unless `answer` has all of `what`, which was requested without a range.
+
+    Raises SourceLied or the errors of `failure`.
 
     Some servers answer 206 to every request, with all bytes in `Content-Range`.
     """
@@ -209,8 +217,8 @@ def _check_version(headers: Mapping[str, str], size: int | None, stat: Stat, acc
             # A replica without ETags. The time and the size identify a version where no server sends any.
             if last_modified is not None and (last_modified, size) == (stat.last_modified, stat.size):
                 return
-            # A 206 must have the ETag and, without If-Range, the Last-Modified that a 200 would have (RFC 9110, section 15.3.7). Without them it is
-            # unknown whether this part belongs to the same version.
+            # A 206 must have the ETag and, without If-Range, the Last-Modified that a 200 would have (RFC 9110, section
+            # 15.3.7). Without them it is unknown whether this part belongs to the same version.
             raise SourceLied("upstream answers without the ETag or Last-Modified that it sent before")
         validator = Validator.of_headers({name: headers[name]}, size)
     if not accepts(Stat(size, validator, last_modified=last_modified)):

@@ -42,9 +42,11 @@ class ByteConnections:
     ) -> Answer:
         """Send a `GET` for `hop`. Calls `receive` in a thread for a 200 or 206; other bodies are discarded.
 
-        `only_source`: whether nothing else can be tried if upstream does not respond soon, so that waiting longer is better.
+        `only_source`: whether nothing else can be tried if upstream does not respond soon, so that waiting longer is
+        better.
 
-        Cancelling closes the connection, which wakes the thread, and waits for the thread. So `receive` gets no more bytes after this has returned.
+        Cancelling closes the connection, which wakes the thread, and waits for the thread. So `receive` gets no more
+        bytes after this has returned.
 
         Raises:
             UpstreamForbidden: the name resolves to a forbidden address.

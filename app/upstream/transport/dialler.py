@@ -113,7 +113,8 @@ class Dialler:
         try:
             return await self._dial(route, tunnel_seconds, has_tls=route.origin.scheme == "https")
         except (ssl.SSLError, TimeoutError) as error:
-            # Some servers wait for the end of what they take for a request. containerd's `httpFallback` allows for both.
+            # Some servers wait for the end of what they take for a request. containerd's `httpFallback` allows for
+            # both.
             is_plain = not isinstance(error, ssl.SSLError) or _tls_reason(error) in _NOT_TLS
             if not (route.may_be_plain and is_plain):
                 raise

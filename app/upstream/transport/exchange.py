@@ -1,7 +1,7 @@
 """Follows redirects, and logs in on the way.
 
-Short requests and file transfers both use `ask`, so redirects are followed in one place only: a limited number of times, with the guard checking each
-target, and never with a credential for another origin.
+Short requests and file transfers both use `ask`, so redirects are followed in one place only: a limited number of
+times, with the guard checking each target, and never with a credential for another origin.
 """
 
 from collections.abc import Awaitable, Callable
@@ -11,7 +11,8 @@ from app.upstream.messages import Answer, Hop, Send
 from app.upstream.policy import Guard
 from app.upstream.retry import RetryBudget
 
-# Statuses that mean "send the same request there" (RFC 9110, section 15.4). 300 has no single target, and 304 and 305 are not redirects.
+# Statuses that mean "send the same request there" (RFC 9110, section 15.4). 300 has no single target, and 304 and 305
+# are not redirects.
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 # As in browsers (WHATWG Fetch, "HTTP-redirect fetch"). Go stops after 10, curl after 50.
 _REDIRECTS_MAX = 20
@@ -38,7 +39,8 @@ async def ask(
             authorization = await log_in(hop, answer)
             if authorization is None:
                 return hop, answer
-            # Restart at the first URL of this host: it may have redirected to a login page because the credential was missing.
+            # Restart at the first URL of this host: it may have redirected to a login page because the credential was
+            # missing.
             hop = Hop(first if hop.url.origin == first.origin else hop.url, authorization)
             continue
         location = answer.headers.get("Location")

@@ -96,7 +96,10 @@ class _Body(httpx.AsyncByteStream):
 
 @dataclass
 class _Stream(httpcore.AsyncNetworkStream):
-    """A connection for httpcore, which has one error for a missing response and for an invalid one. This tells them apart."""
+    """A connection for httpcore, which has one error for a missing response and for an invalid one.
+
+    This tells them apart.
+    """
 
     connection: Connection
     is_answering: bool = False

@@ -3,8 +3,8 @@
     stop    delete a DaemonSet, and return when none of its pods is left
     wait    return when a DaemonSet has a ready pod on every node
 
-Nodes that are not ready are named and skipped, because the API server does not know the state of their pods. After the timeout,
-it names the remaining nodes and exits with 1.
+Nodes that are not ready are named and skipped, because the API server does not know the state of their pods. After the
+timeout, it names the remaining nodes and exits with 1.
 """
 
 import argparse

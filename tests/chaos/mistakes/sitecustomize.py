@@ -1,4 +1,6 @@
-"""Raises exceptions in a node's event loop after SIGUSR1, as bugs would. Python imports this module before the node's own code.
+"""Raises exceptions in a node's event loop after SIGUSR1, as bugs would.
+
+Python imports this module before the node's own code.
 
 Every 10 ms of CPU time it raises an exception between two instructions of `app`.
 """

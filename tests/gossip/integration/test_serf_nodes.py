@@ -210,7 +210,8 @@ async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str], until: 
             agent = a._membership._agent
             assert agent is not None
             async with SerfClient.connected(agent.rpc_addr, auth_key=agent.auth_key) as client:
-                # If two agents exchange their lists while one of them processes the removal, it is undone until their next exchange.
+                # If two agents exchange their lists while one of them processes the removal, it is undone until their
+                # next exchange.
                 deadline = time.monotonic() + 2 * SERF_EXCHANGE_S
                 while True:
                     statuses = sorted(m.status for m in await client.members() if m.name.startswith("b."))

@@ -1,4 +1,7 @@
-"""Certificate problems between nodes appear in the log. Uses real gossip listeners, and certificates from `peerd certs`."""
+"""Certificate problems between nodes appear in the log.
+
+Uses real gossip listeners, and certificates from `peerd certs`.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,10 @@ def other_ca() -> Credentials:
 def certificate_files(
     folder: Path, signer: Credentials, name: str, host: str, *, trusts: Credentials | None = None, days: int = 900
 ) -> TlsFiles:
-    """Create a node's three certificate files. The node trusts the CA of its own certificate unless `trusts` is given."""
+    """Create a node's three certificate files.
+
+    The node trusts the CA of its own certificate unless `trusts` is given.
+    """
     own = folder / f"{name}-{host}"
     files = TlsFiles(own / "ca.crt", own / "node.crt", own / "node.key")
     (trusts or signer).write(files.ca, own / "ca.key")
@@ -72,7 +78,8 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 ATTEMPTS_MAX = 10
-"""On a busy machine, gRPC once reported the reason for only some of several failed calls. A real node retries all the time."""
+"""On a busy machine, gRPC once reported the reason for only some of several failed calls. A real node retries all the
+time."""
 
 
 async def greet_without_success(transport: GrpcTransport, address: str, name: str | None) -> None:

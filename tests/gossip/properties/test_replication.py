@@ -1,5 +1,6 @@
-"""Replication with random changes and network faults: replicas that have exchanged everything are equal, and no lookup misses a key
-that a member holds.
+"""Replication with random changes and network faults.
+
+Replicas that have exchanged everything are equal, and no lookup misses a key that a member holds.
 """
 
 from __future__ import annotations

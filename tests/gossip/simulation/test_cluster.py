@@ -1,7 +1,7 @@
 """Simulated clusters of 100 or 200 members on virtual time, with all faults of peerd_gossip.simulation.
 
-Each run uses a new random seed and prints it. A failure shows the command that repeats the run; PEERD_SIMULATION_SEED sets the
-seed for all scenarios.
+Each run uses a new random seed and prints it. A failure shows the command that repeats the run; PEERD_SIMULATION_SEED
+sets the seed for all scenarios.
 """
 
 from __future__ import annotations

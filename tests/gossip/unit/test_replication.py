@@ -102,7 +102,7 @@ def test_new_key_is_sent_at_once_and_repeated() -> None:
 
 @pytest.mark.parametrize(("others", "rounds"), [(1, 2), (7, 2), (24, 2), (25, 3), (199, 4), (999, 5), (2999, 5)])
 def test_news_takes_a_second_in_a_cluster_of_any_size(others: int, rounds: int) -> None:
-    """Each member that has news sends it to 4 others, so each round multiplies the number of members that have it by 5."""
+    """Each member with news sends it to 4 others, so each round multiplies the members that have it by 5."""
     assert 5**rounds > others or others > 1000
     assert rounds * Limits().interval_between(others) == pytest.approx(1.0)
 

@@ -50,7 +50,10 @@ class Peer:
         return ((OTHER, MemberState.ALIVE),)
 
     async def wait(self, seconds: int, *, active: Member | None = None) -> list[float]:
-        """Wait `seconds` and return the times of greetings. `active` is a member that sends a message four times a second."""
+        """Wait `seconds` and return the times of greetings.
+
+        `active` is a member that sends a message four times a second.
+        """
         before = len(self.greeted_at)
         for _ in range(4 * seconds):
             if active is not None:
