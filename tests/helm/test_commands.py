@@ -103,7 +103,7 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     assert mirrored_registries(cluster) == [DEFAULT_HOSTS] * 2
 
     programs = dict(cluster.programs)
-    administrator.run("peerd.hosts")
+    administrator.run("peerd.hosts", "--set peerd.image.ref=registry.example/peerd:earlier")
     assert all(cluster.programs[name] is not programs[name] for name in cluster.hosts)
     assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com"}] * 2
 
