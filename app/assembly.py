@@ -11,7 +11,7 @@ from typing import Any
 
 from app import __version__
 from app.cache.chunk_cache import ChunkCache
-from app.cache.name_table import NameTable
+from app.cache.table import NameTable
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream

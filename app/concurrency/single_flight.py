@@ -30,7 +30,7 @@ class SingleFlight(Generic[Key, Answer]):
             except _CallerCancelled:
                 continue
         answer = self._in_flight[key] = asyncio.get_running_loop().create_future()
-        answer.add_done_callback(look_at)
+        answer.add_done_callback(mark_retrieved)
         try:
             found = await question()
         except asyncio.CancelledError:
@@ -46,7 +46,7 @@ class SingleFlight(Generic[Key, Answer]):
             del self._in_flight[key]
 
 
-def look_at(answer: "asyncio.Future[Answer]") -> None:
+def mark_retrieved(answer: "asyncio.Future[Answer]") -> None:
     """A callback that marks an error as seen, so that asyncio does not log it if nobody waits for the result."""
     if not answer.cancelled():
         answer.exception()

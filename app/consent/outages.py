@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from cachetools import TTLCache
 
-from app.concurrency.single_flight import look_at
+from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
 from app.content.location import Requested
 from app.errors import PeerdError, UpstreamUnavailable
@@ -117,7 +117,7 @@ class Outages:
             substitute, reason = served
         else:
             asking = asyncio.get_running_loop().create_task(self._ask(request, location, ask), name=f"ask {location}")
-            asking.add_done_callback(look_at)
+            asking.add_done_callback(mark_retrieved)
             try:
                 if (given_up := await self._give_up(asking, request, location, find_substitute)) is None:
                     return await asyncio.shield(asking)

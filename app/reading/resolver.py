@@ -12,7 +12,7 @@ from aiocache import SimpleMemoryCache
 
 from app.cache import advertised
 from app.cache.advertised import HeldListener
-from app.cache.name_table import NameTable
+from app.cache.table import NameTable
 from app.concurrency.single_flight import SingleFlight
 from app.content.keyed_hash import KeyedHash
 from app.content.names import Name, Resolution

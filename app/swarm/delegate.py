@@ -27,7 +27,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from app.concurrency.single_flight import look_at
+from app.concurrency.single_flight import mark_retrieved
 from app.consent import Access
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
@@ -257,7 +257,7 @@ def _answering(
         question, work = _Question.model_validate_json(text), in_flight.get(text)
         if work is None:
             work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
-            work.add_done_callback(look_at)
+            work.add_done_callback(mark_retrieved)
             work.add_done_callback(lambda _: in_flight.pop(text))
         await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS if question.waits else None)
         return work.result() if work.done() else None

@@ -12,8 +12,8 @@ import pytest
 
 from app.cache import ownership
 from app.cache.layout import Layout, Meta
-from app.cache.name_table import NameTable
 from app.cache.ownership import is_owned, owned
+from app.cache.table import NameTable
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution

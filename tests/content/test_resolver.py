@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from app.cache.layout import Layout
-from app.cache.name_table import NameTable
+from app.cache.table import NameTable
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution

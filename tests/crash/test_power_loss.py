@@ -19,8 +19,8 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
-from app.cache.name_table import NameTable
 from app.cache.small import store
+from app.cache.table import NameTable
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey

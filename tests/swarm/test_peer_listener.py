@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from app.cache.hashing import checksum_of
-from app.cache.name_table import NameTable
+from app.cache.table import NameTable
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
