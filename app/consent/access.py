@@ -283,7 +283,7 @@ class Access:
             known = await library.resolver.last_known(Name.of_url(location.url))
             if known is None:
                 return None
-            if identity.authorization is not None:
+            if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
                 # `key_of` would compute this in the queue of accepted credentials, which made-up ones must not delay.
                 await library.fingerprints.of(identity.authorization, location.host, is_accepted=False)
             return await version_of(replace(location, authorization=identity.authorization), known)
