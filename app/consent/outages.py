@@ -132,6 +132,8 @@ class Outages:
                 self._continue(asking)
             if substitute.is_reusable:
                 self._served[request] = (substitute, reason)
+                # It refers to the client's credential, and cachetools deletes expired entries only at the next write.
+                asyncio.get_running_loop().call_later(self._served.ttl + 0.1, self._served.expire)
         return await substitute.serve(reason)
 
     async def _ask(self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]]) -> T:

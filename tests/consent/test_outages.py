@@ -1,6 +1,7 @@
 """How long a request waits for upstream if it has a substitute."""
 
 import asyncio
+import gc
 from dataclasses import dataclass, field
 
 import pytest
@@ -117,3 +118,16 @@ async def test_requests_without_a_client_are_limited_and_end_with_the_node() -> 
         assert len(upstream.tasks) == BACKGROUND_MAX
     await asyncio.sleep(100)
     assert upstream.ended == 0
+
+
+@in_virtual_time
+async def test_expired_substitute_leaves_the_memory_without_another_request() -> None:
+    def substitutes() -> int:
+        gc.collect()
+        return sum(type(one) is Substitute for one in gc.get_objects())
+
+    upstream, before = Upstream(error=UpstreamDown("refused")), substitutes()
+    await upstream.get(needs_outage=True, is_reusable=True)
+    assert substitutes() == before + 1
+    await asyncio.sleep(REUSE_SECONDS + 1)
+    assert substitutes() == before

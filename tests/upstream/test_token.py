@@ -1,4 +1,5 @@
 import asyncio
+import gc
 import json
 from base64 import b64encode
 from pathlib import Path
@@ -9,6 +10,7 @@ import pytest
 from app.content.location import BlobInRegistry
 from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.auth.credentials import Credential, CredentialFile
+from app.upstream.auth.token import Login
 from app.upstream.config import UpstreamConfig
 from app.upstream.source import UpstreamSource
 from tests.support.trap import FORBIDDEN_HOST, trap
@@ -31,6 +33,22 @@ def auth(tmp_path: Path) -> Path:
     path = tmp_path / "config.json"
     path.write_text(json.dumps({"auths": {"example.local": {"auth": ME.removeprefix("Basic ")}}}))
     return path
+
+
+async def test_expired_token_leaves_the_memory_without_another_request(open_source, time) -> None:
+    def is_in_memory() -> bool:
+        gc.collect()
+        return any(type(one) is Login and one.seconds < 1 for one in gc.get_objects())
+
+    tokens, registry = TokenServer(expires_in=1), Registry(accepts={"Bearer token-1"})
+    async with upstream(tokens) as server, upstream(registry) as store:
+        registry.challenge = f'Bearer realm="{server.url}/token"'
+        source = await open_source(configured(store.port))
+        await source.stat(blob("example.local"))
+        time.now += 1
+        assert is_in_memory()
+        await asyncio.sleep(1)
+        assert not is_in_memory()
 
 
 async def test_anonymous_token_is_reused(open_source) -> None:

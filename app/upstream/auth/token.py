@@ -137,6 +137,8 @@ class Tokens:
             self._logins.pop(key, None)
             if login := await self._log_in(scope, offered, refused, attempt, budget):
                 self._logins[key] = login
+                # Otherwise the expired token would stay in memory until the next login.
+                asyncio.get_running_loop().call_later(login.seconds + 0.1, self._logins.expire)
             return login
 
         # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
