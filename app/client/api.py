@@ -7,8 +7,8 @@ from urllib.parse import quote
 from pydantic import BaseModel, ValidationError
 
 from app.api.models import ItemList, MemberList, Preheat, Purge, Status, TransferList
-from app.client.model_reference import ALL_FILES, Selection
 from app.client.node import Node, NodeRefused, NodeUnreachable
+from app.content.reference import ALL_FILES, Selection
 
 _Model = TypeVar("_Model", bound=BaseModel)
 

@@ -13,10 +13,10 @@ from functools import partial
 from typing import Final
 
 from app.client.pull import pull_image
-from app.client.reference import ImageReference
 from app.client.tally import Tally
 from app.content.byte_range import ContentRange
 from app.content.manifest_document import Platform
+from app.content.reference import ImageReference
 from app.demo.image import Document, Image
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry

@@ -21,6 +21,7 @@ from app.consent import Staleness
 from app.containerd.mirrors import RegistryName
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
+from app.content.reference import tag_or_digest
 from app.errors import (
     BadRequest,
     ContentUnknown,
@@ -78,7 +79,7 @@ async def get_manifest(
     """A manifest by tag or digest; see openapi/peerd.yaml."""
     node = node_of(request)
     registry, repository = _image(request, name, ns or oci_namespace)
-    location = ManifestInRegistry(registry, repository, references.tag_or_digest(reference), authorization)
+    location = ManifestInRegistry(registry, repository, tag_or_digest(reference), authorization)
     staleness = _staleness(cache_control, air_gapped=node.settings.air_gapped)
     try:
         async with _mirror_timeout(request, is_last_resort=staleness is Staleness.ALWAYS):

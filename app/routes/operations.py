@@ -21,7 +21,7 @@ from app.api.models import (
     Status,
     TransferList,
 )
-from app.client.model_reference import Selection
+from app.content.reference import Selection
 from app.operations.jobs import TooManyJobs
 from app.operations.targets import parse_target
 from app.routes.error_responses import problem

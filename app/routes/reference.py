@@ -3,10 +3,8 @@
 import re
 
 from app.content.digest import Digest
-from app.content.reference import is_registry, parse_registry, parse_repository, tag_or_digest
+from app.content.reference import is_registry, parse_registry, parse_repository
 from app.upstream import normal_registry, normal_repository
-
-__all__ = ["OLLAMA_REGISTRY", "from_ollama", "image", "is_referrers_tag", "tag_or_digest"]
 
 _PORT_IN_PATH = re.compile(r"_([0-9]{1,5})\Z")
 _REFERRERS_TAG = re.compile(r"sha(?:256|512)-[0-9a-f]{64}")

@@ -13,8 +13,8 @@ from rich.table import Table
 
 from app.cli.help import ExampleCommand
 from app.cli.units import bytes_text, share_text
-from app.client.reference import ImageReference
 from app.content.manifest_document import Platform
+from app.content.reference import ImageReference
 from app.demo.image import Document, make_image
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry, serving

@@ -1,5 +1,0 @@
-"""The former place of a name in `app.content.reference`."""
-
-from app.content.reference import ImageReference
-
-__all__ = ["ImageReference"]
