@@ -39,14 +39,13 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import ConfigDict, NonNegativeInt, PlainValidator, PositiveInt, TypeAdapter, with_config
+from pydantic import ConfigDict, Field, PlainValidator, StrictBool, with_config
 
 from app.cache.room import Disk
 from app.content.byte_range import chunk_count
-from app.content.digest import Digest
+from app.content.json_text import Count, DigestText, parsed, validated
 from app.content.key import ContentKey
 from app.content.validator import Validator
-from app.errors import BadRequest
 
 ABSENT, PRESENT, GONE = 0, 1, 2
 """The state of a chunk. GONE: not cached any more, but its checksum is known."""
@@ -58,7 +57,7 @@ CHUNKS_MAX = 1 << 20
 """Limit for one entry. An upstream may report any length, and each chunk takes 49 bytes of memory."""
 
 
-@with_config(ConfigDict(strict=True, extra="forbid"))
+@with_config(ConfigDict(extra="forbid"))
 @dataclass(frozen=True, slots=True)
 class Meta:
     """The description of an entry, stored in `meta.json`. Only `from_json` validates the fields.
@@ -70,10 +69,10 @@ class Meta:
     """
 
     key: Annotated[ContentKey, PlainValidator(lambda text: ContentKey(str(text)))]
-    size: NonNegativeInt
-    chunk_size: PositiveInt
-    digest: Annotated[Digest, PlainValidator(lambda text: Digest.parse(str(text)))] | None = None
-    verified: bool = False
+    size: Count
+    chunk_size: Annotated[Count, Field(gt=0)]
+    digest: DigestText | None = None
+    verified: StrictBool = False
     proof: str | None = None
     media_type: str | None = None
     validator: Validator | None = None
@@ -94,16 +93,10 @@ class Meta:
     @staticmethod
     def from_json(text: str) -> "Meta":
         """Parse `meta.json`. Raises ValueError if it is incomplete or has impossible values."""
-        try:
-            meta = _META.validate_json(text)
-        except BadRequest as error:
-            raise ValueError(f"not a meta.json: {error}") from error
+        meta = validated(Meta, parsed(text))
         if meta.chunks > CHUNKS_MAX:
             raise ValueError(f"not a meta.json: size {meta.size}, chunk size {meta.chunk_size}")
         return meta
-
-
-_META = TypeAdapter(Meta)
 
 
 class Layout:

@@ -3,9 +3,9 @@
 import hashlib
 import json
 from dataclasses import dataclass, field
-from typing import Self
+from typing import Annotated, Self
 
-from pydantic import ConfigDict, StrictBool, StrictFloat
+from pydantic import AfterValidator, ConfigDict, StrictBool, StrictFloat
 
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.signatures import named_url
@@ -43,6 +43,13 @@ class Name:
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())
 
 
+def _printable(validator: Validator) -> Validator:
+    """Another node may have sent anything, and it ends up in a header."""
+    if not f"{validator.etag}{validator.last_modified}".isprintable():
+        raise ValueError("expected printable text")
+    return validator
+
+
 @dataclass(frozen=True, slots=True)
 class Resolution:
     """What a tag or URL refers to.
@@ -62,7 +69,7 @@ class Resolution:
     size: Count | None
     digest: DigestText | None = None
     media_type: Printable | None = None
-    validator: Validator | None = None
+    validator: Annotated[Validator, AfterValidator(_printable)] | None = None
     last_modified: Printable | None = None
     ranged: StrictBool = True
     encoding: Printable | None = None

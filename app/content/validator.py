@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Self
 
-from app.content.json_text import Count, Printable
+from app.content.json_text import Count
 
 # MD5 at S3 and Google Cloud Storage, SHA-1 at Artifactory and Nexus, SHA-256 at registries; and
 # Azure Storage's time of the write, in units of 100 ns.
@@ -19,8 +19,8 @@ class Validator:
     A weak ETag promises the same meaning, not the same bytes (RFC 9110, section 8.8.1), so it is not used.
     """
 
-    etag: Printable | None
-    last_modified: Printable | None
+    etag: str | None
+    last_modified: str | None
     size: Count | None
 
     @classmethod

@@ -79,3 +79,9 @@ def test_meta_json_keeps_its_format() -> None:
 def test_meta_json_with_an_impossible_value_is_refused(fields: dict[str, object]) -> None:
     with pytest.raises(ValueError, match=r"(?i)meta"):
         Meta.from_json(json.dumps(META_JSON | fields))
+
+
+@pytest.mark.parametrize("etag", ['"a\tb"', '"a\xa0b"', '"\xc3\x9c"', '"\udce9"'], ids=ascii)
+def test_meta_json_keeps_any_etag_that_upstream_sent(etag: str) -> None:
+    text = json.dumps(META_JSON | {"validator": {"etag": etag, "last_modified": None, "size": None}}, indent=1)
+    assert Meta.from_json(text).to_json() == text
