@@ -39,7 +39,8 @@ def parse_reference(text: str) -> "Reference":
     """Parse the reference of an image, a file or a model; raises BadRequest if it is none of them."""
     if text.startswith(("http://", "https://")):
         return FileReference.parse(text)
-    text = text.removeprefix("docker://")  # skopeo and Podman write images like this.
+    if text.startswith("docker://"):  # skopeo and Podman write images like this.
+        return ImageReference.parse(text.removeprefix("docker://"))
     return ModelReference.parse(text) if "://" in text else ImageReference.parse(text)
 
 
@@ -91,7 +92,9 @@ class ImageReference:
     def __str__(self) -> str:
         tag = f":{self.tag}" if self.tag else ""
         digest = f"@{self.digest}" if self.digest else ""
-        return f"{self.registry}/{self.repository}{tag}{digest}"
+        # Only capitals distinguish a host without a dot or port from a user of Docker Hub.
+        registry = self.registry if is_registry(self.registry) else self.registry.upper()
+        return f"{registry}/{self.repository}{tag}{digest}"
 
 
 def split_image(text: str) -> tuple[str | None, str, str | None, str | None]:

@@ -89,3 +89,13 @@ def test_skopeos_prefix_names_the_same_image(name: str) -> None:
 def test_error_for_another_scheme_names_all_kinds_of_references(text: str) -> None:
     with pytest.raises(BadRequest, match=r"is not an image, an http\(s\) URL or a model"):
         parse_reference(text)
+
+
+@pytest.mark.parametrize("typed", ["MyHost/app", "localhost/app", "org/app", "docker://hf.co/Org/Model"])
+def test_text_of_a_reference_names_the_same_image(typed: str) -> None:
+    assert parse_reference(str(parse_reference(typed))) == parse_reference(typed)
+
+
+def test_only_an_image_may_follow_the_prefix_of_skopeo() -> None:
+    with pytest.raises(BadRequest):
+        parse_reference("docker://https://files.test/a")
