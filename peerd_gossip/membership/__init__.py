@@ -4,9 +4,18 @@
 nodes of a list or of a DNS name, and all nodes that these know. It suits a laptop and up to a few dozen nodes.
 """
 
-from peerd_gossip.membership.interface import Membership
+from peerd_gossip.membership.interface import Greeter, Membership, Report
 from peerd_gossip.membership.serf import SerfMembership
 from peerd_gossip.membership.serf_agent import SerfConfig, read_key, read_rpc_token
 from peerd_gossip.membership.static import StaticMembership
 
-__all__ = ["Membership", "SerfConfig", "SerfMembership", "StaticMembership", "read_key", "read_rpc_token"]
+__all__ = [
+    "Greeter",
+    "Membership",
+    "Report",
+    "SerfConfig",
+    "SerfMembership",
+    "StaticMembership",
+    "read_key",
+    "read_rpc_token",
+]
