@@ -239,7 +239,7 @@ def _image(name: str | None, root: str, manifests: Mapping[str, _Manifest]) -> _
             parts |= manifest.sizes
             pending += manifest.manifests
             has_size |= not manifest.manifests
-    return _Group("image", name, root, parts, has_size)
+    return _Group("image", name, root, parts, has_size and sum(parts.values()) < 1 << 63)  # Manifests may claim any.
 
 
 def _last_read(held: Iterable[_Held]) -> float:
@@ -333,9 +333,11 @@ def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item
     merged: list[Item] = []
     for identity, same in copies.items():
         best = max(same, key=lambda item: item.held_bytes)
+        # A model's size counts the files requested on one node. An image's may differ by platform, and still be whole.
+        size_min = max(item.size_bytes or 0 for item in same) if best.kind == "model" else 0
         totals = {
             "nodes": len(same),
-            "complete_nodes": sum(item.held_bytes == item.size_bytes for item in same),
+            "complete_nodes": sum(size_min <= item.held_bytes == item.size_bytes for item in same),
             "last_read_at": max((item.last_read_at for item in same if item.last_read_at), default=None),
         }
         # One node may have pulled by tag what another has pulled by digest.

@@ -25,8 +25,9 @@ class LabellingAccess(Access):
         found = await super().find(location)
         if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
             url, meta = urlsplit(location.url), found.entry.meta
-            name = f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path}"
-            is_anonymous = location.authorization is None and not url.query
+            path, has_parameters, _ = url.path.partition(";")  # Like a query, they may be secret: `;jsessionid=…`.
+            name = f"{url.scheme}://{url.netloc.rpartition('@')[2]}{path}"
+            is_anonymous = location.authorization is None and not url.query and not has_parameters
             self._labels.add(Label("file", name, content_id(meta), meta.size), is_anonymous=is_anonymous)
         return found
 

@@ -114,3 +114,22 @@ async def test_thousand_nodes() -> None:
     ]
     assert others.requested <= CLUSTER_ITEMS_MAX
     assert others.running_max == NODES_AT_ONCE
+
+
+async def test_node_with_only_some_files_of_a_model_is_not_complete() -> None:
+    def model(size: int) -> NodeItems:
+        return listed(item("hf://o/m@c").model_copy(update={"kind": "model", "size_bytes": size, "held_bytes": size}))
+
+    class WithWeights(Own):
+        async def for_client(self, _limit: int) -> NodeItems:
+            return model(1000)
+
+    class WithConfiguration(NoOtherNodes):
+        def live(self) -> Sequence[OtherNode]:
+            return [OtherNode("other", "")]
+
+        async def items(self, _name: str, _request: ItemsRequest) -> NodeItems:
+            return model(10)
+
+    found = await ClusterItems(cast("Items", WithWeights()), WithConfiguration()).for_client(10, [])
+    assert [(one.size_bytes, one.nodes, one.complete_nodes) for one in found.items] == [(1000, 2, 1)]

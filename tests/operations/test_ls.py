@@ -1,6 +1,7 @@
 """`peerd ls` with real nodes."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -166,3 +167,21 @@ def test_cluster(world: World, tmp_path: Path) -> None:
             nodes[2].program.send(signal.SIGCONT)
         assert result.stderr == "Not included, because of no answer: node-3.\n"
         assert "reg.test/open/app:v1" in result.stdout
+
+
+def test_unusual_content_is_listed_clearly(world: World, tmp_path: Path) -> None:
+    config = {"mediaType": "application/octet-stream", "digest": f"sha256:{'0' * 64}", "size": 10**400}
+    media_type = "application/vnd.oci.image.manifest.v1+json"
+    manifest = json.dumps({"schemaVersion": 2, "mediaType": media_type, "config": config, "layers": []}).encode()
+    world.origin.at("/v2/huge/manifests/1", file(manifest, Content_Type=media_type))
+    options = "--registry", f"plain.test={world.origin.url}", "--tag-ttl", "0s"
+    with running_alone(tmp_path, *world.options, *options) as node:
+        get(node, "/v2/huge/manifests/1?ns=plain.test")
+        get(node, "/blobs/" + world.origin.at("/session;id=secret", file(b"x", ETag='"0"')))
+        get(node, "/blobs/" + world.origin.at("/changing", file(b"1", ETag='"1"')))
+        changed = "/blobs/" + world.origin.at("/changing", file(b"2", ETag='"2"'))
+        node.program.wait_until(lambda: node.ask(changed).body == b"2", "serving the new version")
+        output = peerd(node, "ls").stdout
+    assert re.search(r"plain\.test/huge:1 +\? ", output)
+    assert "secret" not in output
+    assert len(set(re.findall(r"/changing \((\w+)\)", output))) == 2

@@ -1,5 +1,6 @@
 """`peerd ls`: lists the images, files and models of a node or of the cluster."""
 
+from collections import Counter
 from datetime import UTC, datetime
 
 import click
@@ -65,12 +66,14 @@ def _table(listed: ItemList, *, is_cluster: bool) -> Table:
     for column in table.columns:
         column.no_wrap = column.header != "name"
     now = datetime.now(UTC)
+    names = Counter(item.name for item in listed.items)
     for item in listed.items:
+        version = f" ({item.id.rpartition(':')[2][:12]})" if names[item.name] > 1 else ""
         partial = f" (+{item.nodes - item.complete_nodes} partial)" if item.complete_nodes < item.nodes else ""
         read = item.last_read_at
         table.add_row(
             item.kind,
-            name_text(item.name or f"{item.id} ({item.source})"),
+            name_text(f"{item.name}{version}" if item.name else f"{item.id} ({item.source})"),
             "?" if item.size_bytes is None else bytes_text(item.size_bytes),
             _completeness(item),
             *([f"{item.complete_nodes} of {listed.nodes}{partial}"] if is_cluster else []),
