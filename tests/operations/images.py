@@ -44,13 +44,9 @@ class GatedRegistry(Registry):
         """Wait until a request waits for the gate."""
         assert self._waiting.wait(30), "no node asked the registry for a layer"
 
-    def requested(self, document: Document) -> None:
-        super().requested(document)
-        self._this_response.sent = 0
-
-    def sent(self, document: Document, count: int) -> None:
-        super().sent(document, count)
-        self._this_response.sent += count
+    def count(self, document: Document, *, requests: int = 0, sent_bytes: int = 0) -> None:
+        super().count(document, requests=requests, sent_bytes=sent_bytes)
+        self._this_response.sent = 0 if requests else self._this_response.sent + sent_bytes
         # The beginning of each response passes, and so do requests for one byte, which nodes use to find the size.
         if document.media_type == LAYER and self._this_response.sent > 256 << 10 and not self._open.is_set():
             self._waiting.set()
