@@ -376,7 +376,7 @@ async def _each(find: Callable[[Target], Awaitable[HubFile]], targets: Iterable[
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(one(target)) for target in targets]
-    except* (PeerdError, OSError) as errors:
+    except ExceptionGroup as errors:  # With `except*`, Python 3.11.2 of Debian 12 would wrap the error again.
         raise errors.exceptions[0] from None
     return [task.result() for task in tasks]
 
