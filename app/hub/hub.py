@@ -21,7 +21,7 @@ from app.content.key import ContentKey
 from app.content.location import FileAtUrl
 from app.content.names import Name, Resolution
 from app.content.source import Catalogue, Delegate
-from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.errors import ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.hub.files import HubFile, HubFiles
 from app.hub.listing import LISTING_TYPE, Listing, asked_paths, is_card
 from app.hub.memory import HubMemory, Stored
