@@ -5,7 +5,9 @@ import signal
 import subprocess
 import sys
 
-from bench.__main__ import with_table
+import pytest
+
+from bench.__main__ import BENCHMARKS, PAGE, with_table
 
 BENCHMARK = ["timeit", "-n1", "-r1", "-s", "import os, time; print(os.getpid(), flush=True)", "time.sleep(60)"]
 
@@ -32,3 +34,9 @@ def test_page_gets_only_the_table_of_a_benchmark() -> None:
 def test_failed_benchmark_leaves_the_page_unchanged() -> None:
     page = "<!-- a -->\nold\n<!-- /a -->\n"
     assert with_table(page, "a", "Traceback (most recent call last):\n", "Today.") == page
+
+
+@pytest.mark.parametrize("name", BENCHMARKS)
+def test_page_has_a_table_of_each_benchmark(name: str) -> None:
+    page = PAGE.read_text()
+    assert "\n| " in page[page.index(f"<!-- {name} -->\n") : page.index(f"<!-- /{name} -->\n")]
