@@ -39,7 +39,11 @@ class Pool:
         self._is_closed = False
 
     def take(self, key: Hashable) -> Connection | None:
-        """The newest idle connection for `key`, if any. Pass it to `using`."""
+        """The newest idle connection for `key`, if any. Pass it to `using`.
+
+        It is not reusable until another response has ended on it. Otherwise a use that fails early would return it to
+        the pool while a thread still sends a request, and the next user would get the response to that one.
+        """
         with self._lock:
             since_min = self._clock() - IDLE_SECONDS_MAX
             self._drop([one for one, (_, since) in self._idle.items() if since < since_min])
@@ -47,6 +51,7 @@ class Pool:
                 # A 408 that the server has sent meanwhile would be mistaken for the next response.
                 if connection.is_quiet():
                     del self._idle[connection]
+                    connection.is_reusable = False
                     return connection
                 self._drop([connection])
         return None

@@ -60,6 +60,14 @@ def test_connection_within_a_response_is_closed(pool: Pool, server: Server) -> N
     assert pool.take("a") is None
 
 
+def test_taken_connection_is_kept_only_after_another_response(pool: Pool, server: Server) -> None:
+    connection = server.used(pool, "a")
+    with pool.using("a", lambda: pool.take("a") or server.connect(), None) as taken:
+        assert taken is connection
+    assert not server.is_open(connection)
+    assert pool.take("a") is None
+
+
 def test_connection_with_unrequested_data_is_closed(pool: Pool, server: Server) -> None:
     old, new = server.used(pool, "a"), server.used(pool, "a")
     server.ends[new].sendall(b"HTTP/1.1 408")

@@ -3,10 +3,13 @@
 import asyncio
 import contextlib
 import random
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
 from app.errors import PeerdError
+from app.http1 import Connection
 from app.upstream.source import UpstreamSource
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import content, etag, fetch, file
@@ -90,3 +93,31 @@ async def test_connection_with_ambiguous_response_is_not_reused(source: Upstream
         await asyncio.sleep(0.2)
         assert await fetch(source, what, 0, 4) == DATA[:4]
         assert store.connections > 1
+
+
+async def test_connection_of_a_failed_transfer_is_not_reused(
+    source: UpstreamSource, executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """At a limit of threads, `submit` raises an error after it has queued the function, which another thread runs."""
+    files, queued, submit = {"/a": DATA, "/b": DATA[::-1]}, [], executor.submit
+
+    async def script(asked: Asked, wire: Wire) -> None:
+        await wire.send(part(files[asked.target], asked, ETag='"e"'))
+
+    def queue_and_fail(transfer: Callable, connection: Connection) -> None:
+        queued.append(connection)
+        raise RuntimeError("can't start new thread")
+
+    def submit_after_queued(transfer: Callable, connection: Connection) -> Future:
+        """The queued transfer sends its request just before the next one."""
+        queued[0].send(b"GET /a HTTP/1.1\r\nHost: h\r\nRange: bytes=0-8\r\n\r\n")
+        return submit(transfer, connection)
+
+    async with upstream(script) as store:
+        first, second = (content(file(f"{store.url}{path}"), SIZE, etag('"e"')) for path in files)
+        await fetch(source, first, 0, 9)
+        monkeypatch.setattr(executor, "submit", queue_and_fail)
+        with pytest.raises(RuntimeError):
+            await fetch(source, first, 0, 9)
+        monkeypatch.setattr(executor, "submit", submit_after_queued)
+        assert await fetch(source, second, 0, 9) == files["/b"][:9]

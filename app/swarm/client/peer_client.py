@@ -242,8 +242,9 @@ class PeerClient:
         )
         failure: type[SourceUnavailable] = Unreachable
         try:
-            with pool.using(key, lambda: pool.take(key) or _connect(member, tls), asker) as connection:
-                if not connection.is_reusable:  # It is new.
+            idle = pool.take(key)
+            with pool.using(key, lambda: idle or _connect(member, tls), asker) as connection:
+                if idle is None:
                     connection.in_thread(connection.shake_hands, min(silence_seconds, HANDSHAKE_SECONDS))
                 failure = SourceUnavailable
                 until = time.monotonic() + silence_seconds + WHOLE_SECONDS if asker is None else math.inf
