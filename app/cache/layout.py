@@ -107,7 +107,7 @@ class Layout:
         self._base = root / "v2"
 
     def prepare(self) -> None:
-        """Create the folders, finish interrupted deletions, and delete a cache in the former format `v1`."""
+        """Create the folders. Delete what interrupted changes have left, and a cache in the former format `v1`."""
         names, former = {"contents", "names", "trash"}, self.root / "v1"
         for name in names:
             (self._base / name).mkdir(parents=True, exist_ok=True)
@@ -116,6 +116,9 @@ class Layout:
                 self.discard(former)
         for left_over in (self._base / "trash").iterdir():
             shutil.rmtree(left_over, ignore_errors=True)
+        for left_over in self._base.glob(f".{self.labels.name}.*"):  # Of `write_whole`.
+            with contextlib.suppress(OSError):
+                left_over.unlink()
 
     def disk(self) -> Disk:
         """The folder's file system; without limits if it reports no size."""
@@ -142,6 +145,11 @@ class Layout:
         with contextlib.suppress(OSError):
             folder.mkdir(parents=True, exist_ok=True)
         return folder
+
+    @property
+    def labels(self) -> Path:
+        """The file with the names that clients have requested."""
+        return self._base / "labels.json"
 
     def content(self, key: ContentKey) -> Path:
         """The folder of one entry."""

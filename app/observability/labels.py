@@ -1,7 +1,8 @@
 """Labels: the names under which clients have requested cached content, for people to read.
 
 A name is recorded only if every client of this node may know it. That depends on `--consent`: with `cluster` it always
-is, with `upstream` never, and with `auto` unless the request had a credential or a query, which may be a signature.
+is, with `upstream` never, and with `auto` unless the request had a credential, or a query or `;` parameters, which may
+be a signature.
 
 All labels are in memory, so a request never waits for the disk. They are saved to `<cache-dir>/v2/labels.json` in the
 background. Nothing depends on that file: without it, content has no name until a client requests it again.
@@ -73,15 +74,16 @@ class Labels:
 
     def __init__(self, layout: Layout, consent: str, *, limit: int = LABELS_MAX) -> None:
         self.consent = consent
-        self._path = layout.root / "v2" / "labels.json"
+        self._path = layout.labels
         self._labels: FIFOCache[tuple[str, str | None], Label] = FIFOCache(limit)
         self._is_saved = True
+        self._is_failing = False
 
     def __iter__(self) -> Iterator[Label]:
         return iter(list(self._labels.values()))
 
     def add(self, label: Label, *, is_anonymous: bool) -> None:
-        """Record the name of a successful request. `is_anonymous`: whether it had neither credential nor query."""
+        """Record the name of a successful request. `is_anonymous`: whether it had nothing that may be a secret."""
         if self.consent == "cluster" or (self.consent == "auto" and is_anonymous):
             if len(label.name) > NAME_LENGTH_MAX:
                 label = replace(label, name=f"{label.name[: NAME_LENGTH_MAX - 1]}…")
@@ -109,9 +111,13 @@ class Labels:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(is_ending.wait(), SAVE_SECONDS)
                 is_last = is_ending.is_set()
-                if turn % SAVES_PER_SWEEP == 0:
-                    self.sweep(held())
-                await self._save()
+                try:
+                    if turn % SAVES_PER_SWEEP == 0:
+                        self.sweep(held())
+                    await self._save()
+                except Exception:
+                    self._is_saved = False
+                    log.exception("saving the names of cached content failed because of a defect")
                 if is_last:
                     return
 
@@ -145,4 +151,8 @@ class Labels:
         try:
             await asyncio.to_thread(lambda: write_whole(self._path, saved.model_dump_json(exclude_none=True)))
         except OSError as error:
-            log.warning("could not save the names of cached content: %s", error)
+            if not self._is_failing:
+                log.warning("could not save the names of cached content: %s; retrying", error)
+            self._is_saved, self._is_failing = False, True
+        else:
+            self._is_failing = False

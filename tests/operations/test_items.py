@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from app.api.models import Item
-from app.cache.layout import Layout
+from app.cache.layout import Layout, read_whole, write_whole
 from app.cli.tables import name_text
 from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
@@ -53,6 +53,41 @@ async def test_damaged_file_is_replaced(tmp_path: Path, damage: bytes, caplog: p
         async with Labels(Layout(tmp_path), "auto").stored(set):
             pass
     assert caplog.text.count("cannot be read") == 1
+
+
+async def test_failed_save_is_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(labels_module, "SAVE_SECONDS", 0.001)
+    layout, label, sweeps, is_repaired = Layout(tmp_path), Label("file", "held", "1", 1), [], asyncio.Event()
+    labels, later = Labels(layout, "auto"), Labels(layout, "auto")
+
+    def held() -> set[str]:
+        sweeps.append(None)
+        if len(sweeps) == 1:
+            raise RuntimeError("a defect")
+        if len(sweeps) == 2:
+            layout.labels.rmdir()
+            is_repaired.set()
+        return {"1"}
+
+    async with labels.stored(held):
+        layout.labels.mkdir(parents=True)  # A file cannot replace a folder.
+        add(labels, label)
+        await asyncio.wait_for(is_repaired.wait(), 30)
+    async with later.stored(held):
+        assert list(later) == [label]
+    assert (caplog.text.count("could not save"), caplog.text.count("RuntimeError: a defect")) == (1, 1)
+
+
+def test_names_of_an_interrupted_save_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    layout = Layout(tmp_path)
+    write_whole(layout.labels, "saved")
+    with monkeypatch.context() as killed:
+        killed.setattr(Path, "replace", lambda *_: None)
+        write_whole(layout.labels, "interrupted")
+    layout.prepare()
+    assert [read_whole(path) for path in tmp_path.rglob("*") if path.is_file()] == ["saved"]
 
 
 def test_names_cannot_control_the_terminal() -> None:
