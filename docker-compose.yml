@@ -42,6 +42,8 @@ x-node-environment: &node-environment
   PEERD_REGISTRY: registry:5000=http://registry:5000
   PEERD_METRICS_ADDR: 0.0.0.0:5004
   PEERD_CACHE_SIZE: 2GiB
+  # With the default of 20%, nodes would keep nothing on a workstation whose disk is fuller than that.
+  PEERD_CACHE_MIN_FREE: 1GiB
 
 # Docker can only publish ports that listen on the container's own address. So the other containers can reach them, too. In a cluster,
 # keep --http-addr on loopback.

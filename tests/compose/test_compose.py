@@ -68,6 +68,7 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     up, push, pull_first, pull_second, scale, down = (line.text for line in lines if line.page == "docs/first-steps.md")
     project.run_in_terminal(up)
     project.wait_for_members(4, *NODES, "node")
+    assert status_of(project, "node")["cache"]["min_free_bytes"] == 1 << 30  # Not a share of this machine's disk.
     project.run_in_terminal(push)
 
     project.run_in_terminal(pull_first)
@@ -98,9 +99,13 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     assert project.daemon.left() == {"containers": [], "volumes": [], "networks": []}
 
 
+def status_of(project: Project, node: str) -> dict[str, Any]:
+    return dict(json.loads(project.execute(node, "peerd", "status", "--json"))["status"])
+
+
 def share_received(project: Project, node: str, source: str) -> float:
     """The share of a node's received bytes that came from this source."""
-    received = json.loads(project.execute(node, "peerd", "status", "--json"))["status"]["bytes"]["received"]
+    received = status_of(project, node)["bytes"]["received"]
     return float(received[source] / sum(received.values()))
 
 
