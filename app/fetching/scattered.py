@@ -39,8 +39,12 @@ CHUNKS_WITHOUT_PARTS = 2
 HELD_PARTS_MAX = 4096
 """How many parts a node holds of all blobs together: 128 MiB. Further misses fetch chunks."""
 
-BATCH_PARTS, BATCHES_AT_ONCE = 16, 2
+BATCH_PARTS_MIN, BATCH_PARTS_MAX, BATCHES_AT_ONCE = 16, 64, 2
 """Another node's order is followed with requests for this many parts. One is sent while the other is answered."""
+
+QUICK_BATCH_SECONDS = 0.04
+"""After a request that took less, the next is twice as large. On a fast link, the processors are the limit, and each
+request takes some of their time from the program's reads."""
 
 BATCH_SECONDS = 1.0
 """Reads wait for such a request, so a node that takes longer is not followed any more."""
@@ -259,9 +263,9 @@ class Scattered:
             await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
 
     async def _fetch_batches(self, blob: _Blob, guide: Guide, wanted: Iterator[int]) -> None:
-        want = Want(awaited=True)
-        while batch := list(itertools.islice(wanted, BATCH_PARTS)):
-            arrived = asyncio.get_running_loop().create_future()
+        want, count = Want(awaited=True), BATCH_PARTS_MIN
+        while batch := list(itertools.islice(wanted, count)):
+            arrived, began = asyncio.get_running_loop().create_future(), time.monotonic()
             blob.parts.expect(batch, arrived)
             try:
                 await self._limits.download.hold(len(batch) * PART_BYTES, want)
@@ -276,6 +280,8 @@ class Scattered:
             finally:
                 self._limits.release(want)
                 arrived.set_result(None)
+            if time.monotonic() - began < QUICK_BATCH_SECONDS:
+                count = min(2 * count, BATCH_PARTS_MAX)
 
 
 class _BlockSink:

@@ -28,7 +28,7 @@ from app.content.byte_range import chunk_range
 from app.content.key import ContentKey, common_name
 from app.content.source import Content, Guide, SourceKind
 from app.errors import SourceLied
-from app.fetching.scattered import BATCH_PARTS
+from app.fetching.scattered import BATCH_PARTS_MAX
 from app.swarm import protocol
 from app.swarm.client import ASKED_MAX, Peers
 from app.swarm.policy import Admission
@@ -112,8 +112,8 @@ class GuideRoutes:
             parts = parse_parts(await protocol.read_body(request.stream()), entry.meta.size)
         except ValueError as error:
             return Response(f"invalid request: {error}", 400)
-        if len(parts) > BATCH_PARTS:
-            return Response(f"invalid request: more than {BATCH_PARTS} parts", 400)
+        if len(parts) > BATCH_PARTS_MAX:
+            return Response(f"invalid request: more than {BATCH_PARTS_MAX} parts", 400)
         name = common_name(entry.meta.key.text)
         if not self.admission.admit(name, _PARTS, len(parts) * PART_BYTES):
             return Response(status_code=503)

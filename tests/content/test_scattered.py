@@ -1,6 +1,7 @@
 """Scattered reads get blocks instead of chunks, own the link, and follow the order of another node."""
 
 import asyncio
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,7 +16,7 @@ from app.content.digest import Digest
 from app.content.source import Content, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE_SECONDS, Pause
-from app.fetching.scattered import BLOCK_BYTES, Distance
+from app.fetching.scattered import BATCH_PARTS_MAX, BATCH_PARTS_MIN, BLOCK_BYTES, Distance
 from tests.content.core import Behaviour, Clock, FakeSource, RunningCore, ignores_ranges, pattern, running_core
 
 CHUNK = 1 << 20
@@ -156,6 +157,7 @@ class Guide:
     order: Sequence[int]
     is_broken: bool = False
     sent: list[int] = field(default_factory=list)
+    largest: int = 0
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def find(self, _content: Content) -> "Guide":
@@ -168,6 +170,7 @@ class Guide:
         if self.is_broken:
             raise SourceUnavailable("gone")
         self.sent += parts
+        self.largest = max(self.largest, len(parts))
         return [memoryview(DATA)[part * PART_BYTES :][:PART_BYTES] for part in parts]
 
 
@@ -185,6 +188,19 @@ async def test_parts_are_fetched_ahead_in_the_order_of_another_node(tmp_path: Pa
         link.is_quiet = True
         await core.assert_nothing_is_left_behind()
         assert entry.verified
+
+
+@pytest.mark.parametrize(("quick_seconds", "largest"), [(math.inf, BATCH_PARTS_MAX), (0, BATCH_PARTS_MIN)])
+async def test_batches_grow_only_if_they_are_quick(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_seconds: float, largest: int
+) -> None:
+    monkeypatch.setattr("app.fetching.scattered.QUICK_BATCH_SECONDS", quick_seconds)
+    monkeypatch.setattr("app.fetching.scattered.BATCHES_AT_ONCE", 1)
+    guide = Guide(range(4, 192))
+    async with node(tmp_path, FakeSource(DATA, [Behaviour(sends)]), find_guide=guide.find) as core:
+        await read(core, core.content(DATA)[0], 0, 10)
+        await asyncio.wait_for(guide.ended.wait(), 20)
+    assert (guide.sent, guide.largest) == (list(guide.order), largest)
 
 
 async def test_reads_do_not_depend_on_the_other_node(tmp_path: Path) -> None:
