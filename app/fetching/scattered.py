@@ -56,6 +56,10 @@ BLOCKS_PER_CHUNK = 3.5
 """A program misses about this many blocks in each chunk that it touches. So chunks pay off if they take less time than
 that."""
 
+TRIAL_CHUNKS, TRIAL_TOLERANCE = 8, 1.5
+"""The first chunks may take this much longer. A program's parallel reads use several connections, and each of them is
+slow until it has carried a chunk."""
+
 
 @dataclass(slots=True)
 class Distance:
@@ -79,10 +83,10 @@ class Distance:
 
     @property
     def is_far(self) -> bool:
-        """Slow blocks may be due to delay or to a slow link. A chunk or three show which."""
+        """Slow blocks may be due to delay or to a slow link. A few chunks show which."""
         if self.blocks < 2 or self.block_seconds < NEAR_SECONDS:
             return False
-        tolerance = 1.5 if self.chunks < 3 else 1.0
+        tolerance = TRIAL_TOLERANCE if self.chunks < TRIAL_CHUNKS else 1.0
         return not self.chunks or self.chunk_seconds < tolerance * BLOCKS_PER_CHUNK * self.block_seconds
 
     @property

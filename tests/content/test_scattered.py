@@ -16,7 +16,7 @@ from app.content.digest import Digest
 from app.content.source import Content, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE_SECONDS, Pause
-from app.fetching.scattered import BATCH_PARTS_MAX, BATCH_PARTS_MIN, BLOCK_BYTES, Distance
+from app.fetching.scattered import BATCH_PARTS_MAX, BATCH_PARTS_MIN, BLOCK_BYTES, TRIAL_CHUNKS, Distance
 from tests.content.core import Behaviour, Clock, FakeSource, RunningCore, ignores_ranges, pattern, running_core
 
 CHUNK = 1 << 20
@@ -265,6 +265,21 @@ def test_only_a_distant_source_on_a_fast_link_is_asked_for_chunks(
         else:
             distance.sent_block(delay + BLOCK_BYTES * seconds_per_byte)
     assert (distance.is_far, distance.chunks) == (is_far, trials)
+
+
+@pytest.mark.parametrize("is_slow_start", [True, False])
+def test_trial_of_chunks_outlasts_the_slow_start_of_connections(
+    monkeypatch: pytest.MonkeyPatch, is_slow_start: bool
+) -> None:
+    """The times are from the start of Python on three connections, with a round trip of 30 ms."""
+    monkeypatch.undo()
+    distance = Distance()
+    for seconds in (0.125, 0.034, 0.127):
+        distance.sent_block(seconds)
+    for seconds in (0.132, 0.136, 0.137, *[0.043 if is_slow_start else 0.132] * 20):
+        if distance.is_far:
+            distance.sent_chunk(seconds)
+    assert (distance.is_far, distance.chunks) == ((True, 23) if is_slow_start else (False, TRIAL_CHUNKS))
 
 
 def chunks_at_once(pause: Pause) -> int:
