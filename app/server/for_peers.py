@@ -308,11 +308,14 @@ class _Connection:
             rest = rest[sent:]
 
     async def _send_slice(self, head: bytes, part: Slice) -> None:
-        self._sending = self._server.threads.submit(_send_file, self._wire, head, part)
+        # `submit` may fail after it has queued the call. Then this future never ends, and the socket is closed with its
+        # last reference. Closed any sooner, its descriptor could belong to a cached file when the thread writes to it.
+        self._sending = Future()
         try:
+            self._sending = self._server.threads.submit(_send_file, self._wire, head, part)
             await asyncio.wrap_future(self._sending)
             self._sending = None
-        except asyncio.CancelledError:
+        except BaseException:
             self._shut_down()  # Before the application lets the file change.
             raise
 

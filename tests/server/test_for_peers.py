@@ -26,7 +26,7 @@ import pytest
 from app.cli.authority import new_authority
 from app.concurrency.buffers import BUFFER_BYTES as PIECE_BYTES
 from app.ending import ClientLeft
-from app.server import limits
+from app.server import for_peers, limits
 from app.server.certificates import Certificates
 from app.server.for_peers import serve_peers
 from app.server.listener import Listener
@@ -331,6 +331,25 @@ async def test_nothing_is_sent_after_a_slice_was_cancelled(tls, tmp_path):
             body = await blocking(lambda: client.read(len(DATA)))
     assert len(body) < len(DATA)
     assert DATA.startswith(body)
+
+
+async def test_socket_stays_open_for_a_slice_that_was_queued_despite_an_error(tls, file, monkeypatch):
+    """At a limit of threads, `submit` fails although another thread may be sending."""
+    wires, submit = [], ThreadPoolExecutor.submit
+
+    def queue_and_fail(threads, function, *arguments):
+        if function is not for_peers._send_file:
+            return submit(threads, function, *arguments)
+        wires.append(arguments[0])
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(ThreadPoolExecutor, "submit", queue_and_fail)
+    async with listening(tls, sending(file)) as listener:
+        with await blocking(lambda: Client(tls, listener)) as client:
+            client.request("/0/10")
+            assert await blocking(lambda: client.read(1)) == b""
+    with wires[0] as wire:
+        assert wire.fileno() >= 0
 
 
 async def test_nothing_is_sent_to_a_node_that_left_while_it_waited(tls, file):
