@@ -26,14 +26,19 @@ def ready(is_ready: bool) -> dict[str, object]:
     return {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
 
 
-def add_node(api: ApiServer, name: str, *, is_ready: bool = True) -> None:
-    api.store({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}, status=ready(is_ready))
+def add_node(api: ApiServer, name: str, *, is_ready: bool = True, is_full: bool = False) -> None:
+    conditions = [{"type": "Ready", "status": str(is_ready)}, {"type": "DiskPressure", "status": str(is_full)}]
+    api.store({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}, status={"conditions": conditions})
 
 
-def add_pod(api: ApiServer, node: str, *, app: str, is_ready: bool = True) -> None:
+def add_pod(api: ApiServer, node: str, *, app: str, is_ready: bool = True, waits_for: str | None = None) -> None:
     metadata = {"name": f"{app}-{node}", "namespace": "peerd-ns", "labels": {"app": app}}
     pod: Document = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata}
-    api.store(pod, spec={"nodeName": node, "containers": []}, status=ready(is_ready))
+    status = ready(is_ready)
+    if waits_for is not None:
+        container = {"name": "restore", "image": "peerd", "imageID": "", "ready": False, "restartCount": 0}
+        status["initContainerStatuses"] = [{**container, "state": {"waiting": {"reason": waits_for}}}]
+    api.store(pod, spec={"nodeName": node, "containers": []}, status=status)
 
 
 def add_daemon_set(api: ApiServer, name: str, pods: int) -> None:
@@ -78,6 +83,25 @@ def test_unfinished_nodes_are_named(api: ApiServer, tmp_path: Path) -> None:
     code, output = run(api, tmp_path, "wait", "restore", seconds=0)
     assert code == 1
     assert output.splitlines()[-1] == "after 0 s, nodes whose files are not restored yet: (1 without a pod) stuck"
+
+
+@pytest.mark.parametrize(
+    ("is_full", "reason", "is_skipped"),
+    [
+        (True, "ErrImagePull", True),
+        (True, "ImagePullBackOff", True),
+        (True, "PodInitializing", False),
+        (False, "ImagePullBackOff", False),
+    ],
+)
+def test_node_that_is_too_full_for_the_image_is_skipped(
+    api: ApiServer, tmp_path: Path, is_full: bool, reason: str, is_skipped: bool
+) -> None:
+    add_node(api, "node", is_full=is_full)
+    add_pod(api, "node", app="restore", is_ready=False, waits_for=reason)
+    add_daemon_set(api, "restore", pods=1)
+    code, output = run(api, tmp_path, "wait", "restore", seconds=0)
+    assert (code, "so skipped: node" in output) == (0 if is_skipped else 1, is_skipped), output
 
 
 def test_stop_without_daemon_set(api: ApiServer, tmp_path: Path) -> None:

@@ -3,8 +3,8 @@
     stop    delete a DaemonSet, and return when none of its pods is left
     wait    return when a DaemonSet has a ready pod on every node
 
-Nodes that are not ready are named and skipped, because the API server does not know the state of their pods. After the
-timeout, it names the remaining nodes and exits with 1.
+Two kinds of nodes are named and skipped: those that are not ready, because the API server does not know the state of
+their pods, and those that are too full for the image. After the timeout, it names the remaining nodes and exits with 1.
 """
 
 import argparse
@@ -22,6 +22,7 @@ _PAUSE_SECONDS = 2.0
 _RESPONSE_SECONDS = 10.0
 # Objects per response. Those of a thousand nodes would need more memory than the Job has.
 _PAGE = 100
+_PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff")
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,21 @@ class Pods:
             unready.add(f"({missing} without a pod)")
         return unready
 
+    def skipped(self) -> set[str]:
+        """Nodes that are not ready, and those under disk pressure where a pod cannot pull its image.
+
+        There the kubelet deletes the image as soon as peerd has ended, and other programs may take the space.
+        """
+        lost, full = set[str](), set[str]()
+        for node in _all(client.CoreV1Api().list_node):
+            if not _is_true("Ready", node.status.conditions):
+                lost.add(node.metadata.name)
+            elif _is_true("DiskPressure", node.status.conditions):
+                full.add(node.metadata.name)
+        if full:
+            full &= {pod.spec.node_name for pod in self._pods() if _lacks_image(pod)}
+        return lost | full
+
     def _pods(self) -> list[client.V1Pod]:
         list_pods = client.CoreV1Api().list_namespaced_pod
         return [*_all(partial(list_pods, self.namespace, label_selector=f"app={self.app}"))]
@@ -81,26 +97,25 @@ def _is_true(kind: str, conditions: list[Any] | None) -> bool:
     return any(condition.type == kind and condition.status == "True" for condition in conditions or [])
 
 
-def _lost_nodes() -> set[str]:
-    """Nodes that are not ready."""
-    nodes = _all(client.CoreV1Api().list_node)
-    return {node.metadata.name for node in nodes if not _is_true("Ready", node.status.conditions)}
+def _lacks_image(pod: client.V1Pod) -> bool:
+    states = (status.state for status in pod.status.init_container_statuses or [])
+    return any(state and state.waiting and state.waiting.reason in _PULL_FAILURES for state in states)
 
 
-def _until_none(waited_for: Callable[[], set[str]], what: str, *, seconds: float) -> int:
-    """Wait until no ready node is left; returns the exit code."""
+def _until_none(waited_for: Callable[[], set[str]], pods: Pods, what: str, *, seconds: float) -> int:
+    """Wait until only skipped nodes are left; returns the exit code."""
     deadline = time.monotonic() + seconds
     said: tuple[set[str], set[str]] | None = None
     while True:
         try:
-            nodes, lost = waited_for(), _lost_nodes()
+            nodes, skipped = waited_for(), pods.skipped()
         except (client.ApiException, HTTPError) as error:
             _say(f"the API server: {error}; trying again")
         else:
-            if said != (nodes - lost, nodes & lost):
-                said = (nodes - lost, nodes & lost)
-                _say(f"{what}: {_names(nodes - lost)}; not ready, so skipped: {_names(nodes & lost)}")
-            if not nodes - lost:
+            if said != (nodes - skipped, nodes & skipped):
+                said = (nodes - skipped, nodes & skipped)
+                _say(f"{what}: {_names(said[0])}; too full or not ready, so skipped: {_names(said[1])}")
+            if not nodes - skipped:
                 return 0
         if time.monotonic() > deadline:
             _say(f"after {seconds:.0f} s, {what}: {_names(said[0]) if said else 'unknown'}")
@@ -130,8 +145,8 @@ def main() -> int:
     pods = Pods(given.namespace, given.daemon_set, given.app)
     if given.step == "stop":
         pods.stop()
-        return _until_none(pods.left, "nodes on which peerd still runs", seconds=given.seconds)
-    return _until_none(pods.unready, "nodes whose files are not restored yet", seconds=given.seconds)
+        return _until_none(pods.left, pods, "nodes on which peerd still runs", seconds=given.seconds)
+    return _until_none(pods.unready, pods, "nodes whose files are not restored yet", seconds=given.seconds)
 
 
 if __name__ == "__main__":
