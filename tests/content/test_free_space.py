@@ -83,7 +83,11 @@ async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, dis
     data = pattern(400 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await read_all(disk.core, data)
-        assert 200 * CHUNK <= disk.measure().free <= 220 * CHUNK
+        # For FREEING_SECONDS after an eviction, the cache may use a tenth of the reserve.
+        assert 180 * CHUNK <= disk.measure().free <= 220 * CHUNK
+        async with asyncio.timeout(20):
+            while disk.measure().free < 200 * CHUNK:
+                await asyncio.sleep(0.01)
 
 
 async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatch: pytest.MonkeyPatch) -> None:
