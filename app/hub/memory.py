@@ -37,7 +37,7 @@ FILES_REMEMBERED = 4096
 disk between two ranges of a file."""
 
 LISTINGS_REMEMBERED = 8
-"""The same for parsed listings, with about 1 KB for each file."""
+"""How many parsed listings stay in memory, with about 1 KB for each of their files."""
 
 _PEER_SECONDS = 60.0
 """How long to wait for the hub for another node, which gives up earlier."""
@@ -45,7 +45,12 @@ _PEER_SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A response. If there is an `entry`, its body is not in memory but in that document, from `body_start` on."""
+    """A remembered response of the hub.
+
+    Attributes:
+        entry: the cached document that has the body, or None if `response` has it.
+        body_start: the body's offset in that document, in bytes.
+    """
 
     response: HubResponse
     entry: Entry | None = None

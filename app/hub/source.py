@@ -154,7 +154,10 @@ class HubSource:
     async def small_file(
         self, target: Target, authorization: str | None, etag: str, size: int | None
     ) -> tuple[HubResponse, bytes | None]:
-        """As `file`, for one with this ETag and size whose SHA-256 is unknown. It stays so if the file is too large."""
+        """Download a file to compute its SHA-256, which the hub did not name. Return the response and the bytes.
+
+        A file of more than BODY_BYTES_MAX gets a response without a digest, and no bytes.
+        """
         if size is not None and size > BODY_BYTES_MAX:
             return HubResponse.of_file(target.revision, etag or _own_etag(target), size, None), None
         answer = await self._api.ask("GET", f"{self.url}/{target}", authorization)

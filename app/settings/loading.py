@@ -31,7 +31,7 @@ class SettingsError(PeerdError):
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class RawValue:
     """A value as the user wrote it, and where."""
 
     value: object
@@ -131,30 +131,30 @@ def _notation_in(annotation: object) -> Notation | None:
     return next((found for part in inner if (found := _notation_in(part))), None)
 
 
-def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, Given]:
+def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, RawValue]:
     config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
     in_file = _from_file(Path(str(config))) if config else {}
     return in_file | _from_environment(environ) | _from_command_line(command_line)
 
 
-def _from_command_line(command_line: Mapping[str, object]) -> dict[str, Given]:
+def _from_command_line(command_line: Mapping[str, object]) -> dict[str, RawValue]:
     return {
-        name: Given(value, _COMMAND_LINE)
+        name: RawValue(value, _COMMAND_LINE)
         for name, value in command_line.items()
         if name in Settings.model_fields and value is not None and value != ()
     }
 
 
-def _from_environment(environ: Mapping[str, str]) -> dict[str, Given]:
+def _from_environment(environ: Mapping[str, str]) -> dict[str, RawValue]:
     variables = {name: variable_of(name) for name in Settings.model_fields}
     return {
-        name: Given(environ[variable], f"environment variable {variable}")
+        name: RawValue(environ[variable], f"environment variable {variable}")
         for name, variable in variables.items()
         if environ.get(variable)
     }
 
 
-def _from_file(path: Path) -> dict[str, Given]:
+def _from_file(path: Path) -> dict[str, RawValue]:
     try:
         # From bytes, yaml detects UTF-16 by its byte-order mark (YAML 1.2, section 5.2). BaseLoader keeps every scalar
         # as text, so values in the file are parsed like those on the command line.
@@ -172,7 +172,7 @@ def _from_file(path: Path) -> dict[str, Given]:
         raise SettingsError("\n".join(faults))
     _warn_of_repeated_keys(root, path)
     return {
-        key.replace("-", "_"): Given(value, f"key {key} in {path}")
+        key.replace("-", "_"): RawValue(value, f"key {key} in {path}")
         for key, value in content.items()
         if value not in ("", "~", "null")
     }
@@ -221,7 +221,7 @@ def _not_text(key: str, path: Path) -> str:
     return f"key {key} in {path}: the value is neither text nor a list of texts; expected {expected}"
 
 
-def _lines(error: ValidationError, given: Mapping[str, Given]) -> Iterator[str]:
+def _lines(error: ValidationError, given: Mapping[str, RawValue]) -> Iterator[str]:
     for detail in error.errors(include_url=False):
         if not detail["loc"]:
             yield str(detail["ctx"]["error"])
@@ -229,7 +229,7 @@ def _lines(error: ValidationError, given: Mapping[str, Given]) -> Iterator[str]:
             yield _line(detail, given)
 
 
-def _line(detail: ErrorDetails, given: Mapping[str, Given]) -> str:
+def _line(detail: ErrorDetails, given: Mapping[str, RawValue]) -> str:
     name = str(detail["loc"][0])
     place = given[name].place if name in given else "found on this machine"
     fault = str(detail["ctx"]["error"]) if detail["type"] == "value_error" else _pydantic_fault(detail)

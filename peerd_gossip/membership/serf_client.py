@@ -25,7 +25,7 @@ from peerd_gossip.membership.serf_rpc import (
     SerfConnection,
     SerfMember,
     coordinate_in,
-    joined_in,
+    join_count_in,
     members_in,
     statistics_in,
 )
@@ -85,7 +85,7 @@ class SerfClient:
 
     async def join(self, addresses: Sequence[str], *, timeout_s: float) -> int:
         """Join agents at these addresses; returns how many were reached, and raises SerfError if none was."""
-        return joined_in(
+        return join_count_in(
             await self._request("join", {"Existing": list(addresses), "Replay": False}, timeout_s=timeout_s)
         )
 

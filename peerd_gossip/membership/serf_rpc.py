@@ -213,7 +213,7 @@ def coordinate_in(body: Body) -> Coordinate | None:
     return _valid(Coordinate, body.get("Coord")) if body.get("Ok") is True else None
 
 
-def joined_in(body: Body) -> int:
+def join_count_in(body: Body) -> int:
     """Return how many members a join has reached."""
     return _valid(StrictInt, body.get("Num"))
 

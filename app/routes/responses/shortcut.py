@@ -218,7 +218,12 @@ def _target(scope: Mapping[str, Any]) -> bytes:
 
 
 class _Asked(NamedTuple):
-    """The relevant headers of a request. `client` are those that must be the same as in the plan."""
+    """The headers that decide whether a plan covers a request.
+
+    Attributes:
+        client: the headers that identify the client. They must equal those of the request that the plan was made for.
+        range: the value of `Range`, which may differ.
+    """
 
     client: frozenset[tuple[bytes, bytes]]
     range: bytes | None

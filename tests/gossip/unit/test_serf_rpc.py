@@ -26,7 +26,7 @@ from peerd_gossip.membership.serf_rpc import (
     SerfConnection,
     SerfMember,
     coordinate_in,
-    joined_in,
+    join_count_in,
     members_in,
     statistics_in,
 )
@@ -69,7 +69,7 @@ def test_request_uses_the_old_raw_format() -> None:
     [
         pytest.param("members-filtered", {"Members": [MEMBER]}, members_in, (SEEN,), id="members"),
         pytest.param("members-filtered", {"Members": None}, members_in, (), id="no members"),
-        pytest.param("join", {"Num": 2}, joined_in, 2, id="join"),
+        pytest.param("join", {"Num": 2}, join_count_in, 2, id="join"),
         pytest.param("get-coordinate", COORDINATE, coordinate_in, Coordinate((0.0, 3.0), 1e-05, 0.0), id="coordinate"),
         pytest.param("get-coordinate", NO_COORDINATE, coordinate_in, None, id="an unknown coordinate"),
         pytest.param("stats", STATISTICS, statistics_in, STATISTICS, id="statistics"),
@@ -208,7 +208,7 @@ def mutated(data: bytes, rng: random.Random) -> bytes:
 KINDS: dict[str, tuple[object, Callable[..., object]]] = {
     "members-filtered": ({"Members": [MEMBER, MEMBER]}, members_in),
     "stream": ({"Event": "member-join", "Members": [MEMBER]}, members_in),
-    "join": ({"Num": 2}, joined_in),
+    "join": ({"Num": 2}, join_count_in),
     "get-coordinate": (COORDINATE, coordinate_in),
     "stats": (STATISTICS, statistics_in),
     "tags": (None, dict),
