@@ -322,8 +322,8 @@ class TransferOptions(Options):
     upload_limit: BytesPerSecond | None = _option(None, "Maximum bytes per second sent to other nodes in total.", gt=0)
     max_uploads: int = _option(
         16,
-        "Maximum number of parallel transfers to other nodes. Further requests are refused with the names of other "
-        "sources.",
+        "Maximum number of transfers to other nodes, running or waiting. Half of them run at once, but at least 8, and "
+        "half as many again may wait: by default 8 and 4. Further requests are refused with the names of other sources.",
         ge=1,
         le=4096,
     )
