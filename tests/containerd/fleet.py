@@ -8,7 +8,6 @@ All other options have their defaults.
 import io
 import json
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stdout
@@ -20,6 +19,7 @@ from app.cli.commands.certs import command as certs
 from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
 from tests.containerd.network import Host, network
 from tests.containerd.oci import OciImage
+from tests.support.forked import forked_peerd
 from tests.support.needs import installed
 from tests.support.nodes import Node, end_node, is_ready
 from tests.support.ports import listens
@@ -290,8 +290,7 @@ def _machine(
         stack.callback(containerd.close)
         containerd.start()
         command = host.command(
-            # The script next to this interpreter, not the one in PATH.
-            str(Path(sys.executable).with_name("peerd")),
+            forked_peerd(),
             "serve",
             *("--cache-min-free", "0"),
             *("--node-name", name),

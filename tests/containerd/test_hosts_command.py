@@ -1,7 +1,6 @@
 """The command `peerd hosts`."""
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -9,6 +8,7 @@ from click.testing import CliRunner, Result
 
 from app.cli import main
 from app.containerd.mirrors import install
+from tests.support.forked import forked_peerd
 from tests.support.needs import need_root
 from tests.support.program import UNPRIVILEGED
 
@@ -80,7 +80,7 @@ def test_unchanged_files_on_read_only_disk(tmp_path: Path) -> None:
     need_root()
     peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path)
     mount = 'mount --bind "$1" "$1" && mount -o remount,bind,ro "$1" && exec "$2" hosts install --hosts docker.io --hosts-dir "$1"'
-    program = Path(sys.executable).with_name("peerd")
+    program = forked_peerd()
     run = subprocess.run(
         ["unshare", "--mount", "sh", "-c", mount, "sh", tmp_path, program],
         check=False,
@@ -127,7 +127,7 @@ def test_invalid_file_does_not_affect_others(tmp_path: Path) -> None:
 def test_configuration_that_only_root_can_read(tmp_path: Path) -> None:
     config = tmp_path / "config.toml"
     config.touch(mode=0)
-    command = [*UNPRIVILEGED, Path(sys.executable).with_name("peerd"), "hosts", "show", "--containerd-config", config]
+    command = [*UNPRIVILEGED, forked_peerd(), "hosts", "show", "--containerd-config", config]
     run = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
     assert run.returncode == 1
     assert run.stderr.startswith(

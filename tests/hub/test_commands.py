@@ -4,12 +4,11 @@ import json
 import os
 import random
 import subprocess
-import sys
 from functools import partial
-from pathlib import Path
 
 import pytest
 
+from tests.support.forked import forked_peerd
 from tests.support.hub import Hub
 from tests.support.nodes import Node
 
@@ -18,7 +17,7 @@ FILES = {"config.json": b"{}", "a b/c.txt": b"words", "d.txt": b"d", "model.safe
 
 
 def peerd(node: Node, *arguments: str, token: str = "") -> subprocess.CompletedProcess[str]:
-    program = str(Path(sys.executable).with_name("peerd"))
+    program = forked_peerd()
     command = [program, *arguments, "--node", f"http://{node.netloc}", "--json"]
     environment = {**os.environ, "HF_TOKEN": token, "HF_TOKEN_PATH": os.devnull}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)

@@ -4,7 +4,6 @@ The daemon, the node and a registry that replaces Docker Hub run on a separate h
 """
 
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +14,7 @@ from tests.compose.daemon import Daemon, running_daemon
 from tests.containerd.fleet import HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
 from tests.containerd.oci import OciImage, build_image
+from tests.support.forked import forked_peerd
 from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
 
@@ -44,8 +44,7 @@ def site(new_folder: Callable[[], Path]) -> Iterator[Site]:
         program = Program(
             "peerd",
             host.command(
-                # The console script of this interpreter's environment, independent of PATH.
-                str(Path(sys.executable).with_name("peerd")),
+                forked_peerd(),
                 "serve",
                 *("--cache-min-free", "0"),
                 *("--http-addr", "127.0.0.1:5001", "--membership", "static"),

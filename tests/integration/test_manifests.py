@@ -3,9 +3,7 @@
 import gzip
 import json
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import httpx
@@ -13,6 +11,7 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
+from tests.support.forked import forked_peerd
 from tests.support.nodes import Node
 from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST
 from tests.support.origin import Origin, always, file
@@ -263,7 +262,7 @@ def test_foreign_layers_are_downloaded_or_reported(nodes: list[Node], origin: Or
         *((f"blobs/{made.digest_of(blob)}", blob) for blob in (config, own)),
     ):
         origin.at(f"/v2/{kind}/{path}", file(data))
-    peerd = str(Path(sys.executable).with_name("peerd"))
+    peerd = forked_peerd()
     ended = subprocess.run(
         [peerd, *command, "--node", f"http://{node.netloc}", f"reg.test/{kind}:v1"],
         capture_output=True,

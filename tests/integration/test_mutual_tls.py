@@ -3,7 +3,6 @@
 import socket
 import ssl
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import quote
@@ -12,6 +11,7 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
+from tests.support.forked import forked_peerd
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 
@@ -19,7 +19,7 @@ SIZE = 5_000_000
 
 
 def certs(*arguments: str | Path) -> None:
-    peerd = Path(sys.executable).with_name("peerd")
+    peerd = forked_peerd()
     run = subprocess.run([peerd, "certs", *arguments], check=False, capture_output=True, text=True)
     assert run.returncode == 0, run.stderr
 

@@ -6,7 +6,6 @@ No other alert may fire for the cluster with the fault. tests/metrics/prometheus
 
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -24,6 +23,7 @@ from tests.metrics.liar import running_liar
 from tests.metrics.prometheus import FASTER, Prometheus, alerts, running_prometheus
 from tests.support import made
 from tests.support.blob_store import BlobStore
+from tests.support.forked import forked_peerd
 from tests.support.needs import need_root
 from tests.support.nodes import (
     INSECURE,
@@ -102,7 +102,7 @@ def authority(new_folder: Callable[[], Path]) -> Path:
 
 
 def certs(*arguments: str | Path) -> None:
-    peerd = Path(sys.executable).with_name("peerd")
+    peerd = forked_peerd()
     run = subprocess.run([peerd, "certs", *arguments], check=False, capture_output=True, text=True, timeout=60)
     assert run.returncode == 0, run.stderr
 
@@ -368,9 +368,7 @@ def test_alerts_for_an_exposed_listener_and_no_node(new_folder: Callable[[], Pat
                 str(folder / "sock"),
             ),
         ]
-        command = host.command(
-            Path(sys.executable).with_name("peerd"), "serve", "--node-name", "node-1", "--cache-min-free", "0", *options
-        )
+        command = host.command(forked_peerd(), "serve", "--node-name", "node-1", "--cache-min-free", "0", *options)
         with running_prometheus(new_folder(), host) as prometheus:
             ready = lambda: host.inside(lambda: is_ready(host.address, 5000))  # noqa: E731
             node = HostedNode(

@@ -4,7 +4,6 @@ import json
 import socket
 import ssl
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from app.client import api
 from app.client.node import Node as NodeClient
 from tests.conftest import Cluster
 from tests.operations.images import NAME, GatedRegistry, image, layer
+from tests.support.forked import forked_peerd
 from tests.support.nodes import Node
 
 Client = Callable[[Node], NodeClient]
@@ -23,7 +23,7 @@ Client = Callable[[Node], NodeClient]
 def authority(new_folder: Callable[[], Path]) -> Path:
     """Create a CA and certificates for two nodes."""
     folder = new_folder()
-    peerd = Path(sys.executable).with_name("peerd")
+    peerd = forked_peerd()
     subprocess.run([peerd, "certs", "init", "--out", folder], check=True, capture_output=True)
     for number in (1, 2):
         names = ["--name", f"node-{number}", "--ip", f"127.0.0.{number}"]

@@ -5,7 +5,6 @@ public address. The only exception are private hosts to which a listed registry 
 """
 
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from tests.security.private_host import (
     running_redirects,
 )
 from tests.support import made
+from tests.support.forked import forked_peerd
 from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
 from tests.support.wire import Wire
@@ -147,7 +147,7 @@ def running_node(folder: Path, host: Host, *options: str, port: int = NODE_PORT)
     ]
     command = host.command(
         *with_resolv_conf,
-        str(Path(sys.executable).with_name("peerd")),
+        forked_peerd(),
         "serve",
         *("--cache-min-free", "0"),
         *("--cache-dir", str(folder / "cache"), "--membership", "static", "--log-format", "text"),

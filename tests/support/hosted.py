@@ -3,7 +3,6 @@
 Tests send them HTTP requests.
 """
 
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from tests.containerd.fleet import HostedNode, certificates
 from tests.containerd.network import Host
+from tests.support.forked import forked_peerd
 from tests.support.needs import installed
 from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
@@ -57,8 +57,7 @@ def running_hosted_nodes(
 def _started(folder: Path, name: str, host: Host, options: Sequence[str], program: Path | None) -> HostedNode:
     command = host.command(
         *("env", "PEERD_CACHE_MIN_FREE=0"),  # Not an option, which older versions would refuse.
-        # The console script of this interpreter's environment, independent of PATH.
-        str(program or Path(sys.executable).with_name("peerd")),
+        str(program or forked_peerd()),
         "serve",
         *("--node-name", name),
         *("--advertise-host", host.address),

@@ -1,7 +1,6 @@
 """Runs nodes like users do: each is a `peerd serve` process with its own addresses."""
 
 import json
-import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.forked import forked_peerd
 from tests.support.needs import installed
 from tests.support.ports import free_port
 from tests.support.program import Program
@@ -146,8 +146,7 @@ def start_node(folder: Path, name: str, host: str, options: Sequence[str], *, ar
     http, peer, gossip, serf = (free_port(host) for _ in range(4))
     command = [
         *around,
-        # The console script of this interpreter's environment, independent of PATH.
-        str(Path(sys.executable).with_name("peerd")),
+        forked_peerd(),
         "serve",
         *("--node-name", name),
         *("--http-addr", f"{host}:{http}"),

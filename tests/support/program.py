@@ -1,13 +1,15 @@
 """Runs real servers as child processes: starts them, waits until they are ready, and stops them by process ID."""
 
 import os
+import re
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,6 +30,19 @@ UNPRIVILEGED = ("setpriv", "--bounding-set=-dac_override,-dac_read_search") if o
 """Runs a command so that file permissions apply to it, even if the tests run as root."""
 
 
+def start_child(command: Sequence[str | Path], **arguments: Any) -> subprocess.Popen[bytes]:
+    """Start a process that the kernel kills if the tests are killed. `arguments` are those of `subprocess.Popen`."""
+    # Servers must not use peerd's options or the proxies of the environment in which the tests run.
+    environment = {
+        key: value
+        for key, value in os.environ.items()
+        if not key.startswith("PEERD_") and not key.lower().endswith("_proxy")
+    }
+    # setpriv replaces itself with the command, so the process ID is the server's.
+    words = [installed("setpriv", "util-linux"), "--pdeathsig", "KILL", "--", *command]
+    return _PARENT.submit(subprocess.Popen, words, stdin=subprocess.DEVNULL, env=environment, **arguments).result()
+
+
 class Program:
     """A process and its log. It can be restarted after its end."""
 
@@ -39,28 +54,16 @@ class Program:
         self._process = self._started()
 
     def _started(self) -> subprocess.Popen[bytes]:
-        # Servers must not use peerd's options or the proxies of the environment in which the tests run.
-        environment = {
-            key: value
-            for key, value in os.environ.items()
-            if not key.startswith("PEERD_") and not key.lower().endswith("_proxy")
-        }
         with self.log.open("ab") as output:
-            # setpriv replaces itself with the command, so the process ID is the server's. If the tests are killed, so
-            # is the server.
-            started = _PARENT.submit(
-                subprocess.Popen,
-                [installed("setpriv", "util-linux"), "--pdeathsig", "KILL", "--", *self._command],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env=environment,
-            ).result()
+            started = start_child(self._command, stdout=output, stderr=subprocess.STDOUT)
         RUNNING.append(self)
         return started
 
     @property
     def pid(self) -> int:
+        """The ID of the process that does the work. A launcher (`launcher.py`) has that ID in its name."""
+        if self.runs and (found := re.match(r"runs as (\d+)", Path(f"/proc/{self._process.pid}/comm").read_text())):
+            return int(found[1])
         return self._process.pid
 
     @property
@@ -81,13 +84,14 @@ class Program:
             time.sleep(0.02)
 
     def send(self, number: signal.Signals) -> None:
-        """Send a signal to the process."""
-        self._process.send_signal(number)
+        """Send a signal to the process, if it runs."""
+        if self.runs:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> int:
         """Stop the process, if it runs. Returns its exit code."""
-        if self.runs:
-            self._process.send_signal(number)
+        self.send(number)
         try:
             return self._process.wait(ENDED_WITHIN_SECONDS)
         except subprocess.TimeoutExpired:

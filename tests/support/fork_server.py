@@ -1,0 +1,175 @@
+"""Imports peerd once, and forks for each command: `python fork_server.py LISTENER_FD`.
+
+A launcher (`launcher.py`) connects. The server forks a supervisor, which forks the command's process and reports its
+exit code. That process takes on the launcher's streams, environment, folder, limits, capabilities, and mount and
+network namespaces. If the launcher differs in anything else, it starts the real executable instead.
+"""
+
+import contextlib
+import ctypes
+import gc
+import importlib
+import os
+import pkgutil
+import random
+import resource
+import secrets
+import select
+import signal
+import socket
+import struct
+import sys
+from pathlib import Path
+
+_PR_SET_PDEATHSIG, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 1, 24, 38
+_CAPABILITY_VERSION_3 = 0x20080522
+_READ_AT_START = (b"PYTHONPATH", b"PYTHONHASHSEED", b"PYTHONIOENCODING", b"PYTHONWARNINGS", b"LC_ALL", b"LD_PRELOAD")
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def _checked(result: int) -> None:
+    if result != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+class _Process:
+    """What /proc shows of a process."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.folder = Path(f"/proc/{pid}")
+        lines = (self.folder / "status").read_text().splitlines()
+        self.status = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
+        variables = (self.folder / "environ").read_bytes().split(b"\0")
+        self.environ = {name: value for name, _, value in (one.partition(b"=") for one in variables if one)}
+
+    def namespace(self, kind: str) -> str:
+        return os.readlink(self.folder / "ns" / kind)
+
+    def fixed(self) -> list[object]:
+        """What a forked process cannot change."""
+        return [
+            *(self.namespace(kind) for kind in ("user", "pid", "uts")),
+            *(self.status[name] for name in ("Uid", "Gid", "Groups")),
+            *(self.environ.get(name) for name in _READ_AT_START),
+        ]
+
+
+def _load() -> None:
+    # As `peerd serve` sets them before it imports gRPC.
+    os.environ.update(GRPC_VERBOSITY="ERROR", GRPC_ENABLE_FORK_SUPPORT="0")
+    commands = importlib.import_module("app.cli.commands")
+    for module in pkgutil.iter_modules(commands.__path__, "app.cli.commands."):
+        importlib.import_module(module.name)
+    for name in ("app.main", "anyio._backends._asyncio", "peerd"):
+        importlib.import_module(name)
+    gc.freeze()
+
+
+def _renew_random_values() -> None:
+    """Give this process its own values where a module draws them during its import."""
+    for name, module in list(sys.modules.items()):
+        if name.startswith(("app.", "peerd_gossip.")):
+            for value in vars(module).values():
+                if type(value) is random.Random:
+                    value.seed()
+    sys.modules["app.upstream.auth.token"]._THIS_PROCESS = secrets.token_hex()  # type: ignore[attr-defined]
+
+
+def _fork() -> int:
+    """Like `os.fork`, but the kernel kills the child when the parent ends."""
+    parent = os.getpid()
+    child = os.fork()
+    if child == 0:
+        _checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
+        if os.getppid() != parent:
+            os._exit(1)
+    return child
+
+
+def _supervise(connection: socket.socket, child: int) -> None:
+    """Report the child's exit code. Returns early if the launcher ends."""
+    events = select.poll()
+    events.register(connection, select.POLLRDHUP)
+    events.register(os.pidfd_open(child), select.POLLIN)
+    if connection.fileno() not in dict(events.poll()):
+        connection.send(b"%d" % os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+
+def _become(launcher: _Process, server: _Process, connection: socket.socket) -> None:
+    """Make this process what the launcher would be after executing peerd."""
+    with connection:
+        connection.send(b"%d" % os.getpid())
+        words, streams, _, _ = socket.recv_fds(connection, 1 << 18, 3)
+    if not words:  # The launcher was killed.
+        os._exit(1)
+    sys.argv = [os.fsdecode(word) for word in words.split(b"\0")]
+    _take_streams(streams, unbuffered=bool(launcher.environ.get(b"PYTHONUNBUFFERED")))
+    os.environb.clear()
+    os.environb.update(launcher.environ)
+    os.umask(int(launcher.status["Umask"], 8))
+    for limit in {getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")}:
+        resource.setrlimit(limit, resource.prlimit(launcher.pid, limit))
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for kind in ("net", "mnt"):
+        if launcher.namespace(kind) != server.namespace(kind):
+            with (launcher.folder / "ns" / kind).open() as namespace:
+                _checked(_libc.setns(namespace.fileno(), 0))
+    os.chdir(launcher.folder / "cwd")
+    _take_capabilities(launcher, server)
+    _renew_random_values()
+
+
+def _take_streams(streams: list[int], *, unbuffered: bool) -> None:
+    for number, (name, stream) in enumerate(zip(("stdin", "stdout", "stderr"), streams, strict=True)):
+        os.dup2(stream, number)
+        os.close(stream)
+        errors = "backslashreplace" if name == "stderr" else "surrogateescape"
+        file = open(number, "w" if number else "r", encoding="utf-8", errors=errors, closefd=False)  # noqa: SIM115
+        file.reconfigure(line_buffering=unbuffered or name == "stderr" or file.isatty())  # type: ignore[attr-defined]
+        setattr(sys, name, file)
+        setattr(sys, f"__{name}__", file)
+
+
+def _take_capabilities(launcher: _Process, server: _Process) -> None:
+    """See capabilities(7)."""
+    dropped = int(server.status["CapBnd"], 16) & ~int(launcher.status["CapBnd"], 16)
+    for number in range(dropped.bit_length()):
+        if dropped >> number & 1:
+            _checked(_libc.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0))
+    sets = [int(launcher.status[name], 16) for name in ("CapEff", "CapPrm", "CapInh")]
+    halves = struct.pack("6I", *(one >> shift & 0xFFFFFFFF for shift in (0, 32) for one in sets))
+    _checked(_libc.capset(struct.pack("Ii", _CAPABILITY_VERSION_3, 0), halves))
+    if launcher.status["NoNewPrivs"] == "1":
+        _checked(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+
+
+def _serve(listener: socket.socket) -> None:
+    """Accept launchers forever. Returns only in the process of a command."""
+    server = _Process(os.getpid())
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel removes the supervisors that have ended.
+    while True:
+        connection, _ = listener.accept()
+        if _fork() == 0:
+            break
+        connection.close()
+    listener.close()
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError, ConnectionError):  # The launcher was killed.
+        pid, _, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+        launcher = _Process(pid)
+        if launcher.fixed() != server.fixed():
+            connection.send(b"0")
+        elif child := _fork():
+            _supervise(connection, child)
+        else:
+            _become(launcher, server, connection)
+            return
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    del sys.path[0]  # This file's folder, whose modules would hide others.
+    _load()
+    _serve(socket.socket(fileno=int(sys.argv[1])))
+    sys.modules["peerd"].main()

@@ -1,0 +1,54 @@
+"""Starts `peerd` without its imports, which take seconds of CPU time: a loaded process forks for each command.
+
+Each command still has its own process, and the surroundings that the caller gives it (see `fork_server.py`). All have
+the same seed for Python's hashes, and share memory pages. So tests of start-up, imports and memory use `EXECUTABLE`.
+"""
+
+import atexit
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from tests.support.program import start_child
+
+EXECUTABLE = str(Path(sys.executable).with_name("peerd"))
+"""The console script of this interpreter's environment, independent of PATH."""
+
+_HERE = Path(__file__).parent
+
+
+@cache
+def forked_peerd() -> str:
+    """The path of a program that behaves like `EXECUTABLE`. Its folder can be put in PATH."""
+    folder = Path(tempfile.mkdtemp(prefix="peerd-tests-"))
+    launcher = folder / "peerd"
+    launcher.write_text(f"#!{sys.executable} -IS\n{(_HERE / 'launcher.py').read_text()}")
+    launcher.chmod(0o755)
+    (folder / "executable").symlink_to(EXECUTABLE)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        listener.bind(str(folder / "socket"))
+        listener.listen()
+        server = start_child(
+            [sys.executable, _HERE / "fork_server.py", str(listener.fileno())],
+            pass_fds=[listener.fileno()],
+            stdout=subprocess.DEVNULL,
+            start_new_session=True,  # After Ctrl-C, fixtures still stop their nodes in order.
+        )
+
+    @atexit.register
+    def end() -> None:
+        server.kill()
+        server.wait()
+        shutil.rmtree(folder)
+
+    return str(launcher)
+
+
+def search_path(rest: str | None = None) -> str:
+    """A value of PATH in which `peerd` is the forked one, followed by this environment's programs and `rest`."""
+    return f"{Path(forked_peerd()).parent}:{Path(EXECUTABLE).parent}:{rest or os.environ['PATH']}"
