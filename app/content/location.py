@@ -105,6 +105,18 @@ class FileAtUrl:
         """The URL without its signature. Each chunk's request needs it."""
         return canonical_url(self.url)
 
+    @property
+    def name(self) -> str:
+        """The URL for lists, without what may be secret: user, password, query and parameters like `;jsessionid=…`."""
+        parts = urlsplit(self.url)
+        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path.partition(';')[0]}"
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether the request has nothing that could be a credential, so that every client may know the name."""
+        parts = urlsplit(self.url)
+        return self.authorization is None and not parts.query and ";" not in parts.path
+
     def __str__(self) -> str:
         parts = urlsplit(self.url)
         return f"{parts.scheme}://{parts.netloc}{parts.path}" + ("?…" if parts.query else "")

@@ -18,7 +18,6 @@ import hashlib
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from urllib.parse import urlsplit
 
 from cachetools import FIFOCache
 
@@ -90,13 +89,13 @@ def name_of(location: Location) -> str:
         return host_of(location)
     if location.repository is not None:
         return f"{host_of(location)}/{location.repository}"
-    return f"{host_of(location)}{urlsplit(location.url).path}"
+    return location.name.partition("://")[2]
 
 
 def public_name_of(location: Location) -> str:
     """Return the name, or only the host if the client presented a credential or a query, which may be a signature."""
-    has_query = not isinstance(location, BlobInRegistry) and "?" in location.url
-    return host_of(location) if location.authorization is not None or has_query else name_of(location)
+    is_anonymous = location.authorization is None if isinstance(location, BlobInRegistry) else location.is_anonymous
+    return name_of(location) if is_anonymous else host_of(location)
 
 
 def host_of(location: Location) -> str:

@@ -1,7 +1,6 @@
 """Labels the images and files that clients and preheats get. `app.hub.files` does the same for models."""
 
 from typing import Any
-from urllib.parse import urlsplit
 
 from app.consent import Access, Staleness
 from app.content.digest import Digest
@@ -24,11 +23,10 @@ class LabellingAccess(Access):
         """Find a blob or file that the client may read, and label a file with its URL."""
         found = await super().find(location)
         if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
-            url, meta = urlsplit(location.url), found.entry.meta
-            path, has_parameters, _ = url.path.partition(";")  # Like a query, they may be secret: `;jsessionid=…`.
-            name = f"{url.scheme}://{url.netloc.rpartition('@')[2]}{path}"
-            is_anonymous = location.authorization is None and not url.query and not has_parameters
-            self._labels.add(Label("file", name, content_id(meta), meta.size), is_anonymous=is_anonymous)
+            meta = found.entry.meta
+            self._labels.add(
+                Label("file", location.name, content_id(meta), meta.size), is_anonymous=location.is_anonymous
+            )
         return found
 
     async def find_manifest(

@@ -1,7 +1,7 @@
 // Images, files and models on this node. Requested when the cache has changed or was read, because the list is too long for an event.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { ago, bytes, plural, share, shortKey } from "./format.js";
+import { ago, bytes, plural, share, shortName } from "./format.js";
 
 const ASKED_MAX = 1000;
 const SHOWN_MAX = 50;
@@ -67,7 +67,7 @@ export function contents() {
 }
 
 function create(one) {
-  const name = make("th", { scope: "row" }, make("code", { title: one.id }, shortKey(one.name ?? one.id)), make("span", { className: "kind" }, one.kind));
+  const name = make("th", { scope: "row" }, make("code", { title: one.id }, shortName(one.name ?? one.id)), make("span", { className: "kind" }, one.kind));
   const cells = ["Source", "Size", "Complete", "Last read"].map((label) => make("td", { dataset: { label } }));
   cells[1].className = "number";
   return make("tr", {}, name, ...cells);

@@ -40,4 +40,7 @@ export function shortKey(key) {
   return key.replace(/(sha256:|sha512:|url:|@)([0-9a-f]{12})[0-9a-f]{28,}/g, "$1$2…");
 }
 
+// The name in all tables. The API names files with their scheme in some lists, and without it in others.
+export const shortName = (name) => shortKey(name).replace(/^https?:\/\//, "");
+
 export const plural = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;

@@ -1,7 +1,7 @@
 // Responses to clients of this node: those in progress, and the last complete ones.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { ago, bytes, rate, share, shortKey } from "./format.js";
+import { ago, bytes, rate, share, shortKey, shortName } from "./format.js";
 import { split } from "./sources.js";
 
 const ENDED_SHOWN = 6;
@@ -24,7 +24,7 @@ function create(one) {
 
 function update(element, one) {
   const [what, bar, facts] = element.children;
-  setText(what.firstElementChild, shortKey(one.name ?? one.key));
+  setText(what.firstElementChild, shortName(one.name ?? one.key));
   setText(what.lastElementChild, one.name && one.kind !== "file" ? `${one.kind} ${shortKey(one.key)}` : one.kind);
   const [state, amount, speed] = facts.children;
   element.dataset.state = one.state;

@@ -23,6 +23,7 @@ from app.observability.copies import (
     images_in,
     name_of,
     piece_size,
+    public_name_of,
 )
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -150,10 +151,24 @@ def test_the_number_of_pieces_is_limited(size: int) -> None:
         (BlobInRegistry("docker.io", "library/app", Digest.of(b"")), "docker.io/library/app"),
         (FileAtUrl("https://acct.blob.test:8443/a/b%20c?sv=1&sig=secret"), "acct.blob.test:8443/a/b%20c"),
         (FileAtUrl("https://user:secret@host.test/a#secret"), "host.test/a"),
+        (FileAtUrl("https://host.test/a;jsessionid=secret"), "host.test/a"),
     ],
 )
 def test_names_contain_no_signatures(location: Location, name: str) -> None:
     assert name_of(location) == name
+
+
+@pytest.mark.parametrize(
+    ("location", "name"),
+    [
+        (FileAtUrl("https://host.test/a"), "host.test/a"),
+        (FileAtUrl("https://host.test/a?sig=secret"), "host.test"),
+        (FileAtUrl("https://host.test/a;jsessionid=secret"), "host.test"),
+        (FileAtUrl("https://host.test/a", authorization="Bearer secret"), "host.test"),
+    ],
+)
+def test_only_anonymous_requests_have_a_public_name(location: Location, name: str) -> None:
+    assert public_name_of(location) == name
 
 
 def test_long_names_are_truncated() -> None:

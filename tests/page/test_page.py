@@ -141,6 +141,16 @@ def test_unreachable_node(page: Browser, nodes: list[Node]) -> None:
     page.wait_until(lambda: "3 alive" in page.text("#tile-health"), "showing three live nodes")
 
 
+def test_no_panel_is_called_empty_before_the_node_has_answered(page: Browser) -> None:
+    """The page's own HTML is what a reader sees while it is connecting."""
+    notes = page.run(
+        "fetch('.').then(answer => answer.text())"
+        ".then(html => [...new DOMParser().parseFromString(html, 'text/html').querySelectorAll('.empty')])"
+        ".then(notes => notes.map(note => note.hidden))"
+    )
+    assert set(notes) == {True}
+
+
 def test_nginx_passes_events_on_immediately(nodes: list[Node]) -> None:
     with nodes[0].connect() as wire:
         assert wire.begin("/api/v1/events").headers["x-accel-buffering"] == "no"
@@ -195,12 +205,13 @@ def test_names_of_an_image_a_file_and_a_model(
     rows = "[...document.querySelectorAll('#contents tr')].map(row => [...row.querySelectorAll('code, .kind, .number')].map(one => one.textContent))"
     expected = [
         [f"hf://org/tiny@{commit[:12]}…", "model", "1.00 MiB"],
-        [url, "file", "2.00 KiB"],
+        [url.removeprefix("http://"), "file", "2.00 KiB"],
         [f"{NAME}/team/named:1", "image", "3.00 MiB"],
     ]
     page.wait_until(lambda: page.run(rows)[:3] == expected, "listing them, the latest first")
     transfers = "[...document.querySelectorAll('#transfers code')].map(one => one.textContent)"
     page.wait_until(lambda: page.run(transfers)[:3] == [row[0] for row in expected], "naming their transfers")
+    page.wait_until(lambda: expected[1][0] in page.run(transfers.replace("#transfers", "#images")), "naming its copies")
     assert page.run("document.querySelectorAll('main img').length") == 0
 
 
