@@ -23,19 +23,17 @@ from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.entry import Entry
 from app.cache.eviction import (
     EVICT_AHEAD,
-    FREEING_SECONDS,
-    LOAN_SECONDS,
+    IDLE_SECONDS,
     MEASURE_SECONDS,
     STEP_BYTES,
     STEP_ENTRIES,
-    WATCH_SECONDS,
     beyond_share,
     victims,
 )
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
 from app.cache.ownership import RECENT_SECONDS, Ownership, owned
-from app.cache.room import NO_RESERVE, Disk, Room, room_on, surplus_entries
+from app.cache.room import CHUNKS_MIN, NO_RESERVE, WATCH_SECONDS_MAX, Disk, room_on, surplus_entries
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
@@ -78,7 +76,7 @@ class ChunkCache:
         self.layout = layout
         self._ownership = ownership
         self.quota = self.limit = quota
-        self.room = Room(0, quota, quota)
+        self.room = room_on(Disk(quota, quota), NO_RESERVE, used=0)
         self._min_free = min_free
         self.chunk_size = chunk_size
         self.used_bytes = 0
@@ -91,8 +89,7 @@ class ChunkCache:
         self._empty: OrderedDict[Entry, None] = OrderedDict()
         self._reserved_bytes = 0
         self._measured_at = 0.0
-        self._needed_at = self._evicted_at = self._warned_at = -math.inf
-        self._freeing_bytes = 0
+        self._needed_at = self._warned_at = -math.inf
         self._deleting = 0
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._tasks = Tasks()
@@ -187,7 +184,7 @@ class ChunkCache:
 
     async def _watch_disk(self) -> None:
         while True:
-            await asyncio.sleep(WATCH_SECONDS)
+            await asyncio.sleep(self.room.watch_seconds if self.used_bytes else WATCH_SECONDS_MAX)
             await self.restore_reserve()
 
     async def restore_reserve(self) -> None:
@@ -213,12 +210,12 @@ class ChunkCache:
             await asyncio.sleep(0)
 
     def _limit_now(self) -> int:
-        """Return `limit`, without the loan from the reserve if the cache has been idle for LOAN_SECONDS."""
-        if self.room.spare == self.room.in_use:
+        """Return `limit` during transfers, and otherwise no more than the disk can spare."""
+        if self.limit <= self.room.spare:
             return self.limit
         if any(entry.is_in_use for entry in self._entries.values() if entry.owned):
             self._needed_at = self.clock()
-        return self.limit if self.clock() - self._needed_at < LOAN_SECONDS else min(self.limit, max(0, self.room.spare))
+        return self.limit if self.clock() - self._needed_at < IDLE_SECONDS else max(0, self.room.spare)
 
     async def _wait_for_former_owner(self) -> None:
         await self._ownership.wait_until_sole()
@@ -345,24 +342,15 @@ class ChunkCache:
             before = entry.held_bytes
             self._drop(entry, group)
             self._evicted(before - entry.held_bytes)
-            self._evicted_at = self.clock()
             if not entry.present and not entry.readers:
                 self._remove(entry)
-        self._freeing_bytes += used - self.used_bytes
         return used - self.used_bytes
 
     def _set_limit(self, disk: Disk, used: int) -> None:
-        """Set `room` and `limit` from a measurement.
-
-        The limit does not fall for bytes that only seem to be another program's: those that fetches may have allocated,
-        and, up to a tenth of the reserve, those that were just evicted. Else each eviction could cause the next.
-        """
+        """Set `room` and `limit` from a measurement."""
         self._measured_at = self.clock()
-        if self._measured_at - self._evicted_at >= FREEING_SECONDS:
-            self._freeing_bytes = 0
-        self.room = room = room_on(disk, self._min_free, used=used, chunk_size=self.chunk_size)
-        doubtful = self._reserved_bytes + min(self._freeing_bytes, room.min_free // 10)
-        self.limit = min(self.quota, max(room.in_use, min(self.limit, room.in_use + doubtful)))
+        self.room = room_on(disk, self._min_free, used=used)
+        self.limit = min(self.quota, max(self.room.spare, CHUNKS_MIN * self.chunk_size))
 
     def clear_place(self, entry: Entry, index: int) -> None:
         """Make chunk `index` writable in the data file if possible; evicts its group if clients were sent its bytes."""

@@ -21,14 +21,8 @@ from app.cache.layout import PRESENT
 MEASURE_SECONDS = 0.1
 """How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
 
-WATCH_SECONDS = 0.25
-"""How often it is measured in a thread, also on an idle node. At 1 GiB/s, others fill 5 % of 20 GiB in a second."""
-
-LOAN_SECONDS = 10.0
-"""How long after its last use the cache returns what it has borrowed (`room`)."""
-
-FREEING_SECONDS = 5.0
-"""How long a file system may take to report evicted chunks as free. ZFS and Btrfs do so with their next transaction."""
+IDLE_SECONDS = 1.0
+"""After this time without a fetch or a read, transfers have ended, and the cache gives up their `room.CHUNKS_MIN`."""
 
 STEP_BYTES, STEP_ENTRIES = 64 << 20, 256
 """How much more than a fetch needs is evicted at once, because it blocks the event loop."""

@@ -1,7 +1,7 @@
 """Decides how much of its file system the cache may use. It does no I/O.
 
-The cache leaves `--cache-min-free` free. If other programs leave it less than that, it still needs some room, because
-nodes pass chunks to each other through their caches. So it borrows a little from the reserve while it is in use.
+The cache may use all free space above `--cache-min-free`, and evicts when other programs take it. The default is the
+kubelet's threshold for evicting pods, 15 %, and a margin for what others write between two measurements.
 """
 
 from dataclasses import dataclass
@@ -10,15 +10,17 @@ from app.settings.values import Reserve
 
 NO_RESERVE = Reserve()
 
-LOAN_BYTES_MAX = 256 << 20
-"""How much is borrowed at most: a few seconds of a download, for nodes that start it a little later."""
-
-KUBELET_THRESHOLDS = (0.15, 0.10)
-"""Free shares below which the kubelet deletes images and evicts pods, by default. A loan crosses neither."""
-
 CHUNKS_MIN = 16
-"""Room that is assumed on any disk, even a full one, where root may still write. Otherwise, chunks would be evicted
-unhashed."""
+"""Room that transfers have on any disk, even a full one, where root may still write. Otherwise, chunks would be evicted
+unhashed, and before other nodes have got them."""
+
+MARGIN = 0.01
+"""Share of the disk by which `--cache-min-free` should exceed the kubelet's threshold."""
+
+WRITE_RATE = 1 << 30
+"""Bytes per second that other programs are assumed to write at most."""
+
+WATCH_SECONDS_MIN, WATCH_SECONDS_MAX = 0.05, 0.25
 
 INODES_PER_ENTRY = 4
 """Its folder and three files."""
@@ -42,26 +44,32 @@ class Disk:
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """The room for a cache on a disk, in bytes, whatever its quota.
+    """The room for a cache on a `disk`, in bytes, whatever its quota.
 
     Attributes:
-        min_free: the reserve.
-        spare: what the cache can have without touching the reserve; negative if other programs have touched it.
-        in_use: what it may have while it is in use, including the loan.
+        min_free: what the cache leaves free.
+        spare: what it may have; negative if other programs leave less than `min_free`.
     """
 
+    disk: Disk
     min_free: int
     spare: int
-    in_use: int
+
+    @property
+    def watch_seconds(self) -> float:
+        """When to measure again: before other programs can have used up the margin."""
+        headroom = max(0, self.disk.free - self.min_free) + MARGIN * self.disk.capacity
+        return min(WATCH_SECONDS_MAX, max(WATCH_SECONDS_MIN, headroom / WRITE_RATE))
 
 
-def room_on(disk: Disk, reserve: Reserve, *, used: int, chunk_size: int) -> Room:
-    """The room for a cache that has `used` bytes on this disk now."""
-    min_free, left = reserve.bytes_of(disk.capacity), disk.free + used
-    thresholds = (int(share * disk.capacity) for share in KUBELET_THRESHOLDS)
-    next_threshold = max((threshold for threshold in thresholds if threshold <= left), default=0)
-    loan = min(LOAN_BYTES_MAX, (left - next_threshold) // 2)
-    return Room(min_free, left - min_free, max(left - min_free, loan, CHUNKS_MIN * chunk_size))
+def room_on(disk: Disk, reserve: Reserve, *, used: int) -> Room:
+    """The room for a cache that has `used` bytes on this disk now.
+
+    Only what the file system reports as free counts, as for the kubelet. So the room is too small rather than too large
+    while a fetch has allocated bytes, or while evicted ones are not reported yet.
+    """
+    min_free = reserve.bytes_of(disk.capacity)
+    return Room(disk, min_free, disk.free + used - min_free)
 
 
 def surplus_entries(disk: Disk, reserve: Reserve, entries: int) -> int:

@@ -84,6 +84,7 @@ class Metrics:
         )
         self.download_waited, self.upstream_waited = waited.labels("download"), waited.labels("cluster_upstream")
         self.cache_bytes = Gauge("peerd_cache_bytes", "Size of the chunk cache in bytes.", registry=registry)
+        self.cache_quota = Gauge("peerd_cache_quota_bytes", "--cache-size in bytes.", registry=registry)
         self.cache_limit = Gauge(
             "peerd_cache_limit_bytes",
             "Size to which the chunk cache may grow now: --cache-size, or less if its disk has less room.",

@@ -62,6 +62,7 @@ def _refresh_gauges(node: Node) -> None:
     """Update the metrics that are read from the node at each scrape, instead of being counted as things happen."""
     metrics = node.metrics
     metrics.cache_bytes.set(node.cache.used_bytes)
+    metrics.cache_quota.set(node.cache.quota)
     metrics.cache_limit.set(node.cache.limit)
     metrics.cache_disk_full.set(node.cache.room.spare < 0)
     metrics.tasks.set(len(asyncio.all_tasks()))

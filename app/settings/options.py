@@ -196,9 +196,9 @@ class CacheOptions(Options):
         gt=0,
     )
     cache_min_free: FreeSpace = _option(
-        "20%",
+        "16%",
         "Share of the file system that the cache leaves free; 0 for none. The cache shrinks when other programs fill "
-        "the disk. Keep it above the kubelet's thresholds (15%).",
+        "the disk. Keep it 1% above the kubelet's threshold for evicting pods (15%).",
     )
     chunk_size: Bytes = _option(
         "1MiB",

@@ -100,7 +100,7 @@ peerd:
     # A folder on the node. Empty: an emptyDir, which is deleted with the pod.
     hostPath: /var/lib/peerd
     size: 10GiB
-    # --cache-min-free: what the cache leaves free on the disk, as a percentage or a size. Empty: 20%.
+    # --cache-min-free: what the cache leaves free on the disk, as a percentage or a size. Empty: 16%.
     minFree: ""
     # --chunk-size
     chunkSize: ""

@@ -195,6 +195,26 @@ tests:
               description: 210 chunks could not be written in the last 15 minutes. Clients received them, but the node has nothing new for others.
               runbook_url: docs/operations.md#peerdcachediskrefuses
 
+  - name: disks that leave most nodes little cache
+    interval: 1m
+    input_series:
+      - { series: 'peerd_cache_limit_bytes{job="peerd-ill",instance="a"}', values: 9x60 }
+      - { series: 'peerd_cache_quota_bytes{job="peerd-ill",instance="a"}', values: 100x60 }
+      - { series: 'peerd_cache_limit_bytes{job="peerd-well",instance="a"}', values: 9x60 }
+      - { series: 'peerd_cache_quota_bytes{job="peerd-well",instance="a"}', values: 100x60 }
+      - { series: 'peerd_cache_limit_bytes{job="peerd-well",instance="b"}', values: 5x60 }
+      - { series: 'peerd_cache_quota_bytes{job="peerd-well",instance="b"}', values: 5x60 }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: PeerdCacheStarved, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: PeerdCacheStarved
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd-ill }
+            exp_annotations:
+              summary: The disks of peerd-ill leave too little room for the cache
+              description: 100% of the nodes have room for less than a tenth of --cache-size. Nodes that pull later than others may have to use the registry.
+              runbook_url: docs/operations.md#peerdcachestarved
+
   # A cache that is full evicts as much as comes in; what is read once only is given out once.
   - name: a cache that evicts more than it gives out
     interval: 1m

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.eviction import LOAN_SECONDS
+from app.cache.eviction import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
-from app.cache.room import LOAN_BYTES_MAX, Disk, room_on, surplus_entries
+from app.cache.room import CHUNKS_MIN, WRITE_RATE, Disk, room_on, surplus_entries
 from app.cache.small import store
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
+from app.settings.options import CacheOptions
 from app.settings.values import Reserve
 from tests.content.core import CHUNK, FakeSource, RunningCore, pattern, running_core
 
@@ -21,6 +22,7 @@ pytestmark = pytest.mark.usefixtures("small_folios")
 
 MIB, GIB = 1 << 20, 1 << 30
 FIFTH = Reserve(percent=20)
+DEFAULT = CacheOptions().cache_min_free
 CAPACITY = 1000 * CHUNK
 
 
@@ -30,12 +32,11 @@ class SharedDisk:
 
     core: RunningCore | None = None
     others: int = 0
-    reports_freed_space: bool = True
     inodes: int = 0
 
     def measure(self) -> Disk:
         cache = self.core.cache if self.core else ()
-        used = sum(entry.held_bytes + (0 if self.reports_freed_space else entry.dropped_bytes) for entry in cache)
+        used = sum(entry.held_bytes for entry in cache)
         return Disk(CAPACITY, CAPACITY - self.others - used, self.inodes, max(0, self.inodes - 4 * len(cache)))
 
 
@@ -55,19 +56,20 @@ async def read_all(core: RunningCore, data: bytes) -> None:
     ("reserve", "expected"), [(FIFTH, 40 * GIB), (Reserve(size=5 * GIB), 55 * GIB), (Reserve(), 60 * GIB)]
 )
 def test_room_is_what_others_and_the_reserve_leave(reserve: Reserve, expected: int) -> None:
-    assert room_on(Disk(100 * GIB, 50 * GIB), reserve, used=10 * GIB, chunk_size=MIB).in_use == expected
+    assert room_on(Disk(100 * GIB, 50 * GIB), reserve, used=10 * GIB).spare == expected
 
 
-@pytest.mark.parametrize("threshold", [0.15, 0.10])
-@pytest.mark.parametrize("margin", [16 * MIB, 100 * MIB, 300 * MIB, 900 * MIB])
-def test_loan_crosses_no_threshold_of_the_kubelet(threshold: float, margin: int) -> None:
-    disk = Disk(20 * GIB, int(20 * GIB * threshold) + margin)
-    assert 16 * MIB <= room_on(disk, FIFTH, used=0, chunk_size=MIB).in_use <= margin
+@pytest.mark.parametrize(("percent_free", "gib"), [(20, 4), (18, 2), (16, 0)])
+def test_default_room_on_a_disk_as_the_kubelet_leaves_it(percent_free: int, gib: int) -> None:
+    assert room_on(Disk(100 * GIB, percent_free * GIB), DEFAULT, used=0).spare == gib * GIB
 
 
-@pytest.mark.parametrize("percent_free", [3, 8, 13, 18])
-def test_fuller_disk_has_room_for_sharing(percent_free: int) -> None:
-    assert room_on(Disk(100 * GIB, percent_free * GIB), FIFTH, used=0, chunk_size=MIB).in_use == LOAN_BYTES_MAX
+@pytest.mark.parametrize("gib", [6, 20, 500])
+@pytest.mark.parametrize("percent_free", [16, 17, 50])
+def test_disk_is_measured_before_others_can_reach_the_threshold(gib: int, percent_free: int) -> None:
+    disk = Disk(gib * GIB, gib * GIB * percent_free // 100)
+    written = room_on(disk, DEFAULT, used=GIB).watch_seconds * WRITE_RATE
+    assert disk.free - written >= 0.15 * disk.capacity - 1
 
 
 @pytest.mark.parametrize(
@@ -83,11 +85,7 @@ async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, dis
     data = pattern(400 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await read_all(disk.core, data)
-        # For FREEING_SECONDS after an eviction, the cache may use a tenth of the reserve.
-        assert 180 * CHUNK <= disk.measure().free <= 220 * CHUNK
-        async with asyncio.timeout(20):
-            while disk.measure().free < 200 * CHUNK:
-                await asyncio.sleep(0.01)
+        assert 200 * CHUNK <= disk.measure().free <= 220 * CHUNK
 
 
 async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,7 +100,23 @@ async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatc
         assert disk.core.cache.used_bytes >= 100 * CHUNK
 
 
-async def test_loan_is_returned_after_use(tmp_path: Path, disk: SharedDisk, caplog: pytest.LogCaptureFixture) -> None:
+async def test_cache_gives_way_to_each_step_of_a_pull(tmp_path: Path, disk: SharedDisk) -> None:
+    """The clock stands still, so bytes that were just evicted must not count as room."""
+    disk.others = 750 * CHUNK
+    data = pattern(80 * CHUNK)
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=DEFAULT) as disk.core:
+        await read_all(disk.core, data)
+        assert disk.core.cache.used_bytes == len(data)
+        for others in range(755, 825, 5):
+            disk.others = others * CHUNK
+            await disk.core.cache.restore_reserve()
+            assert disk.measure().free >= 160 * CHUNK
+        assert disk.core.cache.used_bytes >= CHUNKS_MIN * CHUNK
+
+
+async def test_full_disk_has_room_only_for_transfers(
+    tmp_path: Path, disk: SharedDisk, caplog: pytest.LogCaptureFixture
+) -> None:
     disk.others = 910 * CHUNK
     data = pattern(200 * CHUNK)
     upstream = FakeSource(data)
@@ -111,21 +125,22 @@ async def test_loan_is_returned_after_use(tmp_path: Path, disk: SharedDisk, capl
         await read_all(disk.core, data)
         assert len(upstream.fetched) == 200
         await cache.restore_reserve()
-        assert 30 * CHUNK < cache.used_bytes <= 45 * CHUNK
-        disk.core.clock.now += LOAN_SECONDS
+        assert 0 < cache.used_bytes <= CHUNKS_MIN * CHUNK
+        disk.core.clock.now += IDLE_SECONDS
         await cache.restore_reserve()
         assert cache.used_bytes == 0
     assert len([record for record in caplog.records if record.levelno >= logging.WARNING]) == 1
 
 
-async def test_space_that_is_freed_late_causes_no_more_evictions(tmp_path: Path, disk: SharedDisk) -> None:
-    data = pattern(300 * CHUNK)
-    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
+@pytest.mark.parametrize(("others", "kept"), [(760, 60), (820, 20)])
+async def test_restart_keeps_what_the_disk_can_spare(tmp_path: Path, disk: SharedDisk, others: int, kept: int) -> None:
+    data = pattern(60 * CHUNK)
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB) as disk.core:
         await read_all(disk.core, data)
-        disk.others, disk.reports_freed_space = 505 * CHUNK, False
-        for _ in range(20):
-            await disk.core.cache.restore_reserve()
-        assert 280 * CHUNK <= disk.core.cache.used_bytes <= 295 * CHUNK
+    disk.others = others * CHUNK
+    async with running_core(tmp_path, [], quota=GIB, min_free=DEFAULT) as disk.core:
+        await disk.core.cache.restore_reserve()
+        assert (kept - 4) * CHUNK <= disk.core.cache.used_bytes <= kept * CHUNK
 
 
 async def test_oldest_entries_give_their_inodes_back(tmp_path: Path, disk: SharedDisk) -> None:

@@ -100,7 +100,7 @@ def test_disk_space_is_read_without_a_cache_folder(tmp_path: Path) -> None:
     facts = observe_disk(settings(cache_dir=tmp_path / "a" / "b"), None)
     assert facts.error is None
     assert facts.free_bytes > 0
-    assert facts.min_free_bytes == shutil.disk_usage(tmp_path).total // 5
+    assert facts.min_free_bytes == shutil.disk_usage(tmp_path).total * 16 // 100
     assert facts.quota_bytes == 10 << 30
 
 

@@ -63,7 +63,7 @@ SEPARATE_NODES_ALERTS = {
     "PeerdUpstreamShareHigh",
 }
 SMALL_CACHE_ALERTS = {"PeerdCacheThrashing"}
-FULL_DISK_ALERTS = {"PeerdCacheDiskRefuses"}
+FULL_DISK_ALERTS = {"PeerdCacheDiskRefuses", "PeerdCacheStarved"}
 EXPOSED_LISTENER_ALERTS = {"PeerdNodeDoorExposed"}
 UNUSED_MIRROR_ALERTS = {"PeerdNotAsked"}
 ABSENT_ALERTS = {"PeerdAbsent", "PeerdNodeDown"}

@@ -35,6 +35,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_uploaded_bytes": ("counter", {}),
     "peerd_limit_wait_seconds": ("counter", {"limit": {"download", "cluster_upstream"}}),
     "peerd_cache_bytes": ("gauge", {}),
+    "peerd_cache_quota_bytes": ("gauge", {}),
     "peerd_cache_limit_bytes": ("gauge", {}),
     "peerd_cache_disk_full": ("gauge", {}),
     "peerd_cache_evicted_bytes": ("counter", {}),

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from starlette.requests import Request
 
-from app.cache.room import Room
+from app.cache.room import Disk, Room
 from app.observability.metrics import Metrics
 from app.routes.operations import get_metrics
 
@@ -15,7 +15,7 @@ async def test_unknown_version_is_answered_in_the_oldest_text_format(accept: str
     """The first one is valid (RFC 9110, section 5.6.6), but unknown to Prometheus' library."""
     node = SimpleNamespace(
         metrics=Metrics("node-1"),
-        cache=SimpleNamespace(used_bytes=0, limit=1, room=Room(0, 1, 1)),
+        cache=SimpleNamespace(used_bytes=0, quota=1, limit=1, room=Room(Disk(1, 1), 0, 1)),
         certificates=None,
         gossip=None,
     )

@@ -139,6 +139,15 @@ groups:
           description: "{{ $value | humanize }} chunks could not be written in the last 15 minutes. Clients received them, but the node has nothing new for others."
           runbook_url: docs/operations.md#peerdcachediskrefuses
 
+      - alert: PeerdCacheStarved
+        expr: avg by (job) (peerd_cache_limit_bytes < bool peerd_cache_quota_bytes / 10) > 0.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disks of {{ $labels.job }} leave too little room for the cache"
+          description: "{{ $value | humanizePercentage }} of the nodes have room for less than a tenth of --cache-size. Nodes that pull later than others may have to use the registry."
+          runbook_url: docs/operations.md#peerdcachestarved
+
       - alert: PeerdCacheThrashing
         expr: |-
           rate(peerd_cache_evicted_bytes_total[15m]) > 1e6
