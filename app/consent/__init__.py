@@ -1,19 +1,21 @@
 """Consent: a client gets from peerd what upstream would give it. docs/security.md states the rule.
 
-`gate` applies the rule to all content, in front of every source. `access` describes blobs, manifests and files to it,
-and `app.hub` models. `rule` has the decisions without I/O, `records` stores what upstream has answered, and
-`outages` decides how long to wait for an answer.
+`gate` applies the rule to all content, in front of every source. `subject` has its inputs and outputs. `access`
+describes blobs, manifests and files to it, with `authorities`, and `app.hub` models. `rule` has the decisions without
+I/O, `records` stores what upstream has answered, and `outages` decides how long to wait for an answer.
 """
 
 from app.consent.access import Access, Staleness
-from app.consent.gate import Gate, Inconclusive, Subject, Version
+from app.consent.gate import Gate
 from app.consent.outages import Outages
 from app.consent.records import Records
 from app.consent.rule import ANONYMOUS, Identity, Mode, Report, Standing
+from app.consent.subject import Authority, Inconclusive, Subject, Version
 
 __all__ = [
     "ANONYMOUS",
     "Access",
+    "Authority",
     "Gate",
     "Identity",
     "Inconclusive",

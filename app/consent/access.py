@@ -1,26 +1,25 @@
 """Blobs, manifests and files for clients: describes each request to the gate, and finds what the gate admits."""
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from enum import Enum, auto
-from functools import partial
 from typing import TypeVar
 from urllib.parse import urlsplit
 
-from app.concurrency.single_flight import SingleFlight
-from app.consent.gate import Gate, Subject, Version, WrongSize
+from app.consent.authorities import BlobAuthority, FileAuthority, ManifestAuthority, ResolvedFile, Sources
+from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.rule import ANONYMOUS, Identity, Mode
+from app.consent.subject import Subject, Version
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
 from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Location, ManifestInRegistry, Requested
-from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
 from app.content.signatures import canonical_url, is_signed
-from app.content.source import Delegate, ManifestStat, NoDelegate, Stat
+from app.content.source import Delegate, ManifestStat, Stat
 from app.content.url_digest import is_at_registry
 from app.errors import (
     ContentUnknown,
@@ -74,16 +73,18 @@ class Access:
         self._upstream = upstream
         self._registry_hosts = registry_hosts
         self._hash = KeyedHash()
-        self._stats: SingleFlight[object, Stat] = SingleFlight()
-        self._manifest_stats: SingleFlight[object, ManifestStat] = SingleFlight()
+        self._sources = Sources(gate, library, manifests, upstream)
 
     async def find(self, location: Location) -> Found:
         """Find a blob or file that the client may read. Raises the errors of `Gate.admit`."""
         if isinstance(location, FileAtUrl) and (location.digest is None or self.gate.mode is Mode.UPSTREAM):
-            return await self.gate.admit(self._file(replace(location, digest=None)))
+            location = replace(location, digest=None)
+            version = await self.gate.admit(self._file(location), FileAuthority(self._sources, location))
+            return self._library.file(version.details.location, version.details.resolution, version.key)
         if self.gate.mode is Mode.CLUSTER:
             return await self._library.find(location)
-        return await self.gate.admit(self._blob(location))
+        subject, blob = self._blob(location)
+        return await blob.find(await self.gate.admit(subject, blob))
 
     async def find_manifest(
         self, location: ManifestInRegistry, staleness: Staleness = Staleness.IN_OUTAGE
@@ -93,11 +94,11 @@ class Access:
         if isinstance(location.reference, Digest):
             if self.gate.mode is Mode.CLUSTER:
                 return await self._manifests.find(location)
-            return await self.gate.admit(self._manifest(location))
+            return await self._admitted_manifest(location)
         resolution, failure = await self._resolve(location, staleness)
         if resolution.digest is None:
             raise ContentUnknown(f"{location} was resolved without a digest")
-        found = await self.gate.admit(self._manifest(by_digest(location, resolution.digest)))
+        found = await self._admitted_manifest(by_digest(location, resolution.digest))
         if failure is not None:
             self.gate.served_stale("tag", location, self._library.resolver.age_seconds(resolution), failure)
         return found
@@ -123,8 +124,8 @@ class Access:
     async def public_size(self, location: Requested, delegate: Delegate) -> int | None:
         """Answer `Delegate.public_size` for another node. `delegate` are the nodes that this node may ask in turn."""
         if isinstance(location, ManifestInRegistry):
-            return await self.gate.public_size(self._manifest(location), delegate)
-        return await self.gate.public_size(self._blob(location), delegate)
+            return await self.gate.public_size(*self._manifest(location), delegate)
+        return await self.gate.public_size(*self._blob(location), delegate)
 
     # Tags
 
@@ -156,66 +157,28 @@ class Access:
         request = self._hash.of(repr((str(location), location.authorization)))
         return await self.outages.answer(request, location, ask, last_known)
 
-    # Content with a digest
+    # Subjects
 
-    def _manifest(self, location: ManifestInRegistry) -> Subject[FoundManifest]:
-        digest = location.reference
-        if not isinstance(digest, Digest):
+    async def _admitted_manifest(self, location: ManifestInRegistry) -> FoundManifest:
+        subject, manifest = self._manifest(location)
+        return await manifest.find(await self.gate.admit(subject, manifest))
+
+    def _manifest(self, location: ManifestInRegistry) -> tuple[Subject[ManifestStat | None], ManifestAuthority]:
+        if not isinstance(location.reference, Digest):
             raise TypeError(f"{location} names no digest")
-        key = ContentKey.of_digest(digest)
-
-        async def find(reported: ManifestStat | None, size: int | None) -> FoundManifest:
-            found = await self._manifests.find(location, reported=reported)
-            _check_size(location, size, len(found.data))
-            return found
-
-        async def ask(identity: Identity) -> Version[FoundManifest]:
-            asked = replace(location, authorization=identity.authorization)
-            stat = await self._manifest_stats.ask((asked, identity), partial(self._manifest_stat, asked, identity))
-            return Version(key, partial(find, stat), stat.size)
-
-        subject = self._by_digest(location, ask, Version(key, partial(find, None)))
+        manifest = ManifestAuthority(self._sources, location, location.reference)
+        subject: Subject[ManifestStat | None] = self._by_digest(location, Version(manifest.key, None))
         # A registry that is not trusted has sent the manifest itself, which is as good.
-        return replace(subject, is_trusted=True, is_open_in_outage=self.gate.mode is Mode.CLUSTER)
+        return replace(subject, is_trusted=True, is_open_in_outage=self.gate.mode is Mode.CLUSTER), manifest
 
-    async def _manifest_stat(self, location: ManifestInRegistry, identity: Identity) -> ManifestStat:
-        ask = partial(self._upstream.manifest_stat, client_only=not identity.is_node)
-        try:
-            stat = await ask(location)
-        except (ContentUnknown, SourceLied, UpstreamRefused) as error:
-            if location.tag is None or (isinstance(error, UpstreamRefused) and error.status == 401):
-                raise
-            stat = await ask(replace(location, reference=location.tag))  # See `ManifestInRegistry`.
-        if stat.digest != location.reference:
-            raise SourceLied(f"{location.registry} answers with {stat.digest} for {location}")
-        return stat
-
-    def _blob(self, location: Location) -> Subject[Found]:
+    def _blob(self, location: Location) -> tuple[Subject[Stat | None], BlobAuthority]:
         if location.digest is None:
             raise TypeError(f"{location} names no digest")
-        digest, key = location.digest, ContentKey.of_digest(location.digest)
+        subject: Subject[Stat | None] = self._by_digest(location, Version(ContentKey.of_digest(location.digest), None))
+        untrusted_scope = None if subject.is_trusted else subject.scope
+        return subject, BlobAuthority(self._sources, location, location.digest, untrusted_scope)
 
-        async def find(reported: Stat | None, size: int | None) -> Found:
-            apart = not subject.is_trusted and await self._is_apart(subject, digest, size)
-            found = await self._library.find(location, reported=reported, apart=apart)
-            _check_size(location, size, found.content.stat.size)
-            return found
-
-        async def ask(identity: Identity) -> Version[Found]:
-            asked = replace(location, authorization=identity.authorization)
-            request = partial(self._upstream.stat, asked, client_only=not identity.is_node)
-            stat = await self._stats.ask((asked, identity), request)
-            if _is_page(stat):
-                raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {location}")
-            return Version(key, partial(find, stat), stat.size)
-
-        subject: Subject[Found] = self._by_digest(location, ask, Version(key, partial(find, None)))
-        return subject
-
-    def _by_digest(
-        self, location: Requested, ask: Callable[[Identity], Awaitable[Version[T]]], fixed: Version[T]
-    ) -> Subject[T]:
-        node = None
+    def _by_digest(self, location: Requested, fixed: Version[T]) -> Subject[T]:
         if isinstance(location, FileAtUrl):
             # The digest says which bytes are meant, so any query can only be a signature.
             place, _, query = location.url.partition("?")
@@ -227,28 +190,26 @@ class Access:
             self._check_registry(location.registry)
             client = Identity(location.authorization)
             identities = [ANONYMOUS, client]
-            node = None if self.gate.mode is Mode.UPSTREAM else partial(self._node_identity, location)
             scope, is_trusted = _repository(location), self._upstream.is_trusted(location.registry)
         return Subject(
             location=replace(location, authorization=None),
             scope=scope,
             client=client,
             identities=list(dict.fromkeys(identities)),
-            node=node,
-            ask=ask,
             fixed=fixed,
             is_trusted=is_trusted,
         )
 
-    async def _node_identity(self, location: InRegistry) -> Identity | None:
-        secret = await self._upstream.node_secret(location)
-        return None if secret is None else Identity(secret, is_node=True)
-
-    async def _is_apart(self, subject: Subject[Found], digest: Digest, size: int | None) -> bool:
-        """Whether a host that any client may have set up must send the bytes itself: its consent proves nothing."""
-        if self._library.cache.get(ContentKey.apart(digest, subject.location.host)) is not None:
-            return True
-        return not await self.gate.is_shared_with_host(subject, ContentKey.of_digest(digest), size)
+    def _file(self, location: FileAtUrl) -> Subject[ResolvedFile]:
+        signature = _ANY_SIGNATURE if self.gate.mode is Mode.CLUSTER else urlsplit(location.url).query
+        client = Identity(location.authorization, signature if is_signed(location.url) else None)
+        return Subject(
+            location=replace(location, authorization=None),
+            scope=Name.of_scope(canonical_url(location.url)),
+            client=client,
+            identities=[client],
+            stale_kind="file",
+        )
 
     def _check_registry(self, registry: str) -> None:
         if self.gate.mode is Mode.UPSTREAM and not self._upstream.is_trusted(registry):
@@ -256,62 +217,7 @@ class Access:
                 f"{registry} is named by neither --hosts nor --registry, so its consent (--consent upstream) does not count"
             )
 
-    # Files without a digest
-
-    def _file(self, location: FileAtUrl) -> Subject[Found]:
-        """A URL. Its resolution for a client is upstream's consent, because each client may get another version."""
-        library, mode = self._library, self.gate.mode
-        signature = _ANY_SIGNATURE if mode is Mode.CLUSTER else urlsplit(location.url).query
-        client = Identity(location.authorization, signature if is_signed(location.url) else None)
-
-        async def version_of(asked: FileAtUrl, resolution: Resolution) -> Version[Found]:
-            key = await library.key_of(asked, resolution)
-
-            async def find(_size: int | None) -> Found:
-                return library.file(asked, resolution, key)
-
-            return Version(key, find, age_seconds=library.resolver.age_seconds(resolution))
-
-        async def ask(identity: Identity) -> Version[Found]:
-            asked = replace(location, authorization=identity.authorization)
-            if mode is Mode.UPSTREAM:
-                seconds = min(library.resolver.ttl_seconds, self.gate.ttl_seconds)
-                return await version_of(asked, await library.resolve(asked, NoDelegate(), ttl_seconds=seconds))
-            return await version_of(asked, await library.resolve(asked))
-
-        async def last_known(identity: Identity) -> Version[Found] | None:
-            known = await library.resolver.last_known(Name.of_url(location.url))
-            if known is None:
-                return None
-            if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
-                # `key_of` would compute this in the queue of accepted credentials, which made-up ones must not delay.
-                await library.fingerprints.of(identity.authorization, location.host, is_accepted=False)
-            return await version_of(replace(location, authorization=identity.authorization), known)
-
-        return Subject(
-            location=replace(location, authorization=None),
-            scope=Name.of_scope(canonical_url(location.url)),
-            client=client,
-            identities=[client],
-            ask=ask,
-            last_known=last_known,
-            stale_kind="file",
-        )
-
 
 def _repository(location: InRegistry) -> Name:
     repository = normal_repository(location.registry, location.repository)
     return Name.of_scope(f"{normal_registry(location.registry)}/{repository}")
-
-
-def _is_page(stat: Stat) -> bool:
-    """Whether a response looks like a page that asks for a login. Others are recognised by their size."""
-    media_type = plain_type(stat.media_type or "")
-    return media_type == "text/html" or (stat.size is None and media_type not in ("", "application/octet-stream"))
-
-
-def _check_size(location: Requested, consented: int | None, size: int | None) -> None:
-    if consented is not None and consented != size:
-        raise WrongSize(
-            f"upstream answers with {consented} bytes for {location}, which has {size}: that does not count as consent"
-        )

@@ -2,6 +2,7 @@
 
 Upstream is asked with each identity that counts for the client: none, the client's credential, and this node's. The
 first consent is enough. If some request gets no answer, `rule.without_upstream` decides by what nodes have recorded.
+The result is a version of the content, which the caller then opens.
 """
 
 import asyncio
@@ -11,17 +12,18 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial, reduce
-from typing import Generic, Literal, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from cachetools import FIFOCache
 
 from app.concurrency.single_flight import SingleFlight
-from app.consent.outages import SILENT_IMAGE_SECONDS, SILENT_SECONDS, NoAnswer, Outages, Substitute
+from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Standing, Verdict, without_upstream
+from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Verdict, without_upstream
+from app.consent.subject import Authority, Inconclusive, StaleKind, Subject, Version
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
-from app.content.location import FileAtUrl, Requested
+from app.content.location import FileAtUrl
 from app.content.names import Name
 from app.content.source import Delegate
 from app.errors import (
@@ -55,68 +57,9 @@ ANONYMOUS_SECONDS = 2.0
 
 CONSENTS_MAX = 16_384
 
-StaleKind = Literal["tag", "file", "model"]
-
 
 class WrongSize(SourceLied):
     """Upstream's consent is for something else than the content, such as a page that asks for a login."""
-
-
-class Inconclusive(PeerdError):
-    """Upstream has answered an identity, but the other one must decide. This is neither consent nor a refusal."""
-
-
-@dataclass(frozen=True, slots=True)
-class Version(Generic[T]):
-    """Content that could be served for a request.
-
-    Attributes:
-        key: identifies it in records; None if it is not stored.
-        open: finds it. Gets the size that upstream consented to, if any, and raises WrongSize for another one.
-        size: as upstream has just reported it.
-        age_seconds: how long ago upstream named it.
-    """
-
-    key: ContentKey | None
-    open: Callable[[int | None], Awaitable[T]]
-    size: int | None = None
-    age_seconds: float = 0.0
-    standing: Standing = Standing.UNKNOWN
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Subject(Generic[T]):
-    """A client's request.
-
-    Attributes:
-        location: at upstream, without `Authorization`.
-        scope: the repository or URL within which it is requested (`Name.of_scope`).
-        client: what the client has presented.
-        identities: with which to ask upstream, in order; `client` is among them.
-        node: returns the identity of this node's own credentials, if they count and there are any. It comes last.
-        ask: asks upstream with an identity. Raises UpstreamRefused or ContentUnknown if it refuses, or Inconclusive.
-        fixed: the content, if it was requested by digest. The gate then remembers consent; otherwise `ask` does.
-        last_known: for other content, the version that an identity may have got before.
-        stale_kind: the label for such a version in the metric.
-        is_trusted: whether the host's consent is enough to make the content public under all names.
-        is_open_in_outage: whether all clients get it during an outage.
-        silent_seconds: how long to wait for upstream before `last_known` is served.
-        timeout_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
-    """
-
-    location: Requested
-    scope: Name
-    client: Identity
-    identities: Sequence[Identity]
-    ask: Callable[[Identity], Awaitable[Version[T]]]
-    node: Callable[[], Awaitable[Identity | None]] | None = None
-    fixed: Version[T] | None = None
-    last_known: Callable[[Identity], Awaitable[Version[T] | None]] | None = None
-    stale_kind: StaleKind | None = None
-    is_trusted: bool = True
-    is_open_in_outage: bool = False
-    silent_seconds: float = SILENT_SECONDS
-    timeout_seconds: float | None = None
 
 
 class Witnesses(Protocol):
@@ -188,45 +131,47 @@ class Gate:
         self._hash = KeyedHash()
         self._asking_nodes: SingleFlight[object, int | None] = SingleFlight()
 
-    async def admit(self, subject: Subject[T]) -> T:
-        """Open the content if the client may read it.
+    async def admit(self, subject: Subject[T], authority: Authority[T]) -> Version[T]:
+        """The version that the client may read.
 
         Raises:
             UpstreamRefused, ContentUnknown: upstream's refusal of this client.
             UpstreamError, SourceLied: upstream gave no usable answer, and nothing allows the client to read it.
-            PeerdError: the errors of `Version.open`.
+            PeerdError: the errors of `Authority.true_size`.
         """
         # Before looking for this node's credentials, which may run a credential helper.
-        if (opened := await self._open_remembered(subject, [ANONYMOUS])) is not None:
-            return opened
-        if subject.node is not None and (node := await subject.node()) is not None:
+        if (version := await self._from_memory(subject, authority, [ANONYMOUS])) is not None:
+            return version
+        if (node := await authority.node_identity()) is not None:
             subject = replace(subject, identities=[*subject.identities, node])
-        if (opened := await self._open_remembered(subject, set(subject.identities) - {ANONYMOUS})) is not None:
-            return opened
-        request = self._request_hash(subject, subject.client)
+        if (version := await self._from_memory(subject, authority, set(subject.identities) - {ANONYMOUS})) is not None:
+            return version
         return await self._outages.answer(
-            request, subject.location, partial(self._ask_all, subject), partial(self._substitute, subject)
+            self._request_hash(subject, subject.client),
+            subject.location,
+            partial(self._ask_all, subject, authority),
+            partial(self._substitute, subject, authority),
         )
 
-    async def public_size(self, subject: Subject[T], delegate: Delegate) -> int | None:
+    async def public_size(self, subject: Subject[T], authority: Authority[T], delegate: Delegate) -> int | None:
         """For another node: the size of content with a digest, if it is public. Raises upstream's errors."""
         version = (
             self._remembered(subject, ANONYMOUS)
             or await self._public_at_nodes(subject, delegate)
-            or await self._ask_upstream(subject, ANONYMOUS)
+            or await self._ask_upstream(subject, authority, ANONYMOUS)
         )
         await self._record_grant(subject, ANONYMOUS, version)
         return version.size
 
-    async def is_shared_with_host(self, subject: Subject[T], key: ContentKey, size: int | None) -> bool:
+    async def is_shared_with_host(self, key: ContentKey, scope: Name, host: str, size: int | None) -> bool:
         """Whether the host's consent counts for the cluster's copy. Other nodes are asked if this one cannot tell."""
-        if self._records.report(key, subject.scope, subject.location.host).is_shared_with_host(size):
+        if self._records.report(key, scope, host).is_shared_with_host(size):
             return True
-        return (await self._report(subject, key)).is_shared_with_host(size)
+        return (await self._report(key, scope, host)).is_shared_with_host(size)
 
-    async def is_refused(self, subject: Subject[T], key: ContentKey) -> bool:
-        """Whether this node, or one that has the content, has recorded an anonymous refusal in the subject's scope."""
-        return self._records.get(subject.scope).is_refused or (await self._report(subject, key)).scope.is_refused
+    async def is_refused(self, key: ContentKey, scope: Name, host: str) -> bool:
+        """Whether this node, or one that has the content, has recorded an anonymous refusal in the scope."""
+        return self._records.get(scope).is_refused or (await self._report(key, scope, host)).scope.is_refused
 
     async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
         """Record which credentials upstream has accepted for private content on other nodes."""
@@ -268,16 +213,18 @@ class Gate:
         granted = self._memory.get(self._request_hash(subject, identity), self.ttl_seconds)
         return replace(fixed, size=granted.size) if isinstance(granted, Granted) else None
 
-    async def _open_remembered(self, subject: Subject[T], identities: Iterable[Identity]) -> T | None:
+    async def _from_memory(
+        self, subject: Subject[T], authority: Authority[T], identities: Iterable[Identity]
+    ) -> Version[T] | None:
         for identity in identities:
             if (version := self._remembered(subject, identity)) is not None:
                 with suppress(WrongSize):
-                    opened = await version.open(version.size)
+                    await _check_size(subject, authority, version)
                     self._metrics.consent("given", "memory")
-                    return opened
+                    return version
         return None
 
-    async def _ask_all(self, subject: Subject[T]) -> T:
+    async def _ask_all(self, subject: Subject[T], authority: Authority[T]) -> Version[T]:
         """Ask with one identity after the other. Raises upstream's refusal of the client, or NoAnswer."""
         identities = list(subject.identities)
         if self._is_strict or self._records.get(subject.scope).is_refused:
@@ -286,7 +233,7 @@ class Gate:
         for identity in identities:
             is_time_limited = identity == ANONYMOUS != identities[-1]
             try:
-                return await self._ask(subject, identity, ANONYMOUS_SECONDS if is_time_limited else None)
+                return await self._ask(subject, authority, identity, ANONYMOUS_SECONDS if is_time_limited else None)
             except _NoConsent as failed:
                 errors[identity] = failed.error
                 if isinstance(failed.error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
@@ -295,28 +242,30 @@ class Gate:
             raise NoAnswer(errors[subject.client], is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
         raise errors[subject.client]
 
-    async def _ask(self, subject: Subject[T], identity: Identity, seconds: float | None) -> T:
-        """Get consent for one identity within `seconds`, and open the content. Raises _NoConsent."""
-        if (opened := await self._open_remembered(subject, [identity])) is not None:  # By a concurrent request.
-            return opened
+    async def _ask(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, seconds: float | None
+    ) -> Version[T]:
+        """Get consent for one identity within `seconds`. Raises _NoConsent."""
+        if (known := await self._from_memory(subject, authority, [identity])) is not None:  # By a concurrent request.
+            return known
         deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
         if identity == ANONYMOUS:
             public = await _within(deadline, self._public_at_nodes(subject, self._delegate))
             if public is not None:
                 with suppress(WrongSize):
-                    return await self._accept(subject, identity, public)
-        version = await _within(deadline, self._ask_upstream(subject, identity))
+                    return await self._accept(subject, authority, identity, public)
+        version = await _within(deadline, self._ask_upstream(subject, authority, identity))
         if identity == ANONYMOUS and subject.fixed is not None and len(subject.identities) > 1:
             # The response may be a login page. Its size must not become that of content to which a credential leads.
             version = replace(subject.fixed, size=version.size)
         try:
-            opened = await self._accept(subject, identity, version)
+            await self._accept(subject, authority, identity, version)
         except WrongSize as error:
-            await self._withdraw(subject, identity, error)
+            await self._withdraw(subject, authority, identity, error)
             raise _NoConsent(error) from None
         if identity == ANONYMOUS:
             self._records.put(subject.scope, Record())
-        return opened
+        return version
 
     async def _public_at_nodes(self, subject: Subject[T], delegate: Delegate) -> Version[T] | None:
         """Content with a digest, if a node that has it knows it to be public, or its home, which asks for all nodes."""
@@ -325,7 +274,7 @@ class Gate:
             return None
 
         async def ask() -> int | None:
-            report = await self._report(subject, key, thorough=False)
+            report = await self._report(key, subject.scope, subject.location.host, thorough=False)
             if (public := _public(subject, fixed, report.content)) is not None:
                 return public.size
             return None if report.scope.is_refused else await delegate.public_size(subject.location)
@@ -344,7 +293,7 @@ class Gate:
         decision = self._memory.get(request, min(self.ttl_seconds, REFUSED_SECONDS))
         return decision if subject.fixed is not None and isinstance(decision, PeerdError) else None
 
-    async def _ask_upstream(self, subject: Subject[T], identity: Identity) -> Version[T]:
+    async def _ask_upstream(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T]:
         """Get upstream's consent for an identity, and remember its answer. Raises its errors."""
         if (refusal := self._recent_refusal(subject, identity)) is not None:
             self._metrics.consent("refused", "memory")
@@ -352,10 +301,10 @@ class Gate:
         # The time before the request: upstream may revoke the credential while it answers.
         request, began = self._request_hash(subject, identity), self._clock()
         try:
-            version = await subject.ask(identity)
+            version = await authority.ask(identity)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
             self._metrics.consent("refused", "upstream")
-            await self._withdraw(subject, identity, error)
+            await self._withdraw(subject, authority, identity, error)
             self._memory.put(request, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
                 self.record_refusal(subject.scope, subject.fixed.key if subject.fixed else None, error)
@@ -365,21 +314,23 @@ class Gate:
         except PeerdError as error:
             self._metrics.consent("unknown", "upstream")
             if isinstance(error, SourceLied):  # Such as a page that asks for a login.
-                await self._withdraw(subject, identity, error)
+                await self._withdraw(subject, authority, identity, error)
             raise
         answered_at = self._clock() - version.age_seconds
         self._metrics.consent("given", "upstream" if answered_at >= began else "memory")
         self._memory.put(request, Granted(version.key, version.size), requested_at=min(began, answered_at))
         return version
 
-    async def _accept(self, subject: Subject[T], identity: Identity, version: Version[T]) -> T:
-        """Open content to which upstream consents. Private content is recorded as such before it is fetched."""
+    async def _accept(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
+    ) -> Version[T]:
+        """Record upstream's consent. Private content is recorded as such before it is fetched. Raises WrongSize."""
         if identity != ANONYMOUS:
             self._record_private(subject.scope)
             self._record_private(version.key)
-        value = await version.open(version.size)
+        await _check_size(subject, authority, version)
         await self._record_grant(subject, identity, version)
-        return value
+        return version
 
     def _record_private(self, what: ContentKey | Name | None) -> None:
         if what is not None and not (record := self._records.get(what)).is_private:
@@ -393,16 +344,18 @@ class Gate:
             if identity != ANONYMOUS and subject.fixed is not None:
                 self._records.put(subject.scope, self._records.get(subject.scope).granted(grantee, None))
 
-    async def _withdraw(self, subject: Subject[T], identity: Identity, error: PeerdError) -> None:
+    async def _withdraw(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, error: PeerdError
+    ) -> None:
         """Forget what a credential was granted, because upstream has answered it with something else."""
         if identity == ANONYMOUS:
             return
         request = self._request_hash(subject, identity)
         earlier = subject.fixed or self._memory.get(request)
         self._memory.put(request, anew(error), requested_at=self._clock())
-        if earlier is None and subject.last_known is not None:
+        if earlier is None:
             # It may have been granted before a restart, or under another name, such as that of a model's commit.
-            earlier = await subject.last_known(identity)
+            earlier = await authority.last_known(identity)
         if isinstance(earlier, Version | Granted) and earlier.key is not None:
             # A 404 is about one blob, not about the repository.
             scopes = [] if isinstance(error, ContentUnknown) else [subject.scope]
@@ -414,30 +367,30 @@ class Gate:
 
     # Without an answer
 
-    async def _substitute(self, subject: Subject[T]) -> Substitute[T] | None:
+    async def _substitute(self, subject: Subject[T], authority: Authority[T]) -> Substitute[Version[T]] | None:
         """What the client gets if upstream does not answer: the version that needs the least evidence of an outage."""
-        found: list[Substitute[T]] = []
+        found: list[Substitute[Version[T]]] = []
         reports: dict[ContentKey, Report] = {}
         silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
             request = self._request_hash(subject, identity)
             if isinstance(self._memory.get(request), PeerdError):
                 continue
-            version = await subject.last_known(identity) if subject.last_known else subject.fixed
+            version = subject.fixed or await authority.last_known(identity)
             if version is None or (key := version.key) is None:
                 continue
             if self._is_strict:
                 verdict = self._strict_verdict(request, identity, key)
             else:
-                reports[key] = reports.get(key) or await self._report(subject, key)
+                reports[key] = reports.get(key) or await self._report(key, subject.scope, subject.location.host)
                 verdict = await self._verdict(subject, identity, version, reports[key])
             if verdict is not None:
-                serve = partial(self._serve, subject, version, verdict.size)
+                serve = partial(self._serve, subject, authority, replace(version, size=verdict.size))
                 found.append(Substitute(serve, verdict.needs_outage, silent_seconds))
                 if not verdict.needs_outage:
                     return found[-1]
         if subject.is_open_in_outage and subject.fixed is not None:
-            found.append(Substitute(partial(self._serve, subject, subject.fixed, None), needs_outage=True))
+            found.append(Substitute(partial(self._serve, subject, authority, subject.fixed), needs_outage=True))
         scopes = [self._records.get(subject.scope), *(report.scope for report in reports.values())]
         if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
             found.append(
@@ -447,9 +400,8 @@ class Gate:
             found.append(Substitute(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False))
         return found[0] if found else None
 
-    async def _report(self, subject: Subject[T], key: ContentKey, *, thorough: bool = True) -> Report:
+    async def _report(self, key: ContentKey, scope: Name, host: str, *, thorough: bool = True) -> Report:
         """What this node and those that have the content know about it."""
-        scope, host = subject.scope, subject.location.host
         others = await self._witnesses.reports(key, scope, host, thorough=thorough) if self._witnesses else ()
         return reduce(Report.__or__, others, self._records.report(key, scope, host))
 
@@ -467,11 +419,13 @@ class Gate:
         is_anonymous, is_fixed = identity == ANONYMOUS, subject.fixed is not None
         return without_upstream(report, grantee, version.standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
 
-    async def _serve(self, subject: Subject[T], version: Version[T], size: int | None, reason: PeerdError) -> T:
-        value = await version.open(size)
+    async def _serve(
+        self, subject: Subject[T], authority: Authority[T], version: Version[T], reason: PeerdError
+    ) -> Version[T]:
+        await _check_size(subject, authority, version)
         if subject.stale_kind is not None:
             self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
-        return value
+        return version
 
     # Identities
 
@@ -492,7 +446,7 @@ class Gate:
 
 
 class _NoConsent(Exception):
-    """Upstream has refused one identity, or not answered. Errors of opening the content are not among these."""
+    """Upstream has refused one identity, or not answered. Errors of finding the content are not among these."""
 
     def __init__(self, error: PeerdError) -> None:
         self.error = error
@@ -507,6 +461,13 @@ async def _within(deadline: float | None, answer: Awaitable[T]) -> T:
         raise _NoConsent(UpstreamUnavailable("upstream did not answer an anonymous request in time")) from None
     except (UpstreamRefused, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied, Inconclusive) as error:
         raise _NoConsent(error) from None
+
+
+async def _check_size(subject: Subject[T], authority: Authority[T], version: Version[T]) -> None:
+    if version.size is not None and version.size != (size := await authority.true_size(version)):
+        raise WrongSize(
+            f"upstream answers with {version.size} bytes for {subject.location}, which has {size}: that does not count as consent"
+        )
 
 
 def _public(subject: Subject[T], fixed: Version[T], record: Record) -> Version[T] | None:

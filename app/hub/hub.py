@@ -10,21 +10,21 @@ A revision is first resolved to a commit, so that all files of a branch belong t
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from app.consent import ANONYMOUS, Access, Identity, Inconclusive, Standing, Subject, Version
+from app.consent import ANONYMOUS, Access, Identity, Subject, Version
 from app.consent.outages import SILENT_SECONDS
 from app.content.json_text import parsed
-from app.content.key import ContentKey
 from app.content.location import FileAtUrl
-from app.content.names import Name, Resolution
+from app.content.names import Name
 from app.content.source import Catalogue, Delegate
 from app.errors import ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.hub.authorities import Answered, Listed, RepositoryAuthority, ResponseAuthority
 from app.hub.files import HubFile, HubFiles
-from app.hub.listing import LISTING_TYPE, Listing, asked_paths, is_card
-from app.hub.memory import HubMemory, Stored
+from app.hub.listing import LISTING_TYPE, Listing, asked_paths
+from app.hub.memory import HubMemory
 from app.hub.repository import Repository
 from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
 from app.hub.source import HubSource, Unlisted
@@ -46,19 +46,6 @@ LISTING_SECONDS = 3.0
 
 PAGES_MAX = 10_000
 """Of the list of a repository whose files are all requested."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Admitted:
-    """The hub's response for a client: the target at its commit, and the credential that was needed, if any."""
-
-    target: Target
-    stored: Stored
-    credential: str | None
-
-    @property
-    def file(self) -> HubFile:
-        return HubFile(self.target, self.stored.response, self.credential, is_private=self.credential is not None)
 
 
 class Hub:
@@ -157,7 +144,7 @@ class Hub:
 
     async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
         """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
-        version = await self._last_repository(tree.at(commit), None, is_private=True)
+        version = await self._last_private(tree, commit)
         return () if version is None or version.key is None else self._gate.grantees(version.key)
 
     async def copied_files(
@@ -169,11 +156,11 @@ class Hub:
             ContentUnknown, Unlisted: no node has announced the repository yet.
         """
         await self.memory.last_commit(tree, is_private=True)
-        if (version := await self._last_repository(tree.at(commit), None, is_private=True)) is None:
+        if (version := await self._last_private(tree, commit)) is None:
             raise ContentUnknown(f"no node knows {tree.repository} at {commit}")
         if version.key is not None:
             self._gate.add_grants(version.key, dict.fromkeys(grantees))
-        return await _files_of(await version.open(None), tree, is_wanted)
+        return await _files_of(await self._opened(version), tree, is_wanted)
 
     # Consent to a repository
 
@@ -185,72 +172,37 @@ class Hub:
 
     async def _open(self, target: Target, authorization: str | None, seconds: float | None = None) -> Repository | None:
         """The repository of a target, if the client may read all of it. If not, the single request gets the reason."""
-
-        async def ask(identity: Identity) -> Version[Repository]:
-            try:
-                return await self._current_repository(target, identity.authorization)
-            except HubRefused as error:
-                if error.response.is_refusal:
-                    raise
-                raise Unlisted(str(error)) from error
-
-        def last_known(identity: Identity) -> Awaitable[Version[Repository] | None]:
-            return self._last_repository(target, identity.authorization, is_private=identity != ANONYMOUS)
-
         # The gate tells subjects apart by their URL, and no single request has this one.
-        subject = self._subject(
-            f"{target.description.repository}/commits/{target.description.revision}",
-            self._scope(target),
-            authorization,
-            ask,
-            last_known,
-        )
+        url = f"{target.description.repository}/commits/{target.description.revision}"
+        subject: Subject[Listed] = self._subject(url, self._scope(target), authorization)
+        authority = RepositoryAuthority(self.memory, target)
         try:
-            return await self._gate.admit(replace(subject, timeout_seconds=seconds))
+            return await self._opened(await self._gate.admit(replace(subject, timeout_seconds=seconds), authority))
         except (Unlisted, HubRefused, UpstreamUnavailable, UpstreamForbidden, SourceLied):
             return None
 
-    async def _current_repository(self, target: Target, credential: str | None) -> Version[Repository]:
-        target = await self.memory.at_commit(target, credential)
-        listing, found = await self.memory.listing(target, credential)
-        is_private = credential is not None
+    async def _last_private(self, tree: Target, commit: str) -> Version[Listed] | None:
+        return await RepositoryAuthority(self.memory, tree.at(commit)).last_listed(None, is_private=True)
 
-        async def open_(_size: int | None) -> Repository:
-            return self._repository_of(target, listing, credential, is_private=is_private, is_current=True)
-
-        return self._version(found, open_, is_private=is_private)
-
-    async def _last_repository(
-        self, target: Target, credential: str | None, *, is_private: bool
-    ) -> Version[Repository] | None:
-        pinned = await self.memory.last_commit(target, is_private=is_private)
-        if pinned is None or (found := await self.memory.last_listing(pinned, is_private=is_private)) is None:
-            return None
-
-        async def open_(_size: int | None) -> Repository:
+    async def _opened(self, version: Version[Listed]) -> Repository:
+        """The repository of a version. Raises Unlisted."""
+        listed = version.details
+        if (listing := listed.listing) is None:
             # Other nodes ask the holders of a listing which tokens were accepted, so each holder must know.
-            if is_private and version.key is not None and not self.memory.holds(found):
-                await self._gate.copy_grants(version.key, self._scope(target), self.source.host)
-            if (listing := await self.memory.read_listing(found, is_private=is_private)) is None:
+            if listed.is_private and version.key is not None and not self.memory.holds(listed.stored):
+                await self._gate.copy_grants(version.key, self._scope(listed.target), self.source.host)
+            if (listing := await self.memory.read_listing(listed.stored, is_private=listed.is_private)) is None:
                 raise Unlisted("no node has its list of files any more")
-            return self._repository_of(pinned, listing, credential, is_private=is_private, is_current=False)
-
-        version: Version[Repository] = self._version(found, open_, is_private=is_private)
-        return version
-
-    def _repository_of(
-        self, target: Target, listing: Listing, credential: str | None, *, is_private: bool, is_current: bool
-    ) -> Repository:
         return Repository(
             url=self.source.url,
             access=self._access,
             memory=self.memory,
             files=self.files,
-            commit=target.revision,
+            commit=listed.target.revision,
             listing=listing,
-            is_private=is_private,
-            credential=credential,
-            is_current=is_current,
+            is_private=listed.is_private,
+            credential=listed.credential,
+            is_current=listed.listing is not None,
         )
 
     def _scope(self, target: Target) -> Name:
@@ -258,80 +210,28 @@ class Hub:
 
     # Consent to a single request
 
-    async def _admit(self, target: Target, authorization: str | None) -> _Admitted:
+    async def _admit(self, target: Target, authorization: str | None) -> Answered:
         """The successful response that this client may read."""
-
-        def version_of(admitted: _Admitted, found: Resolution | None) -> Version[_Admitted]:
-            async def open_(_size: int | None) -> _Admitted:
-                return admitted
-
-            return self._version(found, open_, is_private=admitted.credential is not None)
-
-        async def ask(identity: Identity) -> Version[_Admitted]:
-            credential = identity.authorization
-            try:
-                pinned = await self.memory.at_commit(target, credential)
-                stored, found = await self.memory.response(pinned, credential)
-            except HubRefused as error:
-                if error.response.is_refusal:
-                    raise
-                return version_of(_Admitted(target, Stored(error.response), None), None)
-            if credential != authorization:
-                _check_complete(stored.response)
-            return version_of(_Admitted(pinned, stored, credential), found)
-
-        async def last_known(identity: Identity) -> Version[_Admitted] | None:
-            is_private = identity != ANONYMOUS
-            pinned = await self.memory.last_commit(target, is_private=is_private)
-            if pinned is None or (known := await self.memory.last_response(pinned, is_private=is_private)) is None:
-                return None
-            version = version_of(_Admitted(pinned, known[0], identity.authorization), known[1])
-            return None if not is_private and await self._is_gated(target, subject, version.key) else version
-
         scope = Name.of_scope(f"{self.source.url}/{target.at('')}")
-        subject: Subject[_Admitted] = self._subject(str(target), scope, authorization, ask, last_known)
+        subject: Subject[Answered] = self._subject(str(target), scope, authorization)
         # The client may already have waited for a listing.
-        admitted = await self._gate.admit(replace(subject, silent_seconds=SILENT_SECONDS - LISTING_SECONDS))
-        if admitted.stored.response.status != 200:
-            raise HubRefused(admitted.stored.response)
-        return admitted
+        subject = replace(subject, silent_seconds=SILENT_SECONDS - LISTING_SECONDS)
+        authority = ResponseAuthority(
+            self.memory, self._gate, target, authorization, repository=self._scope(target), host=self.source.host
+        )
+        answered = (await self._gate.admit(subject, authority)).details
+        if answered.stored.response.status != 200:
+            raise HubRefused(answered.stored.response)
+        return answered
 
-    async def _is_gated(self, target: Target, subject: Subject[T], key: ContentKey | None) -> bool:
-        """Whether a file that was public is not any more. The refusal of any file of its repository shows that."""
-        if key is None or not target.is_file or is_card(target.path):
-            return False
-        return await self._gate.is_refused(replace(subject, scope=self._scope(target)), key)
-
-    def _subject(
-        self,
-        target: str,
-        scope: Name,
-        authorization: str | None,
-        ask: Callable[[Identity], Awaitable[Version[T]]],
-        last_known: Callable[[Identity], Awaitable[Version[T] | None]],
-    ) -> Subject[T]:
+    def _subject(self, target: str, scope: Name, authorization: str | None) -> Subject[T]:
         client = Identity(authorization)
         return Subject(
             location=FileAtUrl(f"{self.source.url}/{target}"),
             scope=scope,
             client=client,
             identities=list(dict.fromkeys((ANONYMOUS, client))),
-            ask=ask,
-            last_known=last_known,
             stale_kind="model",
-        )
-
-    def _version(
-        self, found: Resolution | None, open_: Callable[[int | None], Awaitable[T]], *, is_private: bool
-    ) -> Version[T]:
-        """Consent is recorded for a listing or a response. A file is reached only through one that describes it."""
-        if found is None or found.digest is None:
-            return Version(None, open_)
-        return Version(
-            ContentKey.of_digest(found.digest),
-            open_,
-            age_seconds=self.library.resolver.age_seconds(found),
-            standing=Standing.PRIVATE if is_private else Standing.PUBLIC,
         )
 
 
@@ -379,14 +279,6 @@ async def _each(find: Callable[[Target], Awaitable[HubFile]], targets: Iterable[
     except ExceptionGroup as errors:  # With `except*`, Python 3.11.2 of Debian 12 would wrap the error again.
         raise errors.exceptions[0] from None
     return [task.result() for task in tasks]
-
-
-def _check_complete(response: HubResponse) -> None:
-    """Raise an error if a client's token may get more than this anonymous response."""
-    if response.is_refusal:
-        raise HubRefused(response)
-    if response.is_masked:
-        raise Inconclusive("the hub hides the hashes of files from anonymous requests")
 
 
 def _successful(file: HubFile) -> HubFile:

@@ -1,0 +1,172 @@
+"""Asks upstream about blobs, manifests and files for the gate. `app.hub.authorities` does the same for models."""
+
+from abc import abstractmethod
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Generic, TypeVar
+
+from app.concurrency.single_flight import SingleFlight
+from app.consent.gate import Gate
+from app.consent.rule import Identity, Mode
+from app.consent.subject import Authority, Version
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.manifest_document import plain_type
+from app.content.names import Name, Resolution
+from app.content.source import ManifestStat, NoDelegate, Stat
+from app.errors import ContentUnknown, SourceLied, UpstreamRefused
+from app.reading.library import Found, Library
+from app.reading.manifests import FoundManifest, Manifests
+from app.upstream import UpstreamSource
+
+Reported = TypeVar("Reported")
+Opened = TypeVar("Opened")
+At = TypeVar("At", bound=Requested)
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """What the authorities of all requests share. `stats` and `manifest_stats` join equal requests to upstream."""
+
+    gate: Gate
+    library: Library
+    manifests: Manifests
+    upstream: UpstreamSource
+    stats: SingleFlight[object, Stat] = field(default_factory=SingleFlight)
+    manifest_stats: SingleFlight[object, ManifestStat] = field(default_factory=SingleFlight)
+
+
+class _ByDigest(Authority[Reported | None], Generic[At, Reported, Opened]):
+    """Content with a digest. The details of a version are what upstream has just reported, if it was asked."""
+
+    def __init__(self, sources: Sources, location: At, digest: Digest) -> None:
+        self.key = ContentKey.of_digest(digest)
+        self._sources = sources
+        self._location = location
+        self._digest = digest
+        self._found: tuple[Version[Reported | None], Opened] | None = None
+
+    async def node_identity(self) -> Identity | None:
+        """See `Authority`. This node's credentials are for registries only."""
+        if isinstance(self._location, FileAtUrl) or self._sources.gate.mode is Mode.UPSTREAM:
+            return None
+        secret = await self._sources.upstream.node_secret(self._location)
+        return None if secret is None else Identity(secret, is_node=True)
+
+    async def find(self, version: Version[Reported | None]) -> Opened:
+        """Find the content, unless `true_size` has just done so."""
+        if self._found is None or self._found[0] is not version:
+            self._found = version, await self._find(version)
+        return self._found[1]
+
+    @abstractmethod
+    async def _find(self, version: Version[Reported | None]) -> Opened: ...
+
+
+class ManifestAuthority(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
+    """A manifest by digest."""
+
+    async def ask(self, identity: Identity) -> Version[ManifestStat | None]:
+        """See `Authority`."""
+        asked = replace(self._location, authorization=identity.authorization)
+        stat = await self._sources.manifest_stats.ask((asked, identity), partial(self._stat, asked, identity))
+        return Version(self.key, stat, stat.size)
+
+    async def true_size(self, version: Version[ManifestStat | None]) -> int:
+        """See `Authority`."""
+        return len((await self.find(version)).data)
+
+    async def _find(self, version: Version[ManifestStat | None]) -> FoundManifest:
+        return await self._sources.manifests.find(self._location, reported=version.details)
+
+    async def _stat(self, location: ManifestInRegistry, identity: Identity) -> ManifestStat:
+        ask = partial(self._sources.upstream.manifest_stat, client_only=not identity.is_node)
+        try:
+            stat = await ask(location)
+        except (ContentUnknown, SourceLied, UpstreamRefused) as error:
+            if location.tag is None or (isinstance(error, UpstreamRefused) and error.status == 401):
+                raise
+            stat = await ask(replace(location, reference=location.tag))  # See `ManifestInRegistry`.
+        if stat.digest != location.reference:
+            raise SourceLied(f"{location.registry} answers with {stat.digest} for {location}")
+        return stat
+
+
+class BlobAuthority(_ByDigest[Location, Stat, Found]):
+    """A blob, or a file whose URL names its digest. `untrusted_scope`: if any client may have set up its host."""
+
+    def __init__(self, sources: Sources, location: Location, digest: Digest, untrusted_scope: Name | None) -> None:
+        super().__init__(sources, location, digest)
+        self._untrusted_scope = untrusted_scope
+
+    async def ask(self, identity: Identity) -> Version[Stat | None]:
+        """See `Authority`."""
+        asked = replace(self._location, authorization=identity.authorization)
+        request = partial(self._sources.upstream.stat, asked, client_only=not identity.is_node)
+        stat = await self._sources.stats.ask((asked, identity), request)
+        if _is_page(stat):
+            raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {asked}")
+        return Version(self.key, stat, stat.size)
+
+    async def true_size(self, version: Version[Stat | None]) -> int | None:
+        """See `Authority`."""
+        return (await self.find(version)).content.stat.size
+
+    async def _find(self, version: Version[Stat | None]) -> Found:
+        apart = await self._is_apart(version.size)
+        return await self._sources.library.find(self._location, reported=version.details, apart=apart)
+
+    async def _is_apart(self, size: int | None) -> bool:
+        """Whether the host must send the bytes itself, because its consent proves nothing."""
+        if self._untrusted_scope is None:
+            return False
+        host = self._location.host
+        if self._sources.library.cache.get(ContentKey.apart(self._digest, host)) is not None:
+            return True
+        return not await self._sources.gate.is_shared_with_host(self.key, self._untrusted_scope, host, size)
+
+
+@dataclass(frozen=True, slots=True)
+class ResolvedFile:
+    """A URL with the credential to fetch it with, and its version."""
+
+    location: FileAtUrl
+    resolution: Resolution
+
+
+class FileAuthority(Authority[ResolvedFile]):
+    """A URL. Its resolution for a client is upstream's consent, because each client may get another version."""
+
+    def __init__(self, sources: Sources, location: FileAtUrl) -> None:
+        self._gate = sources.gate
+        self._library = sources.library
+        self._location = location
+
+    async def ask(self, identity: Identity) -> Version[ResolvedFile]:
+        """See `Authority`."""
+        asked = replace(self._location, authorization=identity.authorization)
+        if self._gate.mode is Mode.UPSTREAM:
+            seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)
+            return await self._version(asked, await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds))
+        return await self._version(asked, await self._library.resolve(asked))
+
+    async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
+        """See `Authority`."""
+        known = await self._library.resolver.last_known(Name.of_url(self._location.url))
+        if known is None:
+            return None
+        if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
+            # `key_of` would compute this in the queue of accepted credentials, which made-up ones must not delay.
+            await self._library.fingerprints.of(identity.authorization, self._location.host, is_accepted=False)
+        return await self._version(replace(self._location, authorization=identity.authorization), known)
+
+    async def _version(self, asked: FileAtUrl, resolution: Resolution) -> Version[ResolvedFile]:
+        key = await self._library.key_of(asked, resolution)
+        return Version(key, ResolvedFile(asked, resolution), age_seconds=self._library.resolver.age_seconds(resolution))
+
+
+def _is_page(stat: Stat) -> bool:
+    """Whether a response looks like a page that asks for a login. Others are recognised by their size."""
+    media_type = plain_type(stat.media_type or "")
+    return media_type == "text/html" or (stat.size is None and media_type not in ("", "application/octet-stream"))

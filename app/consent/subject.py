@@ -1,0 +1,88 @@
+"""The gate's inputs and outputs: a `Subject` and its `Authority` go in, and a `Version` comes out."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Generic, Literal, TypeVar
+
+from app.consent.outages import SILENT_SECONDS
+from app.consent.rule import Identity, Standing
+from app.content.key import ContentKey
+from app.content.location import Requested
+from app.content.names import Name
+from app.errors import PeerdError
+
+T = TypeVar("T")
+
+StaleKind = Literal["tag", "file", "model"]
+
+
+class Inconclusive(PeerdError):
+    """Upstream has answered an identity, but the other one must decide. This is neither consent nor a refusal."""
+
+
+@dataclass(frozen=True, slots=True)
+class Version(Generic[T]):
+    """Content that could be served for a request.
+
+    Attributes:
+        key: identifies it in records; None if it is not stored.
+        details: what the caller needs to open it. The gate only passes them on.
+        size: in bytes, to which upstream has consented; None for any.
+        age_seconds: how long ago upstream named it.
+    """
+
+    key: ContentKey | None
+    details: T
+    size: int | None = None
+    age_seconds: float = 0.0
+    standing: Standing = Standing.UNKNOWN
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Subject(Generic[T]):
+    """A client's request.
+
+    Attributes:
+        location: at upstream, without `Authorization`.
+        scope: the repository or URL within which it is requested (`Name.of_scope`).
+        client: what the client has presented.
+        identities: with which to ask upstream, in order; `client` is among them.
+        fixed: the content, if it was requested by digest. The gate then remembers consent, else the authority.
+        stale_kind: the label in the metric for a version from `Authority.last_known`.
+        is_trusted: whether the host's consent is enough to make the content public under all names.
+        is_open_in_outage: whether all clients get it during an outage.
+        silent_seconds: how long to wait for upstream before the last known version is served.
+        timeout_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
+    """
+
+    location: Requested
+    scope: Name
+    client: Identity
+    identities: Sequence[Identity]
+    fixed: Version[T] | None = None
+    stale_kind: StaleKind | None = None
+    is_trusted: bool = True
+    is_open_in_outage: bool = False
+    silent_seconds: float = SILENT_SECONDS
+    timeout_seconds: float | None = None
+
+
+class Authority(ABC, Generic[T]):
+    """Reports facts about one subject, mostly upstream's answers. It decides nothing."""
+
+    @abstractmethod
+    async def ask(self, identity: Identity) -> Version[T]:
+        """What upstream gives to an identity. A refusal is UpstreamRefused or ContentUnknown; see also Inconclusive."""
+
+    async def last_known(self, identity: Identity) -> Version[T] | None:  # noqa: ARG002 -- for subclasses
+        """Of content without a digest: the version that an identity may have got before."""
+        return None
+
+    async def node_identity(self) -> Identity | None:
+        """That of this node's own credentials, if they count and there are any. It is tried last."""
+        return None
+
+    async def true_size(self, version: Version[T]) -> int | None:
+        """The size in bytes that the content really has. A login page may have status 200, but it has another size."""
+        return version.size

@@ -1,0 +1,143 @@
+"""Asks a hub for the gate of `app.consent`: about a whole repository, or about a single request."""
+
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from app.consent import ANONYMOUS, Authority, Gate, Identity, Inconclusive, Standing, Version
+from app.content.key import ContentKey
+from app.content.names import Name, Resolution
+from app.hub.files import HubFile
+from app.hub.listing import Listing, is_card
+from app.hub.memory import HubMemory, Stored
+from app.hub.response import HubRefused, HubResponse
+from app.hub.source import Unlisted
+from app.hub.target import Target
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """A repository at a commit.
+
+    Attributes:
+        stored: names its listing.
+        listing: None if the hub has not answered, so that the listing must be read from a node.
+        credential: the client's, if the repository is private.
+    """
+
+    target: Target
+    stored: Resolution
+    listing: Listing | None
+    credential: str | None = field(repr=False)
+    is_private: bool
+
+
+class RepositoryAuthority(Authority[Listed]):
+    """All files of the repository of a target."""
+
+    def __init__(self, memory: HubMemory, target: Target) -> None:
+        self._memory = memory
+        self._target = target
+
+    async def ask(self, identity: Identity) -> Version[Listed]:
+        """See `Authority`. Raises Unlisted if only the single request can tell."""
+        credential, is_private = identity.authorization, identity != ANONYMOUS
+        try:
+            pinned = await self._memory.at_commit(self._target, credential)
+            listing, found = await self._memory.listing(pinned, credential)
+        except HubRefused as error:
+            if error.response.is_refusal:
+                raise
+            raise Unlisted(str(error)) from error
+        listed = Listed(pinned, found, listing, credential, is_private)
+        return _version(self._memory, found, listed, is_private=is_private)
+
+    async def last_known(self, identity: Identity) -> Version[Listed] | None:
+        """See `Authority`."""
+        return await self.last_listed(identity.authorization, is_private=identity != ANONYMOUS)
+
+    async def last_listed(self, credential: str | None, *, is_private: bool) -> Version[Listed] | None:
+        """The last public or private version that any node knows."""
+        pinned = await self._memory.last_commit(self._target, is_private=is_private)
+        if pinned is None or (found := await self._memory.last_listing(pinned, is_private=is_private)) is None:
+            return None
+        return _version(self._memory, found, Listed(pinned, found, None, credential, is_private), is_private=is_private)
+
+
+@dataclass(frozen=True, slots=True)
+class Answered:
+    """The hub's response for a client: the target at its commit, and the credential that was needed, if any."""
+
+    target: Target
+    stored: Stored
+    credential: str | None = field(repr=False)
+
+    @property
+    def file(self) -> HubFile:
+        """The file that the response is about."""
+        return HubFile(self.target, self.stored.response, self.credential, is_private=self.credential is not None)
+
+
+class ResponseAuthority(Authority[Answered]):
+    """A single request of a client with this `authorization`. `repository` is the scope of its repository at `host`."""
+
+    def __init__(
+        self, memory: HubMemory, gate: Gate, target: Target, authorization: str | None, *, repository: Name, host: str
+    ) -> None:
+        self._memory = memory
+        self._gate = gate
+        self._target = target
+        self._authorization = authorization
+        self._repository = repository
+        self._host = host
+
+    async def ask(self, identity: Identity) -> Version[Answered]:
+        """See `Authority`. An error of the hub that is no refusal is a version too."""
+        credential = identity.authorization
+        try:
+            pinned = await self._memory.at_commit(self._target, credential)
+            stored, found = await self._memory.response(pinned, credential)
+        except HubRefused as error:
+            if error.response.is_refusal:
+                raise
+            return Version(None, Answered(self._target, Stored(error.response), None))
+        if credential != self._authorization:
+            _check_complete(stored.response)
+        return _version(self._memory, found, Answered(pinned, stored, credential), is_private=credential is not None)
+
+    async def last_known(self, identity: Identity) -> Version[Answered] | None:
+        """See `Authority`."""
+        is_private = identity != ANONYMOUS
+        pinned = await self._memory.last_commit(self._target, is_private=is_private)
+        if pinned is None or (known := await self._memory.last_response(pinned, is_private=is_private)) is None:
+            return None
+        answered = Answered(pinned, known[0], identity.authorization)
+        version = _version(self._memory, known[1], answered, is_private=is_private)
+        return None if not is_private and await self._is_gated(version.key) else version
+
+    async def _is_gated(self, key: ContentKey | None) -> bool:
+        """Whether a file that was public is not any more. The refusal of any file of its repository shows that."""
+        if key is None or not self._target.is_file or is_card(self._target.path):
+            return False
+        return await self._gate.is_refused(key, self._repository, self._host)
+
+
+def _version(memory: HubMemory, found: Resolution, details: T, *, is_private: bool) -> Version[T]:
+    """Consent is recorded for a listing or a response. A file is reached only through one that describes it."""
+    if found.digest is None:
+        return Version(None, details)
+    return Version(
+        ContentKey.of_digest(found.digest),
+        details,
+        age_seconds=memory.age_seconds(found),
+        standing=Standing.PRIVATE if is_private else Standing.PUBLIC,
+    )
+
+
+def _check_complete(response: HubResponse) -> None:
+    """Raise an error if a client's token may get more than this anonymous response."""
+    if response.is_refusal:
+        raise HubRefused(response)
+    if response.is_masked:
+        raise Inconclusive("the hub hides the hashes of files from anonymous requests")
