@@ -4,6 +4,7 @@ from pathlib import Path
 import pytest
 
 from tests.consent.private_upstreams import PrivateRegistry, SignedStore, running_private_registry, running_signed_store
+from tests.consent.world import World, running_world
 
 
 @pytest.fixture(scope="module")
@@ -16,3 +17,9 @@ def private(new_folder: Callable[[], Path]) -> Iterator[PrivateRegistry]:
 def signed_store(new_folder: Callable[[], Path]) -> Iterator[SignedStore]:
     with running_signed_store(new_folder()) as store:
         yield store
+
+
+@pytest.fixture
+def world(request: pytest.FixtureRequest) -> Iterator[World]:
+    with running_world(request.node.name) as world:
+        yield world
