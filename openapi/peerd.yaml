@@ -23,16 +23,18 @@ info:
     Every path that supports `GET` also supports `HEAD`.
 
     **Errors.** Errors under `/v2` are OCI error documents, all others are problem documents (RFC 9457). If a path does not support a
-    method, the response is 405 with `Allow`. The status is never 403, 408 or 429 for an image: a 404 makes the client fall back to the
-    registry, where it can wait or log in. Lists of referrers and tags fail with 403 or 502, because a 404 would mean that there are none.
+    method, the response is 405 with `Allow`. If an image is unavailable, a 404 makes the client fall back to the
+    registry, where it can wait or log in. containerd falls back after any error and may report this node's, so it gets 401, 403 or 502 with the
+    cause, for `HEAD` in the reason phrase; except for `HEAD` with `Cache-Control: max-stale=0`. The status is never 408 or 429.
+    Lists of referrers and tags fail with 403 or 502, because a 404 would mean that there are none.
 
     **Private images.** If containerd sends no credential and the registry requires one, the response is 401 with the registry's own
     `WWW-Authenticate`. containerd then repeats the request with the pod's credential: a token from the registry's token server, or with
-    `Basic` the password. This node sends the credential only to that registry. If the registry refuses it, the response is 404. Other
+    `Basic` the password. This node sends the credential only to that registry. If the registry refuses it, the response has no challenge. Other
     clients get a 404 at once.
 
-    **Slow registries.** containerd falls back to the registry after a 404. If no source makes progress for `--mirror-timeout`, its
-    requests for manifests and its first request for a layer therefore get a 404. All other requests wait until every source has failed,
+    **Slow registries.** containerd falls back to the registry after an error. If no source makes progress for `--mirror-timeout`, its
+    requests for manifests and its first request for a layer therefore fail. All other requests wait until every source has failed,
     as under `/blobs`: skopeo, Podman and CRI-O stay with the server that sent the manifest, and containerd cannot fall back for the later
     ranges of a layer (`Range: bytes=N-`, several in parallel since 2.1). The node recognises containerd by `User-Agent: containerd/…`.
 
@@ -151,9 +153,11 @@ paths:
         "307": { $ref: "#/components/responses/AtRegistry" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciDenied" }
         "404": { $ref: "#/components/responses/OciManifestUnknown" }
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciUnavailable" }
     head:
       operationId: head_manifest
       x-handler: get_manifest
@@ -170,9 +174,11 @@ paths:
         "307": { $ref: "#/components/responses/AtRegistry" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciDenied" }
         "404": { $ref: "#/components/responses/OciManifestUnknown" }
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciUnavailable" }
 
   /v2/{name}/blobs/{digest}:
     get:
@@ -230,10 +236,12 @@ paths:
         "304": { $ref: "#/components/responses/NotModified" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciDenied" }
         "404": { $ref: "#/components/responses/OciBlobUnknown" }
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "416": { $ref: "#/components/responses/OciRangeNotSatisfiable" }
         "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciUnavailable" }
     head:
       operationId: head_blob
       x-handler: get_blob
@@ -249,9 +257,11 @@ paths:
         "304": { $ref: "#/components/responses/NotModified" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
+        "403": { $ref: "#/components/responses/OciDenied" }
         "404": { $ref: "#/components/responses/OciBlobUnknown" }
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "500": { $ref: "#/components/responses/OciInternalError" }
+        "502": { $ref: "#/components/responses/OciUnavailable" }
 
   /v2/{name}/referrers/{digest}:
     get:
@@ -1469,7 +1479,7 @@ components:
     Prefer:
       name: Prefer
       in: header
-      description: "`redirect`: if the registry does not answer this node about a tag, respond 307 instead of 404."
+      description: "`redirect`: if the registry does not answer this node about a tag, respond 307 instead of an error."
       schema: { type: string }
       example: redirect
     Authorization:
@@ -1660,6 +1670,28 @@ components:
               - code: UNAUTHORIZED
                 message: "upstream answers 401 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
                 detail: { advice: "send a credential that upstream accepts, or give the node one with --registry-auth" }
+    OciDenied:
+      description: The registry responded 403. Only containerd gets this response.
+      headers: *oci_error_headers
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/OciErrors" }
+          example:
+            errors:
+              - code: DENIED
+                message: "upstream answers 403 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
+                detail: { advice: "send a credential that upstream accepts, or give the node one with --registry-auth" }
+    OciUnavailable:
+      description: The registry failed, is too slow or cannot be reached. Only containerd gets this response.
+      headers: *oci_error_headers
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/OciErrors" }
+          example:
+            errors:
+              - code: UNAVAILABLE
+                message: https://ghcr.io:443 keeps answering 429
+                detail: { advice: "try again; if the error persists, check that this node can reach upstream" }
     OciListDenied:
       description: The registry refuses the list, or this node may not use the registry.
       headers: *oci_error_headers

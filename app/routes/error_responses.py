@@ -1,9 +1,10 @@
 """Converts errors to HTTP responses. A table has two statuses for each error: under `/v2`, and on all other paths.
 
-Under `/v2`, errors are OCI documents (distribution-spec, Error Codes). Nearly all are 404, after which containerd falls
-back to the registry. They are never 408 or 429, because containerd retries these immediately at the same host. After a
-401, containerd retries the request once, with the pod's credential. On other paths, errors are problem documents (RFC
-9457). If upstream refuses a request, they have upstream's own status.
+Under `/v2`, errors are OCI documents (distribution-spec, Error Codes). Most clients get a 404 for nearly all of them,
+and then fall back to the registry. containerd falls back after any status, and may report this node's error as that of
+the pull, so it gets the cause (`_reports_error`). That is never a 408 or 429, which it retries immediately at the same
+host. After a 401 with a challenge, it retries once with the pod's credential. On other paths, errors are problem
+documents (RFC 9457). If upstream refuses a request, they have upstream's own status.
 """
 
 import http
@@ -14,6 +15,7 @@ from fastapi import Request
 from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse, Response
+from starlette.types import Message, Receive, Scope, Send
 
 from app.content.byte_range import ContentRange
 from app.errors import (
@@ -29,7 +31,8 @@ from app.errors import (
 )
 from app.observability.request import correlation_id, shown_target
 from app.routes.node import node_of
-from app.routes.responses import logs_in
+from app.routes.responses import asks_registry_next, is_containerd, logs_in
+from app.server.messages import REASON
 from app.upstream import challenges
 
 log = logging.getLogger(__name__)
@@ -75,9 +78,10 @@ def is_mirror(request: Request) -> bool:
 def answer_error(request: Request, error: PeerdError) -> Response:
     """The response to a request that failed before its first byte. Also logs errors that an operator should see."""
     answer = _answer(request, error)
-    is_worth_a_line = answer.status_code in (429, 500, 502, 503) or (
-        is_mirror(request) and answer.status_code == 404 and not _is_ordinary(request, error)
-    )
+    if is_mirror(request):
+        is_worth_a_line = "WWW-Authenticate" not in answer.headers and not _is_ordinary(request, error)
+    else:
+        is_worth_a_line = answer.status_code in (429, 500, 502, 503)
     if is_worth_a_line and not isinstance(error, UpstreamUntrusted):  # Logged once, not for each request.
         log.warning(
             "%s %s failed with status %d: %s",
@@ -100,10 +104,10 @@ def _asked_for(request: Request) -> str:
 
 
 def _is_ordinary(request: Request, error: PeerdError) -> bool:
-    """Whether the client falls back to the registry although nothing is wrong."""
+    """Whether a request for the mirror fails although nothing is wrong with this node or upstream."""
     # Clients that do not log in at a mirror ask for private images too.
     is_private = isinstance(error, UpstreamRefused) and error.status == 401 and "authorization" not in request.headers
-    return isinstance(error, ContentUnknown) or is_private
+    return isinstance(error, ContentUnknown | BadRequest | RangeNotSatisfiable) or is_private
 
 
 def _answer(request: Request, error: PeerdError) -> Response:
@@ -112,15 +116,7 @@ def _answer(request: Request, error: PeerdError) -> Response:
     if isinstance(error, RangeNotSatisfiable):
         headers["Content-Range"] = str(ContentRange(None, error.size))
     if is_mirror(request):
-        if isinstance(error, UpstreamRefused) and error.challenge and logs_in(request.scope["headers"]):
-            refusal = oci_error(401, "UNAUTHORIZED", str(error), advice=row.advice, headers=headers)
-            for challenge in challenges(error.challenge):  # containerd reads only one per header.
-                refusal.headers.append("WWW-Authenticate", challenge.text)
-            return refusal
-        code = error.code if isinstance(error, BadRequest) else row.code
-        if code == "BLOB_UNKNOWN" and "/manifests/" in request.scope["path"]:
-            code = "MANIFEST_UNKNOWN"
-        return oci_error(row.mirror, code, str(error), advice=row.advice, headers=headers)
+        return _mirror_answer(request, error, row, headers)
     status = row.elsewhere
     if isinstance(error, UpstreamRefused):
         status = error.status
@@ -134,6 +130,48 @@ def _answer(request: Request, error: PeerdError) -> Response:
     # huggingface_hub repeats downloads only after 408 and 429.
     status = 429 if status == 503 and request.scope["path"].split("/")[1] in node_of(request).hubs else status
     return problem(status, _title(status), str(error), advice=row.advice if status != 404 else None, headers=headers)
+
+
+def _mirror_answer(request: Request, error: PeerdError, row: _Row, headers: dict[str, str]) -> Response:
+    if isinstance(error, UpstreamRefused) and error.challenge and logs_in(request.scope["headers"]):
+        refusal = oci_error(401, "UNAUTHORIZED", str(error), advice=row.advice, headers=headers)
+        for challenge in challenges(error.challenge):  # containerd reads only one per header.
+            refusal.headers.append("WWW-Authenticate", challenge.text)
+        return refusal
+    code = error.code if isinstance(error, BadRequest) else row.code
+    if code == "BLOB_UNKNOWN" and "/manifests/" in request.scope["path"]:
+        code = "MANIFEST_UNKNOWN"
+    is_failure = row.mirror == 404 and not isinstance(error, ContentUnknown | UpstreamForbidden)
+    if is_failure and _reports_error(request):
+        status = error.status if isinstance(error, UpstreamRefused) and error.status in (401, 403) else 502
+        return _WithReason(oci_error(status, code, str(error), advice=row.advice), str(error))
+    return oci_error(row.mirror, code, str(error), advice=row.advice, headers=headers)
+
+
+def _reports_error(request: Request) -> bool:
+    """Whether the client may report this response as the cause of a failed pull, although it tries other hosts.
+
+    For a GET, containerd reports the error of its first host (`dockerFetcher.Fetch`). For a HEAD
+    (`dockerResolver.Resolve`), containerd 1 reports the first that is not a 404. containerd 2 ranks them: the first
+    status other than 404, then a 404, and only then a failed connection or login. So a 404 of this node lets the
+    registry's own error through, as long as this node names the cause when it is asked again after the registry.
+    """
+    headers = request.scope["headers"]
+    return is_containerd(headers) and not (request.method == "HEAD" and asks_registry_next(headers))
+
+
+class _WithReason(Response):
+    """A response that has `reason` in its status line if it has no body. containerd's error quotes that line."""
+
+    def __init__(self, response: Response, reason: str) -> None:
+        super().__init__(response.body, response.status_code, response.headers)
+        self._reason = reason
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def send_with_reason(message: Message) -> None:
+            await send({**message, REASON: self._reason})
+
+        await super().__call__(scope, receive, send_with_reason if scope["method"] == "HEAD" else send)
 
 
 def oci_error(

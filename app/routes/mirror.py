@@ -1,7 +1,7 @@
 """The registry mirror: `/v2`, for containerd and all other registry clients.
 
 It finds the content for OCI names and digests. A mirror must never make a pull fail that would work without it. So it
-reports success only when it has the first bytes, and clients that can fall back to the registry get a 404 after
+reports success only when it has the first bytes, and clients that can fall back to the registry get an error after
 `--mirror-timeout`. The exception are lists, for which clients take a 404 to mean that there is nothing to list.
 """
 

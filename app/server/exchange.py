@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import socket
 import struct
 from collections.abc import Awaitable, Callable
@@ -10,13 +11,16 @@ from typing import Any
 
 from app.cache.open_file import Slice
 from app.server.listener import Listener
-from app.server.messages import SLICE, BodyBrokenOff, Message, Receive, Send, head_of
+from app.server.messages import REASON, SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
 PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 1 << 20, 8 << 20
 """A slow client keeps one piece of a file in memory. So pieces become smaller if a listener has many responses."""
 
 TURN_BYTES = 4 << 20
 """After this number of bytes the event loop serves other connections, however fast the client reads."""
+
+_REASON_BYTES_MAX = 512
+_NOT_IN_REASON = re.compile(r"[^ -~]")  # RFC 9112, section 4
 
 
 class Wire:
@@ -45,6 +49,12 @@ class Wire:
             self._transport.writelines((head, data))
         elif data:
             self._transport.write(data)
+
+    def replace_reason(self, reason: str) -> None:
+        """Replace the reason phrase of the head that is kept. uvicorn sends only the standard ones."""
+        if self._head:
+            phrase = _NOT_IN_REASON.sub("?", reason[:_REASON_BYTES_MAX]).encode()
+            self._head = self._head[: len("HTTP/1.1 200 ")] + phrase + self._head[self._head.index(b"\r\n") :]
 
     def close(self) -> None:
         """Close the connection after sending all written data."""
@@ -114,6 +124,8 @@ class Exchange:
                 await self._send({**message, "headers": [*headers, *closing]} if closing else message)
             finally:
                 self._wire.expects_head = False
+            if REASON in message:
+                self._wire.replace_reason(message[REASON])
 
     async def _send_body(self, message: Message) -> None:
         if body := message.get("body"):

@@ -9,6 +9,9 @@ from app.cache.open_file import Slice
 SLICE = "peerd.slice"
 """A message with the next piece of a body as a slice of a file, which the listener reads when the client takes it."""
 
+REASON = "peerd.reason"
+"""The key in `http.response.start` for the status line's reason phrase. Only listeners for clients use it."""
+
 CLIENT_NAMES = "peerd.client_names"
 """The key of a request's scope for the DNS names in the client's certificate. Only set with TLS."""
 

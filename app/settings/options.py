@@ -268,7 +268,7 @@ class UpstreamOptions(Options):
     )
     mirror_timeout: Seconds = _option(
         "5s",
-        "How long a /v2 request may wait for its first byte without progress. After that peerd answers 404, and "
+        "How long a /v2 request may wait for its first byte without progress. After that it fails, and "
         "containerd falls back to the registry.",
         gt=0,
     )

@@ -134,7 +134,8 @@ tests:
       - { series: 'peerd_request_duration_seconds_count{job="peerd",handler="files",code="206"}', values: 0+90x60 }
       - { series: 'peerd_request_duration_seconds_count{job="peerd",handler="files",code="502"}', values: 0+10x60 }
       - { series: 'peerd_request_duration_seconds_count{job="peerd",handler="oci",code="200"}', values: 0+20x60 }
-      - { series: 'peerd_request_duration_seconds_count{job="peerd",handler="oci",code="404"}', values: 0+60x60 }
+      - { series: 'peerd_request_duration_seconds_count{job="peerd",handler="oci",code="404"}', values: 0+30x60 }
+      - { series: 'peerd_request_duration_seconds_count{job="peerd",handler="oci",code="502"}', values: 0+30x60 }
       - { series: 'peerd_request_duration_seconds_count{job="peerd-well",handler="files",code="206"}', values: 0+97x60 }
       - { series: 'peerd_request_duration_seconds_count{job="peerd-well",handler="files",code="502"}', values: 0+3x60 }
       - { series: 'peerd_request_duration_seconds_count{job="peerd-well",handler="oci",code="200"}', values: 0+60x60 }
@@ -159,7 +160,7 @@ tests:
           - exp_labels: { severity: warning, job: peerd, handler: oci }
             exp_annotations:
               summary: Pulls bypass peerd
-              description: 75% of the mirror's responses are 404. Pulls work, because containerd falls back to the registry, but nothing is shared.
+              description: 75% of the mirror's responses are 403, 404 or 502. Pulls work, because containerd falls back to the registry, but nothing is shared.
               runbook_url: docs/operations.md#peerdmirrorpassedby
 
   - name: one corrupt chunk is enough, for an hour

@@ -227,10 +227,10 @@ def test_error_formats() -> None:
     assert seen
 
 
-def test_mirror_has_no_status_that_stops_containerd() -> None:
+def test_mirror_has_no_status_that_containerd_retries() -> None:
     for path, _, operation in operations():
         if path.startswith("/v2") and not path.endswith(("/referrers/{digest}", "/tags/list")):
-            assert not {"403", "408", "429", "502", "503"} & operation["responses"].keys()
+            assert not {"408", "429", "503"} & operation["responses"].keys()
 
 
 def test_operations_that_only_refuse_come_last() -> None:

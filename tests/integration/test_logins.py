@@ -76,9 +76,9 @@ def test_containerd_gets_challenge_and_sends_token(node: Node, origin: Origin, o
     assert ask(node, target, PODS).status == 200
 
 
-def test_refused_credential_is_404(node: Node, origin: Origin) -> None:
+def test_refused_credential_gets_no_challenge(node: Node, origin: Origin) -> None:
     refused = ask(node, blob(origin, "refused", PODS), "Bearer wrong")
-    assert (refused.status, refused.headers.get("www-authenticate")) == (404, None)
+    assert (refused.status, refused.headers.get("www-authenticate")) == (401, None)
 
 
 def test_public_image_needs_no_credential(node: Node, origin: Origin) -> None:
@@ -92,10 +92,10 @@ def test_expired_token_for_later_range_is_401(node: Node, origin: Origin) -> Non
     assert refused.headers["www-authenticate"] == challenge(origin, error="invalid_token")
 
 
-def test_refusal_without_challenge_is_404(node: Node, origin: Origin) -> None:
+def test_refusal_without_challenge_keeps_its_status(node: Node, origin: Origin) -> None:
     path = f"/v2/team/closed/blobs/{made.digest_of(b'no challenge')}"
     origin.at(path, always(response(403)))
-    assert ask(node, f"{path}?ns=token.test").status == 404
+    assert ask(node, f"{path}?ns=token.test").status == 403
 
 
 @pytest.mark.parametrize("registry", ["docker.io", "proxied.test"])
@@ -105,7 +105,7 @@ def test_challenge_of_replacement_registry_is_not_forwarded(node: Node, origin: 
     asked = path if registry == "docker.io" else path.replace("/v2/", "/v2/hub/")
     origin.at(asked, always(response(401, WWW_Authenticate=challenge(origin))))
     refused = ask(node, f"{path}?ns={registry}")
-    assert (refused.status, refused.headers.get("www-authenticate")) == (404, None)
+    assert (refused.status, refused.headers.get("www-authenticate")) == (401, None)
     assert origin.asked_for(asked)
 
 
@@ -144,7 +144,7 @@ def test_cached_tag_requires_own_credential(node: Node, origin: Origin) -> None:
     origin.at("/anonymous", always(response(200, b'{"token": "anybodys"}')))
     assert ask(node, f"{tag}?ns=token.test", PODS).body == manifest
     assert ask(node, f"{tag}?ns=token.test").status == 401
-    assert ask(node, f"{tag}?ns=token.test", "Bearer wrong").status == 404
+    assert ask(node, f"{tag}?ns=token.test", "Bearer wrong").status == 401
     before = len(origin.asked_for(tag)), len(origin.asked_for(by_digest))
     for _ in range(3):
         assert ask(node, f"{tag}?ns=token.test", "Bearer another-pods").body == manifest
@@ -153,7 +153,7 @@ def test_cached_tag_requires_own_credential(node: Node, origin: Origin) -> None:
 
 
 @pytest.mark.parametrize("status", [400, 431])
-def test_cached_tag_is_404_for_unreadable_credential(node: Node, origin: Origin, status: int) -> None:
+def test_cached_tag_is_refused_for_unreadable_credential(node: Node, origin: Origin, status: int) -> None:
     manifest = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "layers": [], "annotations": {}}).encode()
     tag = f"/v2/team/unreadable-{status}/manifests/v1"
 
@@ -166,7 +166,7 @@ def test_cached_tag_is_404_for_unreadable_credential(node: Node, origin: Origin,
 
     origin.at(tag, script)
     assert ask(node, f"{tag}?ns=token.test", PODS).body == manifest
-    assert ask(node, f"{tag}?ns=token.test", "Bearer unreadable").status == 404
+    assert ask(node, f"{tag}?ns=token.test", "Bearer unreadable").status == 502
 
 
 @pytest.mark.parametrize("credential", ["Basic \xff", "Bearer "])

@@ -2,9 +2,12 @@
 
 import asyncio
 import json
+import re
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -21,7 +24,9 @@ MANIFEST = b'{"schemaVersion": 2, "config": {}}'
 MANIFEST_DIGEST = made.digest_of(MANIFEST)
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 CONTAINERD = {"User-Agent": "containerd/v2.1.4"}
-"""Headers of containerd, which falls back to the registry after a 404."""
+"""Headers of containerd, which falls back to the registry after an error."""
+FIRST_HOST = {**CONTAINERD, "Cache-Control": "max-stale=0"}
+"""Its headers for the first host of peerd's mirror files."""
 ABSENT = f"sha256:{'0' * 64}"
 
 
@@ -178,49 +183,63 @@ async def silent(_asked: Asked, wire: Wire) -> None:
 
 
 @pytest.mark.parametrize(
-    "script",
+    ("script", "status"),
     [
+        *(pytest.param(always(response(status)), status, id=str(status)) for status in (401, 403, 404)),
         *(
-            pytest.param(always(response(status)), id=str(status))
-            for status in (400, 401, 402, 403, 404, 405, 408, 410, 418, 451, 500, 501, 502, 504)
+            pytest.param(always(response(status)), 502, id=str(status))
+            for status in (400, 402, 405, 408, 418, 451, 500, 501, 502, 504)
         ),
-        pytest.param(always(response(503, Retry_After="100")), id="503 with a long Retry-After"),
-        pytest.param(always(response(302, Location="/v2/team/app/blobs/elsewhere")), id="redirect to a missing path"),
-        pytest.param(always(response(307)), id="redirect without Location"),
-        pytest.param(always(response(302, Location="file:///etc/passwd")), id="redirect to a file URL"),
-        pytest.param(always(b"nonsense\r\n\r\n"), id="not HTTP"),
-        pytest.param(silent, id="no response"),
+        pytest.param(always(response(410)), 404, id="410"),
+        pytest.param(always(response(503, Retry_After="100")), 502, id="503 with a long Retry-After"),
+        pytest.param(always(response(302, Location="/v2/team/app/blobs/other")), 404, id="redirect to a missing path"),
+        pytest.param(always(response(307)), 502, id="redirect without Location"),
+        pytest.param(always(response(302, Location="file:///etc/passwd")), 404, id="redirect to a file URL"),
+        pytest.param(always(b"nonsense\r\n\r\n"), 502, id="not HTTP"),
+        pytest.param(silent, 502, id="no response"),
     ],
 )
 @pytest.mark.parametrize("kind", ["blob", "manifest", "tag"])
-def test_errors_of_upstream_are_404(
-    node: Node, origin: Origin, script: Script, kind: str, request: pytest.FixtureRequest
+def test_errors_of_upstream_let_containerd_go_on(
+    node: Node, origin: Origin, script: Script, status: int, kind: str, request: pytest.FixtureRequest
 ) -> None:
     digest = made.digest_of(request.node.name.encode())
+    repository = f"/v2/team/odd-{digest[7:15]}"  # A 401 is remembered for the whole repository.
     path = {
-        "blob": f"/v2/team/odd/blobs/{digest}",
-        "manifest": f"/v2/team/odd/manifests/{digest}",
-        "tag": f"/v2/team/odd/manifests/{digest[7:47]}",
+        "blob": f"{repository}/blobs/{digest}",
+        "manifest": f"{repository}/manifests/{digest}",
+        "tag": f"{repository}/manifests/{digest[7:47]}",
     }[kind]
     origin.at(path, script)
     reply = node.ask(path, headers=CONTAINERD)
-    assert reply.status == 404
+    assert (reply.status, reply.headers.get("www-authenticate")) == (status, None)
     assert code_of(reply) in {"BLOB_UNKNOWN", "MANIFEST_UNKNOWN", "DENIED", "UNAVAILABLE"}
-    assert node.ask(path, method="HEAD", headers=CONTAINERD).status == 404
+    assert node.ask(path, method="HEAD", headers=FIRST_HOST).status == 404, "so that the registry's own error counts"
+
+
+def test_status_line_of_head_names_the_cause(node: Node) -> None:
+    """containerd's error quotes nothing else of this response."""
+    with closing(HTTPConnection(node.netloc, timeout=40)) as connection:
+        connection.request("HEAD", "/v2/team/app/manifests/v1?ns=away.test", headers=CONTAINERD)
+        reply = connection.getresponse()
+    assert reply.status == 502
+    assert re.search(r"cannot be reached: .*refused|no source responded", reply.reason, re.IGNORECASE)
 
 
 @pytest.mark.parametrize(
     "headers", [{}, {"Retry_After": "100"}], ids=["without Retry-After", "with a long Retry-After"]
 )
 @pytest.mark.parametrize("kind", ["blobs", "manifests"])
-def test_429_of_registry_is_404(node: Node, busy_origin: Origin, headers: dict[str, str], kind: str) -> None:
+def test_429_of_registry_is_not_passed_on(node: Node, busy_origin: Origin, headers: dict[str, str], kind: str) -> None:
     path = f"/v2/team/busy/{kind}/{ABSENT}"
     busy_origin.at(path, always(response(429, **headers)))
     for method in ("GET", "HEAD"):
         assert node.ask(f"{path}?ns=busy.test", method=method).status == 404
+    reply = node.ask(f"{path}?ns=busy.test", headers=CONTAINERD)
+    assert (reply.status, b"keeps answering 429" in reply.body) == (502, True)
 
 
-def test_blob_without_first_byte_is_404_after_timeout(node: Node, origin: Origin) -> None:
+def test_blob_without_first_byte_fails_after_timeout(node: Node, origin: Origin) -> None:
     data = made.content("no first byte", 100_000)
     path = f"/v2/team/app/blobs/{made.digest_of(data)}"
 
@@ -228,7 +247,7 @@ def test_blob_without_first_byte_is_404_after_timeout(node: Node, origin: Origin
         await (wire.send(part(data, asked)) if asked.headers.get("range") == "bytes=0-0" else wire.gone())
 
     origin.at(path, script)
-    assert node.ask(path, headers=CONTAINERD).status == 404
+    assert node.ask(path, headers=CONTAINERD).status == 502
     assert node.ask(path, method="HEAD").headers["content-length"] == "100000", "upstream has sent the size"
 
 
@@ -257,7 +276,7 @@ def test_clients_without_fallback_wait_for_slow_layer(
     with ThreadPoolExecutor(1) as clients:
         waiting = clients.submit(node.ask, path, headers=headers)
         try:
-            assert node.ask(path, headers=CONTAINERD).status == 404, "containerd asks the registry itself"
+            assert node.ask(path, headers=CONTAINERD).status == 502, "containerd asks the registry itself"
             assert not waiting.done()
         finally:
             released.set()

@@ -8,7 +8,7 @@ import weakref
 
 import pytest
 
-from app.server.messages import BodyBrokenOff
+from app.server.messages import REASON, BodyBrokenOff
 from tests.server.responding import CLOSE, Serve, app_sending, on_all_listeners
 from tests.server.serving import send_file, until
 
@@ -249,3 +249,13 @@ async def test_unreadable_file_breaks_the_body_off(served, tmp_path, caplog):
         assert (await served.exchange(address, CLOSE)).partition(b"\r\n\r\n")[2] == b""
     assert errors
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+async def test_reason_phrase_is_one_line_of_ascii(served):
+    async def app(scope, receive, send):
+        await send({"type": "http.response.start", "status": 502, "headers": [], REASON: "no DNS…\r\nX-Added: 1"})
+        await send({"type": "http.response.body"})
+
+    async with served(app) as address:
+        response = await served.exchange(address, CLOSE)
+    assert response.startswith(b"HTTP/1.1 502 no DNS???X-Added: 1\r\n")

@@ -1,6 +1,13 @@
 """Sends content as HTTP responses: ranges, conditions, and a short path for repeated requests."""
 
-from app.routes.responses.clients import falls_back, is_containerd, is_ollama, logs_in, mirrors_any_registry
+from app.routes.responses.clients import (
+    asks_registry_next,
+    falls_back,
+    is_containerd,
+    is_ollama,
+    logs_in,
+    mirrors_any_registry,
+)
 from app.routes.responses.conditions import (
     if_match_holds,
     if_modified_since_holds,
@@ -17,6 +24,7 @@ __all__ = [
     "FoundContent",
     "Opener",
     "Shortcut",
+    "asks_registry_next",
     "falls_back",
     "if_match_holds",
     "if_modified_since_holds",

@@ -18,9 +18,9 @@ User-Agent."""
 
 
 def falls_back(headers: Headers) -> bool:
-    """Whether the client falls back to the registry if this request gets a 404.
+    """Whether the client falls back to the registry if this request fails.
 
-    containerd does so for manifests and for the first request of a layer. If a later range of a layer gets a 404
+    containerd does so for manifests and for the first request of a layer. If a later range of a layer fails
     (`bytes=N-`, from 2.1 on several at a time), it fails the pull. CRI-O, Podman and skopeo stay with the server that
     had the manifest. Unknown clients may do the same.
     """
@@ -28,12 +28,20 @@ def falls_back(headers: Headers) -> bool:
     return is_containerd(headers) and (not range_ or _FROM_THE_START.fullmatch(range_) is not None)
 
 
+def asks_registry_next(headers: Headers) -> bool:
+    """Whether the client asks the registry if this request fails, and then this node again.
+
+    containerd does so after the first host of peerd's mirror files.
+    """
+    return b"max-stale=0" in _first(headers, b"cache-control").lower()
+
+
 def logs_in(headers: Headers) -> bool:
     """Whether the client repeats this request with a credential after a 401.
 
     containerd does so once, with the pod's credential. If that credential was refused, containerd must fall back to the
-    registry, so a 401 would not help. But if it cannot fall back for this request, a 401 lets it replace an expired
-    token. Other clients log in only if `/v2/` asks for it, or never at a mirror.
+    registry, so a challenge would not help. But if it cannot fall back for this request, a challenge lets it replace an
+    expired token. Other clients log in only if `/v2/` asks for it, or never at a mirror.
     """
     return is_containerd(headers) and not (_first(headers, b"authorization") and falls_back(headers))
 

@@ -91,7 +91,10 @@ groups:
 
       - alert: PeerdRequestsFailing
         expr: |-
-          sum by (job, handler) (rate(peerd_request_duration_seconds_count{handler=~"oci|files",code=~"5.."}[5m]))
+          sum by (job, handler) (
+            rate(peerd_request_duration_seconds_count{handler="files",code=~"5.."}[5m])
+              or rate(peerd_request_duration_seconds_count{handler="oci",code="500"}[5m])
+          )
             / job_handler:peerd_requests:rate5m > 0.05
             and job_handler:peerd_requests:rate5m > 0.05
         for: 10m
@@ -103,14 +106,14 @@ groups:
 
       - alert: PeerdMirrorPassedBy
         expr: |-
-          sum by (job, handler) (rate(peerd_request_duration_seconds_count{handler="oci",code="404"}[5m]))
+          sum by (job, handler) (rate(peerd_request_duration_seconds_count{handler="oci",code=~"403|404|502"}[5m]))
             / job_handler:peerd_requests:rate5m > 0.5
             and job_handler:peerd_requests:rate5m > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "Pulls bypass {{ $labels.job }}"
-          description: "{{ $value | humanizePercentage }} of the mirror's responses are 404. Pulls work, because containerd falls back to the registry, but nothing is shared."
+          description: "{{ $value | humanizePercentage }} of the mirror's responses are 403, 404 or 502. Pulls work, because containerd falls back to the registry, but nothing is shared."
           runbook_url: docs/operations.md#peerdmirrorpassedby
 
       - alert: PeerdNotAsked
