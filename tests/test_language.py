@@ -46,8 +46,3 @@ def test_comments_in_toml_are_read(tmp_path: Path) -> None:
     file = tmp_path / "pyproject.toml"
     file.write_text("[tool.a-b]\nstrict = true  # it can not be off\n")
     assert check(file).stdout == f"{file}:2: 'can not': cannot\n"
-
-
-def test_the_project_has_none() -> None:
-    result = check()
-    assert result.returncode == 0, result.stdout

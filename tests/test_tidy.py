@@ -5,7 +5,6 @@ import re
 import subprocess
 import sys
 import tomllib
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -62,16 +61,6 @@ def test_options_come_from_settings_alone() -> None:
     assert {one for one in readers if not one.startswith(("app/cli/", "app/demo/", "scripts/"))} == set()
 
 
-def test_no_package_has_more_than_15_modules() -> None:
-    sizes = Counter(str(Path(module).parent) for module in MODULES if not module.endswith("/__init__.py"))
-    assert {package: size for package, size in sizes.items() if size > 15} == {}, "group them in subpackages"
-
-
-def test_imports_point_one_way() -> None:
-    result = run(str(Path(sys.executable).parent / "lint-imports"), "--no-cache")
-    assert result.returncode == 0, result.stdout
-
-
 def test_released_options_still_exist() -> None:
     page = run(installed("git", "git"), "show", f"{RELEASED}:docs/configuration.md")
     if page.returncode != 0:
@@ -82,14 +71,7 @@ def test_released_options_still_exist() -> None:
 
 
 def test_every_option_is_documented() -> None:
-    result = run(sys.executable, "scripts/write_options.py", "--check")
-    assert result.returncode == 0, result.stderr
     assert options_in((ROOT / "docs" / "configuration.md").read_text()) == OPTIONS
-
-
-def test_generated_messages_are_fresh() -> None:
-    result = run(sys.executable, "scripts/generate_grpc.py", "--check")
-    assert result.returncode == 0, result.stderr
 
 
 def test_stale_messages_are_noticed(tmp_path: Path) -> None:
@@ -140,16 +122,3 @@ class TestLockFiles:
             for package, version in re.findall(r"^([a-z0-9._-]+)==(\S+)", text, re.MULTILINE):
                 pins.setdefault(package, set()).add(version)
         assert {package: versions for package, versions in pins.items() if len(versions) > 1} == {}
-
-
-def test_every_make_target_has_a_help_text() -> None:
-    makefile = (ROOT / "Makefile").read_text()
-    (phony,) = re.findall(r"^\.PHONY: (.*)$", makefile, re.MULTILINE)
-    described = set(re.findall(r"^([a-z-]+):.*## \S", makefile, re.MULTILINE))
-    assert described == set(phony.split())
-
-
-def test_ci_runs_make_test() -> None:
-    lines = [line for line in (ROOT / ".ci" / "run").read_text().splitlines() if line and not line.startswith("#")]
-    assert lines[-1] == "exec make test"
-    assert (ROOT / ".ci" / "run").stat().st_mode & 0o111

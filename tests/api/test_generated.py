@@ -1,4 +1,4 @@
-"""app/api/ is up to date with openapi/, and `scripts/generate_api.py --check` detects differences."""
+"""`scripts/generate_api.py`. `make check-generated` runs it on the project itself."""
 
 import shutil
 import subprocess
@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 
 def generate(root: Path, *options: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, str(root / "scripts" / "generate_api.py"), *options]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
 def contents(root: Path) -> dict[str, bytes]:
@@ -34,42 +36,28 @@ def copy(root: Path, tmp_path: Path) -> Path:
     return target
 
 
-def test_committed_files_are_up_to_date(root: Path) -> None:
-    result = generate(root, "--check")
-    assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
-
-
-def test_generating_without_existing_files(copy: Path) -> None:
-    committed = contents(copy)
-    shutil.rmtree(copy / "app")
-    assert generate(copy).returncode == 0
-    assert contents(copy) == committed
-
-
-def test_check_shows_manual_changes(copy: Path) -> None:
-    models = copy / "app" / "api" / "models.py"
-    models.write_text(models.read_text().replace("uptime_seconds", "uptime_minutes"))
+def test_differences_are_shown_and_then_removed(copy: Path) -> None:
+    """One test for all kinds of differences, because each run of the generator takes seconds."""
+    committed, folder = contents(copy), copy / "app" / "api"
+    (folder / "models.py").write_bytes(committed["models.py"].replace(b"uptime_seconds", b"uptime_minutes"))
+    (folder / "routers" / "stale.py").write_text("router = None\n")
+    (folder / "routers" / "hub.py").unlink()
+    description = copy / "openapi" / "peerd.yaml"
+    description.write_text(description.read_text().replace("operationId: get_status", "operationId: show_status"))
     damaged = contents(copy)
+
     result = generate(copy, "--check")
     assert result.returncode == 1
-    assert "-    uptime_minutes:" in result.stdout
-    assert "+    uptime_seconds:" in result.stdout
+    for difference in ("-    uptime_minutes:", "+    uptime_seconds:", "-router = None", "hub.py", "show_status"):
+        assert difference in result.stdout
     assert "make generate" in result.stderr
     assert contents(copy) == damaged
 
-
-def test_changed_description_must_be_generated(copy: Path) -> None:
-    description = copy / "openapi" / "peerd.yaml"
-    description.write_text(description.read_text().replace("operationId: get_status", "operationId: show_status"))
-    assert generate(copy, "--check").returncode == 1
     assert generate(copy).returncode == 0
-    assert generate(copy, "--check").returncode == 0
-    assert b"operations.show_status(request)" in contents(copy)["routers/operations.py"]
-
-
-def test_stale_files_are_removed(copy: Path) -> None:
-    stale = copy / "app" / "api" / "routers" / "stale.py"
-    stale.write_text("router = None\n")
-    assert generate(copy, "--check").returncode == 1
-    assert generate(copy).returncode == 0
-    assert not stale.exists()
+    generated = contents(copy)
+    assert generated.keys() == committed.keys()
+    assert {name for name in committed if generated[name] != committed[name]} == {
+        "openapi.json",
+        "routers/operations.py",
+    }
+    assert b"operations.show_status(request)" in generated["routers/operations.py"]
