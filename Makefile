@@ -10,23 +10,21 @@ BIN := $(VENV)/bin
 # Arguments for the programs: make demo DEMO="--nodes 5 --keep", make test TESTS="tests/cli -k pull"
 DEMO ?=
 TESTS ?= tests
-# The folders of `make check`, without the simulations of large clusters, which take a minute.
-CHECK ?= tests/api tests/consent tests/content tests/gossip/unit tests/http1 tests/http_range tests/swarm tests/upstream \
-	--ignore tests/swarm/test_simulated_clusters.py
 BENCH ?=
 SOAK ?= tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
-	tests/consent/test_properties.py
-# Number of test processes. With two cores, a third process uses the time in which the others wait.
-JOBS ?= 3
+	tests/consent/test_properties.py tests/content/test_events_during_reads.py tests/gossip/properties tests/gossip/simulation
+# Number of test processes. With two cores, two more processes use the time in which the others wait.
+JOBS ?= 4
+NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 
-# Overrides the environment, because tests start hundreds of nodes, and each would compile the whole project first.
+# Overrides the environment, because tests start many Python processes, and each would compile the whole project first.
 export PYTHONDONTWRITEBYTECODE :=
 
 PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help venv demo check test soak bench lint generate check-generated lock clean
+.PHONY: help venv demo check test test-packages test-go test-conda soak bench lint generate check-generated lock clean
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -38,16 +36,24 @@ demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where
 	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page. README.md explains how to install peerd in a cluster."
 
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
-	$(PYTEST) -m "not system" $(CHECK)
+	$(PYTEST) -m "not system and not slow" $(TESTS)
 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests that this machine can run
-	scripts/test_requirements.sh
-	scripts/go_programs.sh containerd crane oras
-	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd
-	$(MAKE) lint check-generated
+	$(MAKE) --jobs --output-sync --no-print-directory test-packages test-go test-conda lint check-generated
 	$(PYTEST) $(TESTS)
 
+test-packages:
+	scripts/test_requirements.sh
+
+# With a low priority, because it can use all cores, and the other steps only one each.
+test-go:
+	nice scripts/go_programs.sh containerd crane oras
+
+test-conda:
+	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd
+
 # The environment takes precedence; docs/build.md has an example.
+soak: export PEERD_TEST_SEED ?= $(NEW_SEED)
 soak: export PEERD_PULL_ROUNDS ?= 20
 soak: export PEERD_CRASH_ROUNDS ?= 200
 soak: export PEERD_POWER_EXAMPLES ?= 600
@@ -65,7 +71,7 @@ soak: export PEERD_CONSENT_SEEDS ?= $(shell seq -s ' ' 1 9)
 soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
 soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
 	scripts/test_requirements.sh python3-torch
-	$(BIN)/python -m pytest --verbose $(SOAK)
+	$(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
 
 bench: $(VENV)/.installed-dev  ## Run the benchmarks and update docs/benchmarks.md
 	$(BIN)/python -m bench $(BENCH)

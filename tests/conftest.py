@@ -1,5 +1,6 @@
 """Fixtures with real servers, and the hooks of the whole suite. The code that runs the servers is in tests/support."""
 
+import gc
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
@@ -9,12 +10,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.blob_store import BlobStore, running_blob_store
+from tests.support.markers import needs_system
 from tests.support.needs import print_skipped
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.program import RUNNING
 from tests.support.registry import Registry, running_registry
-from tests.support.tables import figures, print_tables
+from tests.support.seeds import SEED
+from tests.support.tables import figures, print_slowest_files, print_tables
 
 __all__ = ["figures"]
 
@@ -67,23 +70,47 @@ def cluster(new_folder: Callable[[], Path]) -> Iterator[Cluster]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "system: needs root, a network or another program, so `make check` omits it")
+    config.addinivalue_line("markers", "system: needs root, a node or another program, so `make check` omits it")
+    config.addinivalue_line("markers", "slow: takes many seconds, so `make check` omits it")
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
 
 
+def pytest_report_header() -> str:
+    return f"PEERD_TEST_SEED={SEED}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide modules and tests from the garbage collector. Each scan of them would stop a test's event loop."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Mark all tests that use the model from the Hugging Face Hub."""
+    """Set the markers that follow from what a test uses."""
     if "real_model" in item.fixturenames:
         item.add_marker("internet")
+    if item.get_closest_marker("internet") or needs_system(item):
+        item.add_marker("system")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the files with few tests first.
+    """Run the long files first. If one of them started last, all other processes would wait for it.
 
-    Those test whole clusters and take minutes. If one of them started last, all other processes would wait for it.
+    The longest set their own time-out. Next come those that `make check` omits; among them, files with few tests
+    usually test whole clusters.
     """
     tests_of = Counter(item.path for item in items)
-    items.sort(key=lambda item: (tests_of[item.path], item.path))
+
+    def files_with(*markers: str) -> set[Path]:
+        return {item.path for item in items if any(map(item.get_closest_marker, markers))}
+
+    longest, long = files_with("timeout"), files_with("system", "slow")
+    items.sort(key=lambda item: (item.path not in longest, item.path not in long, tests_of[item.path], item.path))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -97,4 +124,5 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     print_tables(terminalreporter)
+    print_slowest_files(terminalreporter)
     print_skipped(terminalreporter)

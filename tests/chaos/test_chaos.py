@@ -27,9 +27,9 @@ from tests.support.client import Client, OriginAway, Place, Tally, at_url, in_re
 from tests.support.hosted import DOOR, PEER_PORT, running_hosted_nodes
 from tests.support.made import content, write
 from tests.support.nodes import wait_until_agreed
+from tests.support.seeds import SEED
 from tests.support.tables import Figures
 
-SEED = int(os.environ.get("PEERD_CHAOS_SEED") or random.SystemRandom().getrandbits(32))
 PULLS = int(os.environ.get("PEERD_CHAOS_PULLS") or 24)
 """100 with `make soak`."""
 
@@ -189,7 +189,7 @@ class Work:
 
 @pytest.mark.timeout(3000)
 def test_no_request_fails_and_all_data_is_correct(environment: Environment, figures: Figures) -> None:
-    print(f"PEERD_CHAOS_SEED={SEED} PEERD_CHAOS_PULLS={PULLS} PEERD_CHAOS_READS={READS}")
+    print(f"PEERD_CHAOS_PULLS={PULLS} PEERD_CHAOS_READS={READS}")
     servers = [environment.registry.program, environment.blob_store.program]
     faults = Faults([node.program for node in environment.nodes.values()], servers, environment.registry.host, SEED)
     tally = Tally()
@@ -216,7 +216,7 @@ def test_no_request_fails_and_all_data_is_correct(environment: Environment, figu
         failures = [error for one in futures if (error := one.exception()) is not None]
     lies = {lie.value: count for lie, count in lie_counts.items() if lie is not Lie.TRUE}
     figures(
-        f"Chaos: {PULLS} pulls and {READS} reads of ranges (PEERD_CHAOS_SEED={SEED})",
+        f"Chaos: {PULLS} pulls and {READS} reads of ranges (PEERD_TEST_SEED={SEED})",
         {
             "seconds": f"{time.monotonic() - started:.0f}",
             "failed": len(failures),

@@ -11,6 +11,7 @@ import pytest
 from tests.containerd.fleet import Fleet, Machine, running_fleet
 from tests.containerd.oci import OciImage, image_of, random_layer
 from tests.containerd.processes import kinds, open_files, resident_bytes, threads
+from tests.support.seeds import SEED
 from tests.support.tables import Figures
 
 ROUNDS = int(os.environ.get("PEERD_PULL_ROUNDS") or 4)
@@ -82,9 +83,7 @@ def pull_all(fleet: Fleet, images: Mapping[str, OciImage], rng: random.Random) -
 
 
 def test_repeated_pulls_leak_nothing(fleet: Fleet, images: dict[str, OciImage], figures: Figures) -> None:
-    seed = random.SystemRandom().getrandbits(32)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+    rng = random.Random(SEED)
     for _ in range(2):
         pull_all(fleet, images, rng)
     before = {machine.node.name: resources_at_rest(machine) for machine in fleet.machines}

@@ -21,6 +21,7 @@ from app.content.key import ContentKey
 from app.content.source import Content, SourceKind, Stat
 from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, dies, good, pattern, running_core
 from tests.content.faults import rotten
+from tests.support.seeds import SEED
 
 ROUNDS = int(os.environ.get("PEERD_EVENT_ROUNDS") or 20)
 CHUNK = 4 * mmap.PAGESIZE
@@ -128,9 +129,7 @@ def connected() -> tuple[socket.socket, socket.socket]:
 
 
 async def test_clients_receive_the_right_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    seed = int(os.environ.get("PEERD_EVENT_SEED") or random.SystemRandom().getrandbits(32))
-    print(f"PEERD_EVENT_SEED={seed}")
-    rng, disk = random.Random(seed), Disk(monkeypatch)
+    rng, disk = random.Random(SEED), Disk(monkeypatch)
     for number in range(ROUNDS):
         async with asyncio.timeout(20):
             await read_during_events(tmp_path / str(number), disk, rng)

@@ -17,6 +17,7 @@ from app.content.byte_range import ByteRange, chunk_range
 from tests.support.blob_store import BlobStore
 from tests.support.made import content, write
 from tests.support.nodes import Node, running_alone
+from tests.support.seeds import SEED
 from tests.support.wire import Reply
 
 INTERRUPTED_MIN = int(os.environ.get("PEERD_CRASH_FILLS") or 100)
@@ -83,9 +84,7 @@ def read_stored(node: Node, blob_store: BlobStore, name: str, size: int, present
 
 @pytest.mark.timeout(2400)
 def test_only_complete_chunks_are_served(node: Node, blob_store: BlobStore) -> None:
-    seed = int(os.environ.get("PEERD_CRASH_SEED") or random.SystemRandom().getrandbits(32))
-    print(f"PEERD_CRASH_SEED={seed}")
-    rng = random.Random(seed)
+    rng = random.Random(SEED)
     cache = node.program.log.parent / node.name
     interrupted = served = kills = 0
     delay_max = FIRST_DELAY_SECONDS_MAX

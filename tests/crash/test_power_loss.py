@@ -28,6 +28,8 @@ from app.content.names import Name, Resolution
 from tests.content.core import Clock, pattern
 from tests.crash.disk import SECTOR_BYTES, Disk
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = int(os.environ.get("PEERD_POWER_EXAMPLES") or 30)
 """Number of hypothesis examples; 600 with `make soak`."""
 

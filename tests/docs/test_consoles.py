@@ -76,13 +76,15 @@ def collected_by(command: str) -> str:
     return run(command, ROOT, PYTEST_ADDOPTS="--collect-only --quiet")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", RUNS_TESTS, ids=named)
 def test_commands_that_run_tests(line: Line) -> None:
     command = line.text
     if "make " in command:
         would_run = run(command.replace("make ", "make --dry-run "), ROOT)
         (command,) = (one for one in would_run.splitlines() if " -m pytest " in one)
-    output = collected_by(command)
+    # One folder replaces the whole suite, whose collection takes many seconds.
+    output = collected_by(re.sub(r" tests(?= |$)", " tests/http_range", command))
     assert re.search(r"\b[1-9]\d*(/\d+)? tests? collected", output), output[-2000:]
 
 

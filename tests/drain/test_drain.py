@@ -18,6 +18,7 @@ import pytest
 from tests.support.blob_store import BlobStore
 from tests.support.made import content, write
 from tests.support.nodes import Node, running_nodes
+from tests.support.seeds import SEED
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
@@ -160,14 +161,12 @@ def load(nodes: Sequence[Node], store: BlobStore, files: Sequence[bytes], seed: 
 
 @pytest.mark.timeout(3000)
 def test_sigterm_under_load_aborts_no_response(nodes: list[Node], blob_store: BlobStore, figures: Figures) -> None:
-    seed = int(os.environ.get("PEERD_DRAIN_SEED") or random.SystemRandom().getrandbits(32))
-    print(f"PEERD_DRAIN_SEED={seed}")
-    rng = random.Random(seed)
+    rng = random.Random(SEED)
     files = [content(f"drain {number}", FILE_BYTES) for number in range(FILES)]
     first, second = nodes
     interrupted_count = completed_count = retried = refused = 0
     for turn in range(ROUNDS):
-        with load(nodes, blob_store, files, f"{seed} {turn}") as (observed, ready):
+        with load(nodes, blob_store, files, f"{SEED} {turn}") as (observed, ready):
             second.program.wait_until(lambda observed=observed: observed.responses_in_progress[first.name] > 0, "busy")
             time.sleep(rng.uniform(0.0, SIGTERM_SECONDS_MAX))
             responses_in_progress, complete = observed.responses_in_progress[first.name], observed.complete[first.name]

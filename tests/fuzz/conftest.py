@@ -1,7 +1,6 @@
 """Fixtures: a node with all its listeners, and an origin on this machine as its only upstream."""
 
 import os
-import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +22,6 @@ MANIFEST = b'{"schemaVersion": 2, "mediaType": "%s", "config": {}, "layers": []}
 SLACK = {"files": 8, "sockets": 24, "threads": 16, "tasks": 0}
 """Allowed growth: the pools of connections and threads fill up to their limits."""
 
-SEED = int(os.environ.get("PEERD_FUZZ_SEED") or random.SystemRandom().getrandbits(32))
 """Seed of all random data."""
 
 CASES = int(os.environ.get("PEERD_FUZZ_CASES") or 1500)
@@ -69,7 +67,6 @@ def publish(origin: Origin) -> None:
 @pytest.fixture(scope="module")
 def fuzzed(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Fuzzed]:
     """Afterwards the node must be ready, use no more resources than before, and have logged no traceback."""
-    print(f"PEERD_FUZZ_SEED={SEED}")
     publish(origin)
     port = free_port()
     with running_nodes(

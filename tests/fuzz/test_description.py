@@ -19,8 +19,9 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from tests.fuzz.answers import SOURCES
-from tests.fuzz.conftest import CASES, FILE, MANIFEST, REGISTRY_NAME, SEED, Fuzzed
+from tests.fuzz.conftest import CASES, FILE, MANIFEST, REGISTRY_NAME, Fuzzed
 from tests.support.made import digest_of
+from tests.support.seeds import SEED
 
 TEXT = (Path(__file__).parents[2] / "openapi" / "peerd.yaml").read_text()
 ENDLESS = "/api/v1/events"

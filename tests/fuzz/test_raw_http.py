@@ -10,8 +10,9 @@ import yaml
 from hypothesis import HealthCheck, given, seed, settings
 
 from tests.fuzz.answers import SOURCES, Answer, answers
-from tests.fuzz.conftest import CASES, SEED, Fuzzed
+from tests.fuzz.conftest import CASES, Fuzzed
 from tests.fuzz.requests import Conversation, conversations
+from tests.support.seeds import SEED
 
 ANSWERED_WITHIN_SECONDS = 20.0
 QUIET_SECONDS = 0.05

@@ -21,6 +21,7 @@ from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.registry import running_registry
+from tests.support.seeds import SEED
 from tests.support.tables import Figures
 
 SECONDS = float(os.environ.get("PEERD_LEAKS_SECONDS") or 30)
@@ -76,14 +77,12 @@ def lap(number: int, nodes: Sequence[Node], storage: Path, store: BlobStore, ori
 def test_use_of_resources_does_not_grow(
     nodes: list[Node], registry_folder: Path, blob_store: BlobStore, origin: Origin, figures: Figures
 ) -> None:
-    seed = int(os.environ.get("PEERD_LEAKS_SEED") or random.SystemRandom().getrandbits(32))
-    print(f"PEERD_LEAKS_SEED={seed}")
     curves: dict[str, list[dict[str, int]]] = {node.name: [] for node in nodes[:2]}
     started, warm = time.monotonic(), 0.0
     idle = {node.name: wait_for_stable_resources(node)["tasks"] for node in nodes[:2]}
     number = 0
     while number < WARM_LAPS + LAPS_MIN or time.monotonic() - warm < SECONDS:
-        lap(number, nodes, registry_folder / "data", blob_store, origin, seed)
+        lap(number, nodes, registry_folder / "data", blob_store, origin, SEED)
         number += 1
         for node in nodes[:2]:
             curves[node.name].append(wait_for_stable_resources(node))

@@ -26,6 +26,7 @@ from app.server.messages import send_slice
 from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, pattern, running_core
 from tests.server.serving import for_clients
 from tests.support.disks import disk
+from tests.support.seeds import SEED
 
 ROUNDS = int(os.environ.get("PEERD_PAUSE_ROUNDS") or 2)
 """Pauses per combination of file system, read-ahead and chunk size. `make soak` uses 20."""
@@ -182,9 +183,7 @@ async def wrong_pages_after_pause(
 @pytest.mark.parametrize("read_ahead_kib", [128, 8192])
 @pytest.mark.parametrize("file_system", ["ext4", "xfs"])
 async def test_bytes_in_a_socket_never_change(tmp_path: Path, file_system: str, read_ahead_kib: int) -> None:
-    seed = int(os.environ.get("PEERD_PAUSE_SEED") or random.SystemRandom().getrandbits(32))
-    print(f"PEERD_PAUSE_SEED={seed}")
-    rng = random.Random(seed)
+    rng = random.Random(SEED)
     with disk(tmp_path, file_system, read_ahead_kib=read_ahead_kib) as root:
         for chunk_size in (64 << 10, 1 << 20, 300_000):
             sources = Sources()

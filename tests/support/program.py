@@ -75,13 +75,14 @@ class Program:
 
     def wait_until(self, holds: Callable[[], bool], what: str) -> None:
         """Wait until `holds` returns True. Fails with the end of the log after a time-out, or if the process ends."""
-        deadline = time.monotonic() + READY_WITHIN_SECONDS
+        began = time.monotonic()
         while not holds():
             if not self.runs:
                 pytest.fail(f"{self.name} ended with {self._process.returncode}\n{self.tail()}")
-            if time.monotonic() > deadline:
+            waited = time.monotonic() - began
+            if waited > READY_WITHIN_SECONDS:
                 pytest.fail(f"{self.name}: not {what} within {READY_WITHIN_SECONDS:.0f} s\n{self.tail()}")
-            time.sleep(0.02)
+            time.sleep(0.02 if waited < 2 else 0.1)  # A look at a node's metrics takes 20 ms of CPU time.
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal to the process, if it runs."""

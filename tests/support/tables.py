@@ -1,5 +1,6 @@
 """Prints the measurements of tests as tables at the end of the run, also if the tests ran in several processes."""
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 
 import pytest
@@ -7,6 +8,8 @@ import pytest
 Figures = Callable[[str, Mapping[str, object]], None]
 
 _PROPERTY = "figures"
+_SLOWEST_FILES = 60
+_SLOW_SECONDS = 10
 
 
 @pytest.fixture
@@ -31,3 +34,17 @@ def print_tables(terminal: pytest.TerminalReporter) -> None:
         for cells in [dict(zip(columns, columns, strict=True)), *lines]:
             parts = [cells.get(name, "").ljust(width) for name, width in zip(columns, widths, strict=True)]
             terminal.line("  ".join(parts).rstrip())
+
+
+def print_slowest_files(terminal: pytest.TerminalReporter) -> None:
+    """Print the files that took longest, including their fixtures."""
+    seconds: Counter[str] = Counter()
+    for reports in terminal.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[report.fspath] += report.duration  # type: ignore[assignment]
+    slowest = [(file, spent) for file, spent in seconds.most_common(_SLOWEST_FILES) if spent >= _SLOW_SECONDS]
+    if slowest:
+        terminal.section(f"slowest files, of {len(seconds)} with {seconds.total():.0f} s")
+    for file, spent in slowest:
+        terminal.line(f"{spent:5.0f} s  {file}")

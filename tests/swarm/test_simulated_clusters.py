@@ -6,6 +6,8 @@ import pytest
 
 from bench.simulation import Choices, flash_crowd, rolling
 
+pytestmark = pytest.mark.slow
+
 SEEDS = [int(seed) for seed in os.environ.get("PEERD_SWARM_SEEDS", "1 2").split()]
 
 

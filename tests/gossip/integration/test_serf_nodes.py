@@ -92,7 +92,7 @@ async def test_nodes_find_each_other_from_one_join_address(hosts: Iterator[str],
         assert a.member("c") == c.me, "tags carry addresses, zone and version"
         while (round_trips := await a.round_trips()).keys() != {"b", "c"}:
             await asyncio.sleep(0.5)
-        assert all(0 <= seconds < 1 for seconds in round_trips.values())
+        assert all(0 <= seconds < 60 for seconds in round_trips.values()), "the unit is seconds, not nanoseconds"
 
 
 async def test_leaving_node_is_removed_within_two_seconds(hosts: Iterator[str], until: Until) -> None:

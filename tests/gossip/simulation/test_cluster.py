@@ -1,21 +1,19 @@
 """Simulated clusters of 100 or 200 members on virtual time, with all faults of peerd_gossip.simulation.
 
-Each run uses a new random seed and prints it. A failure shows the command that repeats the run; PEERD_SIMULATION_SEED
-sets the seed for all scenarios.
+A failure shows the command that repeats the run.
 """
 
 from __future__ import annotations
 
-import os
-import random
-
 import pytest
 
 from peerd_gossip.simulation import SCENARIOS, Cluster
+from tests.support.seeds import SEED
+
+pytestmark = pytest.mark.slow
 
 MEMBERS = {"busy": 100, "churn": 100}  # their run time grows with the square of the members; the others have 200
 KEYS = 2000
-SEED = int(os.environ.get("PEERD_SIMULATION_SEED") or random.SystemRandom().getrandbits(32))
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
