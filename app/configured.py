@@ -8,7 +8,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
-from app.containerd.mirrors import registry_tls, search_path
+from app.containerd.mirrors import registry_hosts, registry_tls, search_path
 from app.server.certificates import Certificates
 from app.server.sockets import ListenError, check_addresses
 from app.settings import Settings, SettingsError
@@ -50,6 +50,7 @@ async def opened_upstream(
             config = replace(
                 upstream_config(settings, environ),
                 registry_tls=lambda name, host, port: registry_tls(search_path(settings), name, host, port),
+                registry_hosts=lambda name: registry_hosts(search_path(settings), name, settings.http_addr),
             )
             source = await stack.enter_async_context(UpstreamSource.open(config, executor, on_refused=on_refused))
         except ValueError as error:

@@ -86,6 +86,7 @@ class FileAtUrl:
         size: in bytes, if the server that named the digest also named the size.
         repository: the model hub's repository that has the file; only for display.
         is_private: whether only clients that upstream accepted may read it, so that its digest is no key.
+        headers: those of the client that upstream needs, and that do not select the content.
     """
 
     url: str = field(repr=False)
@@ -94,6 +95,7 @@ class FileAtUrl:
     size: int | None = field(default=None, compare=False)
     repository: str | None = field(default=None, compare=False)
     is_private: bool = False
+    headers: tuple[tuple[str, str], ...] = field(default=(), compare=False)
 
     @property
     def host(self) -> str:

@@ -4,13 +4,14 @@ This module applies `--registry`, `--hosts` and `--default-registry`: at which U
 registries are allowed.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from app import docker_hub
 from app.errors import BadRequest, PeerdError, UpstreamForbidden
 from app.settings import Settings
+from app.settings.registry_hosts import RegistryHosts
 from app.settings.registry_tls import RegistryTls
 from app.upstream.policy import HostPattern, Policy, Proxies, ReadRegistryTls, UpstreamUrl, literal
 
@@ -31,6 +32,7 @@ class UpstreamConfig:
         default_registry: `--default-registry`, which is allowed even if `hosts` does not list it.
         proxies: `Proxies.from_environment(os.environ)`.
         registry_tls: finds containerd's TLS settings for a registry.
+        registry_hosts: finds the hosts that containerd would ask for a registry. May block.
     """
 
     registries: Mapping[str, str] = field(default_factory=dict)
@@ -43,6 +45,7 @@ class UpstreamConfig:
     default_registry: str | None = None
     proxies: Proxies = field(default_factory=Proxies)
     registry_tls: ReadRegistryTls = field(default=lambda _name, _host, _port: RegistryTls(), repr=False)
+    registry_hosts: Callable[[str], RegistryHosts] = field(default=lambda _name: RegistryHosts(), repr=False)
 
 
 def upstream_config(settings: Settings, environ: Mapping[str, str]) -> UpstreamConfig:
@@ -66,6 +69,7 @@ class RegistryNames:
 
     Attributes:
         listed: the registries that options name, as `normal_registry` spells them.
+        located: those whose URL `--registry` sets.
         policy: which hosts the options allow.
     """
 
@@ -73,6 +77,7 @@ class RegistryNames:
         self._bases = {
             normal_registry(name): _option_url(url, f"--registry {name}") for name, url in config.registries.items()
         }
+        self.located = frozenset(self._bases)
         for host in config.hosts:
             if host.startswith("http://"):
                 self._bases.setdefault(normal_registry(_without_scheme(host)), _option_url(host, "--hosts"))

@@ -67,6 +67,11 @@ Send = Callable[[Hop], Awaitable[Answer]]
 """Makes one request. Raises UpstreamUnavailable if the host cannot be reached."""
 
 
+def sending(request: Callable[..., Awaitable[Answer]], headers: Mapping[str, str]) -> Send:
+    """Make each `request` with these `headers`, and with those of its URL."""
+    return lambda hop: request(hop, headers={**dict(hop.url.headers), **headers})
+
+
 def failure(answer: Answer, what: str) -> PeerdError:
     """The error for an unsuccessful response to a request for `what`."""
     match answer.status:

@@ -1,15 +1,18 @@
 """Requests blobs, manifests and lists from OCI registries (distribution-spec, "Pull" and "Content Discovery").
 
-This module also decides whose credential a request has: the client's or this node's.
+This module also decides which hosts are asked for a registry, and whose credential a request has: the client's or this
+node's.
 """
 
 import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from urllib.parse import urlencode, urlsplit
 
 from app import docker_hub
+from app.concurrency.followed import Followed
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
@@ -22,11 +25,21 @@ from app.content.manifest_document import (
     plain_type,
 )
 from app.content.source import ManifestStat
-from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.errors import (
+    BadRequest,
+    ContentUnknown,
+    PeerdError,
+    SourceLied,
+    UpstreamForbidden,
+    UpstreamRefused,
+    UpstreamUnavailable,
+    UpstreamUntrusted,
+)
+from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiRoots, Evidence, api_roots
 from app.upstream.auth import LogIns, LoginScope, Tokens
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
-from app.upstream.messages import Answer, Hop, Send, failure, refusal_text
+from app.upstream.messages import Answer, Hop, Send, failure, refusal_text, sending
 from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
 from app.upstream.probe import RANGE_OF_ONE_BYTE
 from app.upstream.retry import RetryBudget, RetryPolicy
@@ -37,6 +50,7 @@ _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
 
 _InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
+_Outcome = tuple[Hop, Answer] | UpstreamRefused | UpstreamUnavailable
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +69,19 @@ class ListPage:
 
 
 class Registry:
-    """All registries."""
+    """All registries. `hosts` are those of containerd's mirror files, by the name of the registry."""
 
     def __init__(
-        self, names: RegistryNames, guard: Guard, tokens: Tokens, client: ControlClient, retries: RetryPolicy
+        self,
+        names: RegistryNames,
+        hosts: Followed[str, RegistryHosts],
+        guard: Guard,
+        tokens: Tokens,
+        client: ControlClient,
+        retries: RetryPolicy,
     ) -> None:
         self._names = names
+        self._read_hosts = hosts
         self._guard = guard
         self._tokens = tokens
         self._client = client
@@ -73,14 +94,21 @@ class Registry:
         return name in self._names.listed or name == docker_hub.NAME
 
     async def node_secret(self, location: _InRegistry) -> str | None:
-        """Identifies this node's credentials for a location; None if it has none. Raises the errors of `url`."""
-        repository = normal_repository(location.registry, location.repository)
-        return await self._tokens.node_secret(LoginScope(location.registry, self.url(location), repository))
+        """Identifies this node's credentials for a location; None if it has none. Raises the errors of `urls`."""
+        repository, secrets = normal_repository(location.registry, location.repository), []
+        for url in await self.urls(location):
+            secrets.append(await self._tokens.node_secret(LoginScope(location.registry, url, repository)))
+            secrets += [value for _, value in url.headers]
+        return " ".join(filter(None, secrets)) or None
 
-    def url(self, location: _InRegistry) -> UpstreamUrl:
-        """The URL of a blob or manifest. Never blocks; raises UpstreamForbidden or BadRequest."""
-        roots = self._roots(location)
-        return self._url(self._api_roots.known(roots) or roots[0], location)
+    async def urls(self, location: _InRegistry) -> list[UpstreamUrl]:
+        """The URLs of a blob or manifest at each allowed host, in order. Raises the errors of `_hosts`."""
+        urls = []
+        for host in await self._hosts(location):
+            roots = self._roots(host, location)
+            with contextlib.suppress(UpstreamForbidden):  # `ask` raises it, if it gets to this host.
+                urls.append(self._url(host, self._api_roots.known(roots) or roots[0], location))
+        return urls
 
     async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
         """The current manifest of `location`, by HEAD, or by GET if the response to HEAD does not describe one.
@@ -134,29 +162,78 @@ class Registry:
         self, method: str, location: ManifestInRegistry | ListInRegistry, *, client_only: bool
     ) -> Answer:
         headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
-        send = partial(self._client.send, method, headers=headers, body_bytes_max=DOCUMENT_SIZE_MAX)
+        send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
         _, answer = await self.ask(location, send, self._retries.begin(), client_only=client_only)
         return answer
 
     async def ask(
         self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
     ) -> tuple[Hop, Answer]:
-        """Send a request to the registry's API, after finding its URL if necessary. Raises as `exchange.ask`.
+        """Send a request to one host after the other, as containerd does. Raises as `exchange.ask` and `_hosts`.
 
         `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give
         to it.
+
+        A later host may have another image under the same tag. So the search ends where containerd might succeed
+        although this node does not: at a host that wants a login, or that this node may not ask or does not trust.
         """
-        roots = self._roots(location)
+        *mirrors, last = await self._hosts(location)
+        failures: list[_Outcome] = []
+        for host in mirrors:
+            # The headers of a host may be credentials of this node, without which it says nothing about the image.
+            lacks_headers = bool(host.headers) and client_only and location.authorization is None
+            outcome = await _outcome(self._ask_mirror(host, location, send, client_only=client_only))
+            if not _has_failed(outcome) or (lacks_headers and not isinstance(outcome, UpstreamUnavailable)):
+                return _result(outcome)
+            failures.append(outcome)
+        outcome = await _outcome(self._ask_host(last, location, send, budget, client_only=client_only))
+        return _result(min([*failures, outcome], key=_rank) if _has_failed(outcome) else outcome)
+
+    async def _hosts(self, location: _InRegistry) -> Sequence[RegistryHost]:
+        """The hosts to ask for `location`; at least one.
+
+        Raises UpstreamForbidden, BadRequest, ContentUnknown, or UpstreamUnavailable if the disk hangs.
+        """
+        name = normal_registry(location.registry)
+        with self._guard.counting_refusals():
+            self._names.base(name)
+        found = RegistryHosts() if name in self._names.located else await self._read_hosts.get(location.registry)
+        if found is None:
+            raise UpstreamUnavailable(f"containerd's mirror file for {name} cannot be read in time")
+        if isinstance(location, ListInRegistry):  # A cache lists only what it has.
+            return found.in_order[-1:]
+        is_tag = isinstance(location, ManifestInRegistry) and isinstance(location.reference, str)
+        if hosts := [host for host in found.in_order if host.pulls and (host.resolves or not is_tag)]:
+            return hosts
+        raise ContentUnknown(f"no host in containerd's mirror file for {name} has the capabilities for {location}")
+
+    async def _ask_mirror(
+        self, host: RegistryHost, location: _InRegistry, send: Send, *, client_only: bool
+    ) -> tuple[Hop, Answer]:
+        """Ask a host before the last one. The client's credential may be for another, so only a 401 gets it."""
+        ask_host = partial(self._ask_host, host, send=send, client_only=client_only)
+        try:
+            return await ask_host(replace(location, authorization=None), budget=self._retries.begin(quick_retries=0))
+        except UpstreamRefused as refusal:
+            if location.authorization is None or refusal.status != 401:
+                raise
+        return await ask_host(location, budget=self._retries.begin(quick_retries=0))
+
+    async def _ask_host(
+        self, host: RegistryHost, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
+    ) -> tuple[Hop, Answer]:
+        """Send a request to the API of one host, after finding its URL if necessary."""
+        roots = self._roots(host, location)
         ask_at = partial(self._ask_at, client_only=client_only)
         root = self._api_roots.known(roots)
         if root is None:
             # Only for blobs, which are large: Artifactory answers 400 to a request for a range of a manifest.
             headers = RANGE_OF_ONE_BYTE if isinstance(location, BlobInRegistry) else _ACCEPT_MANIFESTS
-            send_probe = partial(self._client.peek, headers=headers)
+            send_probe = sending(self._client.peek, headers)
 
             async def probe(root: str) -> Evidence:
                 try:
-                    url, budget = self._url(root, location), self._retries.begin(quick_retries=0)
+                    url, budget = self._url(host, root, location), self._retries.begin(quick_retries=0)
                     _, answer = await ask_at(location, url, send_probe, budget)
                 except UpstreamRefused:
                     return Evidence.NEEDS_LOGIN
@@ -168,7 +245,7 @@ class Registry:
 
             root = await self._api_roots.find(roots, probe)
         try:
-            hop, answer = await ask_at(location, self._url(root, location), send, budget)
+            hop, answer = await ask_at(location, self._url(host, root, location), send, budget)
         except UpstreamRefused:
             self._api_roots.recheck(roots)
             raise
@@ -181,12 +258,13 @@ class Registry:
     ) -> tuple[Hop, Answer]:
         """Use the client's credential first, and this node's if that is missing or refused, unless `client_only`."""
         repository = normal_repository(location.registry, location.repository)
+        url = replace(url, headers=()) if client_only else url
         scope = LoginScope(location.registry, url, repository, location.authorization, client_only)
         ask_as_client = partial(self._ask_as, scope, send, budget)
         # Remember a 401 for the whole repository: containerd's first request for each layer has no credential. Lists
         # are exempt, because a registry may refuse them to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
-            key = url.origin, url.target.rsplit("/", 2)[0], client_only
+            key = url.origin, url.target.rsplit("/", 2)[0], location.registry, client_only
             return await self._retries.gates.unless_failed(key, UpstreamRefused, ask_as_client)
         try:
             return await ask_as_client()
@@ -213,11 +291,10 @@ class Registry:
             raise _refusal(refusal_text(answer, str(scope.url)), answer.status, scope, log_in)
         return hop, answer
 
-    def _roots(self, location: _InRegistry) -> tuple[str, ...]:
-        with self._guard.counting_refusals():
-            return api_roots(self._names.base(location.registry))
+    def _roots(self, host: RegistryHost, location: _InRegistry) -> tuple[str, ...]:
+        return api_roots(self._names.base(location.registry)) if host.api is None else (host.api,)
 
-    def _url(self, root: str, location: _InRegistry) -> UpstreamUrl:
+    def _url(self, host: RegistryHost, root: str, location: _InRegistry) -> UpstreamUrl:
         repository = normal_repository(location.registry, location.repository)
         match location:
             case BlobInRegistry():
@@ -226,16 +303,49 @@ class Registry:
                 tail = f"manifests/{location.reference}"
             case ListInRegistry():
                 tail = f"{location.path}?{location.query}" if location.query else location.path
-        url = self._guard.url(f"{root}/{repository}/{tail}")
-        return replace(url, registry=RegistryAt(location.registry, url.origin))
+        if host.api is not None and normal_registry(urlsplit(root).netloc) != normal_registry(location.registry):
+            tail += f"{'&' if '?' in tail else '?'}{urlencode({'ns': location.registry})}"  # As containerd does.
+        url = (self._guard.url if host.api is None else self._guard.mirror_url)(f"{root}/{repository}/{tail}")
+        return replace(url, registry=RegistryAt(location.registry, url.origin), headers=host.headers)
+
+
+async def _outcome(asking: Awaitable[tuple[Hop, Answer]]) -> _Outcome:
+    try:
+        return await asking
+    except (UpstreamRefused, UpstreamUnavailable) as error:
+        return error
+
+
+def _result(outcome: _Outcome) -> tuple[Hop, Answer]:
+    if isinstance(outcome, PeerdError):
+        raise outcome
+    return outcome
+
+
+def _has_failed(outcome: _Outcome) -> bool:
+    """Whether containerd would fail at this host too. A 400, 405 or 416 may be about the form of the request."""
+    if isinstance(outcome, UpstreamRefused):
+        return outcome.status != 401
+    if isinstance(outcome, UpstreamUnavailable):
+        return not isinstance(outcome, UpstreamUntrusted)
+    return outcome[1].status > 400 and outcome[1].status not in (405, 416)
+
+
+def _rank(failed: _Outcome) -> int:
+    """The lowest is reported: a refusal must not count as an outage, nor an outage as a deleted image."""
+    if isinstance(failed, PeerdError):
+        return 0 if isinstance(failed, UpstreamRefused) else 1
+    return 2 if failed[1].status in (404, 410) else 0 if failed[1].status < 500 else 1
 
 
 def _refusal(text: str, status: int, scope: LoginScope, log_in: LogIns) -> UpstreamRefused:
     """The error for a refused request.
 
     It has no challenge if `--registry` replaces the registry: clients would answer with a credential for the original.
+    containerd itself would answer the challenge of a host in its mirror file.
     """
-    is_own = scope.registry is not None and is_host_of(scope.registry, scope.url.origin.host)
+    url = scope.url
+    is_own = url.referrer == url.origin or (scope.registry is not None and is_host_of(scope.registry, url.origin.host))
     return UpstreamRefused(text, status=status, challenge=log_in.challenge if is_own else None)
 
 

@@ -16,6 +16,7 @@ from typing import Self
 
 import httpx
 
+from app.concurrency.followed import Followed
 from app.content.byte_range import ByteRange
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
@@ -32,7 +33,7 @@ from app.http1 import Pool, Response
 from app.upstream.auth import CredentialFile, LogIns, Tokens
 from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
-from app.upstream.messages import Answer, Hop, Send, failure
+from app.upstream.messages import Answer, Hop, Send, failure, sending
 from app.upstream.policy import Guard, Resolve, Trust, UpstreamUrl, resolve
 from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations, request_hash
@@ -117,9 +118,9 @@ class UpstreamSource:
         async with AsyncExitStack() as stack:
             # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the
             # reading.
-            tls_files = ThreadPoolExecutor(1, "tls-files")
-            stack.callback(tls_files.shutdown, wait=False, cancel_futures=True)
-            trust = await asyncio.to_thread(Trust, config.ca, config.registry_tls, tls_files)
+            mirror_files = ThreadPoolExecutor(1, "mirror-files")
+            stack.callback(mirror_files.shutdown, wait=False, cancel_futures=True)
+            trust = await asyncio.to_thread(Trust, config.ca, config.registry_tls, mirror_files)
             dialler = Dialler(guard, trust, connect_timeout_seconds, acknowledged_seconds=read_timeout_seconds)
             pool = stack.enter_context(closing(Pool(idle_max=_IDLE_CONNECTIONS_MAX)))
             transport = GuardedTransport(dialler, pool, answer_timeout_seconds=answer_timeout_seconds)
@@ -127,7 +128,10 @@ class UpstreamSource:
             client = ControlClient(dialler, http, answer_timeout_seconds=answer_timeout_seconds)
             connections = ByteConnections(dialler, executor, pool, read_timeout_seconds=read_timeout_seconds)
             tokens = Tokens(client, guard, credentials, retries.clock)
-            yield cls(Registry(names, guard, tokens, client, retries), tokens, guard, client, connections, retries)
+            hosts = Followed(config.registry_hosts, mirror_files, time.monotonic)
+            yield cls(
+                Registry(names, hosts, guard, tokens, client, retries), tokens, guard, client, connections, retries
+            )
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
@@ -149,7 +153,7 @@ class UpstreamSource:
 
     async def _stat(self, location: Location, *, client_only: bool) -> Stat:
         async def ask_for(headers: Mapping[str, str]) -> Answer:
-            send = partial(self._client.peek, headers=headers)
+            send = sending(self._client.peek, headers)
             return await self._ask(location, send, self._retries.begin(), client_only=client_only)
 
         asked_at = self._replicas.clock()
@@ -171,13 +175,22 @@ class UpstreamSource:
         return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest(location))
 
     async def is_down(self, location: Requested, seconds: float) -> bool:
-        """Whether upstream has an outage: it accepts no connection within `seconds`, or answers 5xx.
+        """Whether upstream has an outage: each of its hosts accepts no connection within `seconds`, or answers 5xx.
 
-        Sends one request without a credential, because a client could choose one that makes upstream fail.
+        Sends each one request without a credential, because a client could choose one that makes upstream fail.
         """
+        try:
+            urls = await self._urls(location)
+        except PeerdError:
+            return False
+        for url in urls:  # In turn, because a later host must not be asked while an earlier one works.
+            if not await self._is_down(url, seconds / len(urls)):
+                return False
+        return bool(urls)
+
+    async def _is_down(self, url: UpstreamUrl, seconds: float) -> bool:
         connected = asyncio.Event()
         try:
-            url = self._url(location)
             async with asyncio.timeout(seconds):
                 answer = await self._client.send(
                     "HEAD", Hop(url), headers={}, body_bytes_max=0, on_connected=connected.set
@@ -259,7 +272,7 @@ class UpstreamSource:
             check(answer)
             read_body(response)
 
-        exchange = partial(self._connections.exchange, headers=headers, receive=receive, only_source=only_source)
+        exchange = sending(partial(self._connections.exchange, receive=receive, only_source=only_source), headers)
         remembered, sent_range = self._locations.remembered(location), self._locations.sent_range(location)
         first_answer: Answer | None = None
 
@@ -294,16 +307,18 @@ class UpstreamSource:
 
     async def _ask(self, location: Location, send: Send, budget: RetryBudget, *, client_only: bool = False) -> Answer:
         """Request a blob or file, and remember its location. `client_only` as in `stat`."""
-        first = self._url(location)
+        urls = await self._urls(location)
         if isinstance(location, FileAtUrl):
             # The node's credentials are never used for a file. The client must answer a challenge of its origin itself.
-            log_in = LogIns(self._tokens, self._guard, budget, first=first.origin, scope=None)
-            hop = Hop(first, location.authorization)
+            log_in = LogIns(self._tokens, self._guard, budget, first=urls[0].origin, scope=None)
+            hop = Hop(urls[0], location.authorization)
             last, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)
         else:
             last, answer = await self._registry.ask(location, send, budget, client_only=client_only)
-        self._locations.remember(location, first, last, answer.status)
+        self._locations.remember(location, last.url if last.url in urls else urls[0], last, answer.status)
         return answer
 
-    def _url(self, location: Requested) -> UpstreamUrl:
-        return self._guard.url(location.url) if isinstance(location, FileAtUrl) else self._registry.url(location)
+    async def _urls(self, location: Requested) -> list[UpstreamUrl]:
+        if isinstance(location, FileAtUrl):
+            return [replace(self._guard.url(location.url), headers=location.headers)]
+        return await self._registry.urls(location)

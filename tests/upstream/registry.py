@@ -54,7 +54,7 @@ class Registry:
     async def __call__(self, asked: Asked, wire: Wire) -> None:
         if self.accepts is not None and asked.authorization not in self.accepts:
             await wire.send(response(401, b"{}", WWW_Authenticate=self.challenge))
-        elif asked.target.endswith(f"/blobs/{DIGEST}"):
+        elif asked.target.partition("?")[0].endswith(f"/blobs/{DIGEST}"):
             if self.redirect:
                 await wire.send(response(307, b"", Location=self.redirect))
             else:

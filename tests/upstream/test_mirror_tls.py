@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from app.concurrency import followed
 from app.configured import opened_upstream
 from app.containerd.mirrors.registry_tls import registry_tls
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
@@ -35,8 +36,8 @@ def authority(tmp_path: Path) -> Authority:
 @pytest.fixture
 def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """Writes the mirror file of reg.test, which applies at once."""
-    monkeypatch.setattr(trust, "_FRESH_SECONDS", 0)
-    monkeypatch.setattr(trust, "_READ_SECONDS_MAX", 10)
+    monkeypatch.setattr(followed, "_FRESH_SECONDS", 0)
+    monkeypatch.setattr(followed, "_READ_SECONDS_MAX", 10)
     (tmp_path / "reg.test").mkdir()
     return (tmp_path / "reg.test" / "hosts.toml").write_text
 

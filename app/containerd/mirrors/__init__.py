@@ -14,6 +14,7 @@ from app.containerd.mirrors.install import (
 )
 from app.containerd.mirrors.joined_path import joined_path
 from app.containerd.mirrors.lookup import entry_of, unused_files
+from app.containerd.mirrors.registry_hosts import registry_hosts
 from app.containerd.mirrors.registry_name import RegistryName
 from app.containerd.mirrors.registry_tls import registry_tls
 from app.containerd.mirrors.watcher import kept_mirrors
@@ -32,6 +33,7 @@ __all__ = [
     "mirror_url",
     "mirrored_registries",
     "node_url",
+    "registry_hosts",
     "registry_tls",
     "restore_mirrors",
     "search_path",

@@ -6,6 +6,7 @@ can redirect anywhere. Without this guard, they could reach everything that this
 
 Registries in private networks have their blobs and token servers on other private hosts, which no option names. Such a
 host is allowed if a listed registry with a private address refers this node to it, and only for that request.
+Likewise, the hosts in containerd's mirror file for a registry are allowed only for requests for that registry.
 
 `Policy` decides, without I/O. `Guard` resolves names and returns the *addresses* that it has checked. Connections use
 only these and do not ask DNS again, because the second answer may differ (DNS rebinding).
@@ -98,6 +99,13 @@ class Policy:
     def is_registry(self, origin: Origin) -> bool:
         """Whether `--registry` or `--hosts` names it."""
         return (origin.host, origin.port) in self.option_hosts
+
+    def with_mirror(self, origin: Origin) -> Self:
+        """The policy for requests to a host of containerd's mirror files, which counts like one of `--registry`."""
+        address = literal(origin.host)
+        if self.deny_unlisted or (address is not None and not is_allowed_by_name(address)):
+            return self
+        return replace(self, option_hosts=self.option_hosts | {(origin.host, origin.port)})
 
     def is_listed(self, host: str, port: int) -> bool:
         """Whether an option names `host` at `port`."""
@@ -200,6 +208,14 @@ class Guard:
             self._on_refused(refusal.reason)
             raise
 
+    def mirror_url(self, text: str) -> UpstreamUrl:
+        """As `url`, for a URL at a host that one of containerd's mirror files names."""
+        with self.counting_refusals():
+            url = UpstreamUrl.parse(text)
+            url = replace(url, referrer=url.origin)
+            self._check(url)
+            return url
+
     def _parsed(self, text: str) -> UpstreamUrl:
         url = UpstreamUrl.parse(text)
         self._check(url)
@@ -218,8 +234,8 @@ class Guard:
             except BadRequest as error:
                 raise UpstreamUnavailable(f"{url.origin} redirects to an invalid URL: {error}") from error
             if target.origin == url.origin:
-                target = replace(target, referrer=url.referrer)
-            elif by_registry and self._policy.is_registry(url.origin) and not self.is_listed(target):
+                target = replace(target, referrer=url.referrer, headers=url.headers)
+            elif by_registry and self._policy_for(url).is_registry(url.origin) and not self.is_listed(target):
                 target = replace(target, referrer=url.origin)
             self._check(target)
             return target
@@ -239,11 +255,14 @@ class Guard:
             UpstreamForbidden: no address is allowed.
             UpstreamDown: the name has no address, or DNS does not answer.
         """
+        policy = self._policy
+        if referrer is not None and (referrer.host, referrer.port) == (host, port):
+            policy, referrer = policy.with_mirror(referrer), None
         with self.counting_refusals():
-            self._policy.check_host(host, port, is_referred=referrer is not None)
+            policy.check_host(host, port, is_referred=referrer is not None)
             found = await self._resolved(host, port)
             may_be_private = referrer is not None and any(map(is_private, found)) and await self._is_private(referrer)
-            return self._policy.allowed_addresses(host, port, found, may_be_private=may_be_private)
+            return policy.allowed_addresses(host, port, found, may_be_private=may_be_private)
 
     async def proxy_addresses(self, proxy: Proxy) -> tuple[Address, ...]:
         """As `addresses`, for a proxy. It may have any address, because the operator has named it."""
@@ -278,13 +297,14 @@ class Guard:
             raise UpstreamDown(f"DNS has no address for {host}")
         return found
 
+    def _policy_for(self, url: UpstreamUrl) -> Policy:
+        return self._policy.with_mirror(url.origin) if url.referrer == url.origin else self._policy
+
     def _check(self, url: UpstreamUrl) -> None:
-        proxy = self.proxy_for(url)
-        self._policy.check_host(
-            url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None
-        )
+        policy, proxy = self._policy_for(url), self.proxy_for(url)
+        policy.check_host(url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None)
         if proxy is not None:
-            self._policy.check_proxied_name(url.origin.host, url.origin.port)
+            policy.check_proxied_name(url.origin.host, url.origin.port)
 
 
 async def resolve(host: str, port: int) -> Sequence[Address]:

@@ -4,10 +4,7 @@ All requests trust the system's CAs and those of `--upstream-ca`. Requests for a
 server and its blob stores, also have the settings that containerd has for this registry.
 """
 
-import asyncio
 import codecs
-import logging
-import math
 import re
 import ssl
 import time
@@ -20,10 +17,9 @@ from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
 
+from app.concurrency.followed import Followed
 from app.settings.registry_tls import RegistryTls
 from app.upstream.policy.url import Origin, RegistryAt
-
-log = logging.getLogger(__name__)
 
 ReadRegistryTls = Callable[[str, str, int], RegistryTls]
 """Returns the settings for a registry's name, and the host and port at which it is reached. May block."""
@@ -36,12 +32,7 @@ _DER = b"\x30"
 # it accepts RSA keys from 1024 bits on, but no signatures by SHA-1 or MD5. Older releases would accept SHA-1.
 _SECURITY_LEVEL = 1 if ssl.OPENSSL_VERSION_INFO >= (3,) else 2
 _CIPHERS = f"ECDHE+AESGCM:ECDHE+CHACHA20:ECDHE+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!AESCCM:@SECLEVEL={_SECURITY_LEVEL}"
-# How long the files of a registry count as unchanged.
-_FRESH_SECONDS = 2.0
-# How long a request waits for them to be read: briefly if earlier settings are there to be used instead.
-_FIRST_READ_SECONDS_MAX = 10.0
-_READ_SECONDS_MAX = 0.5
-# Of remembered registries and servers, which clients can name.
+# Of remembered servers, which clients can name.
 _REMEMBERED_MAX = 256
 
 
@@ -72,15 +63,6 @@ class ClientTls:
         self._turns[server] = (self.contexts.index(context) + 1) % len(self.contexts)
 
 
-@dataclass(slots=True)
-class _Known:
-    """The settings of one registry, and the latest reading of its files."""
-
-    tls: ClientTls | None = None
-    reading: asyncio.Future[ClientTls] | None = None
-    read_at: float = -math.inf
-
-
 class Trust:
     """The TLS settings of all upstreams, which follow changes of their files.
 
@@ -97,8 +79,6 @@ class Trust:
         self, ca: Path | None, read: ReadRegistryTls, executor: Executor, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._read = read
-        self._executor = executor
-        self._clock = clock
         self._authorities = _in_system_folders()
         context = _new_context(self._authorities)
         if ca is not None:
@@ -107,32 +87,14 @@ class Trust:
             except (OSError, ValueError) as error:
                 raise ValueError(f"--upstream-ca {ca} cannot be used: {_cause(error)}") from error
         self._usual = ClientTls([context])
-        self._known: LRUCache[RegistryAt, _Known] = LRUCache(_REMEMBERED_MAX)
+        self._followed = Followed(self._load, executor, clock)
         # By settings and the bytes of their files. A context takes a MiB, and a new one needs new connections.
         self._loaded: WeakValueDictionary[tuple[RegistryTls, tuple[bytes | None, ...]], ClientTls]
         self._loaded = WeakValueDictionary()
 
     async def for_registry(self, registry: RegistryAt | None) -> ClientTls:
         """The settings for requests on behalf of `registry`; with None, for all others."""
-        if registry is None:
-            return self._usual
-        known = self._known.setdefault(registry, _Known())
-        if known.reading is None and self._clock() - known.read_at >= _FRESH_SECONDS:
-            known.reading = asyncio.get_running_loop().run_in_executor(self._executor, self._load, registry)
-            known.reading.add_done_callback(lambda reading: self._update(known, reading))
-        if known.reading is not None:
-            await asyncio.wait([known.reading], timeout=_READ_SECONDS_MAX if known.tls else _FIRST_READ_SECONDS_MAX)
-        return known.tls or self._usual
-
-    def _update(self, known: _Known, reading: asyncio.Future[ClientTls]) -> None:
-        known.reading, known.read_at = None, self._clock()
-        if reading.cancelled():
-            return
-        logged = {problem for one in self._known.values() if one.tls for problem in one.tls.problems}
-        known.tls = reading.result()
-        for problem in known.tls.problems:
-            if problem not in logged:
-                log.warning("%s", problem)
+        return (registry and await self._followed.get(registry)) or self._usual
 
     def _load(self, registry: RegistryAt) -> ClientTls:
         settings = self._read(registry.name, registry.origin.host, registry.origin.port)

@@ -78,8 +78,10 @@ class UpstreamUrl:
         target: path and query as in the original text, for the request line. Hidden in `repr`, because it may contain a
             signature.
         referrer: the listed registry that redirected to this URL, which may then have a private address (see `guard`).
+            The URL's own origin if one of containerd's mirror files names it.
         registry: the registry whose API this URL belongs to, or that led to it by redirects or as its token server.
             Its TLS settings apply (see `trust`). None for a URL that a client chose.
+        headers: further headers of each request. Only redirects within the origin keep them.
     """
 
     origin: Origin
@@ -87,6 +89,7 @@ class UpstreamUrl:
     target: str = field(repr=False)
     referrer: Origin | None = None
     registry: RegistryAt | None = None
+    headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
 
     @classmethod
     def parse(cls, text: str) -> Self:

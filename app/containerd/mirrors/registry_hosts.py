@@ -1,0 +1,94 @@
+"""Reads from a registry's mirror file which hosts containerd would ask after this node.
+
+containerd's rules (`parseHostsFile` and `parseHostConfig` in `remotes/docker/config/hosts.go`): it asks the hosts in
+the order of their tables, and then `server`, whose settings are outside of all tables. Without `server`, that is the
+registry itself, with all capabilities.
+"""
+
+import posixpath
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from app.containerd.mirrors import hosts_toml
+from app.containerd.mirrors.hosts_toml import HostsTomlRefused
+from app.containerd.mirrors.lookup import FILE, entry_of
+from app.containerd.mirrors.registry_name import RegistryName
+from app.settings.registry_hosts import RegistryHost, RegistryHosts
+from app.settings.values import Address, JoinTarget
+
+# They describe the connection or the body, so Go or peerd sets them for each request.
+_OWN_HEADERS = frozenset(("Host", "Accept-Encoding", "Connection", "Content-Length", "Transfer-Encoding"))
+_HEADER = re.compile(r"[\w!#$%&'*+.^`|~-]+: [ -~]*", re.ASCII)
+
+
+def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> RegistryHosts:
+    """The hosts of `registry`. `roots` is the search path, and `node` this node's `--http-addr`. Blocks."""
+    try:
+        folder = entry_of(RegistryName(registry), roots)
+        if folder is None or not (file := folder / FILE).exists():
+            return RegistryHosts()
+        *mirrors, server = _hosts(hosts_toml.remove(file.read_bytes().decode()))
+        # An administrator may have added this node by hand. containerd has then tried the hosts before it already.
+        first = next((place for place, host in enumerate(mirrors) if _is_node(host, node)), 0)
+        hosts = [host for host in mirrors[first:] if host != server and not _is_node(host, node)]
+        return RegistryHosts((*hosts, RegistryHost() if _is_node(server, node) else server))
+    except OSError as error:
+        cause = error.strerror
+    except (HostsTomlRefused, ValueError) as error:
+        cause = str(error)
+    return RegistryHosts(problems=(f"containerd's mirrors of {registry} are not used, only the registry: {cause}",))
+
+
+def _hosts(text: str) -> Iterator[RegistryHost]:
+    """Raises HostsTomlRefused or ValueError."""
+    document = hosts_toml.parse(text)
+    for url, table in document.get("host", {}).items():
+        yield _host(url, table)
+    server = lower_keys(document).get("server")
+    yield _host(str(server), document) if server else replace(RegistryHost(), headers=_headers(document))
+
+
+def _host(url: str, table: object) -> RegistryHost:
+    keys = lower_keys(table)
+    parts = urlsplit(url if url.startswith("http") else f"https://{url}")
+    path = posixpath.normpath(parts.path).rstrip("/") if parts.path else ""
+    if not (path.endswith("/v2") or keys.get("override_path")):
+        path += "/v2"
+    capabilities = {str(one).lower() for one in listed(keys.get("capabilities") or ["pull", "resolve"])}
+    api = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{path}"
+    return RegistryHost(api, "pull" in capabilities, "resolve" in capabilities, _headers(table))
+
+
+def _headers(table: object) -> tuple[tuple[str, str], ...]:
+    """Raises ValueError."""
+    given = lower_keys(lower_keys(table).get("header"))
+    headers = {name.title(): ", ".join(map(str, listed(value))) for name, value in given.items()}
+    for name, value in headers.items():
+        if not _HEADER.fullmatch(f"{name}: {value}"):
+            raise ValueError(f"the header {name!r} has characters that peerd cannot send")
+    return tuple((name, value) for name, value in headers.items() if name not in _OWN_HEADERS)
+
+
+def _is_node(host: RegistryHost, node: Address) -> bool:
+    """Whether a host is this node: by its address, or by the headers of peerd's tables. Raises ValueError."""
+    if host.api is None:
+        return False
+    url, headers = urlsplit(host.api), dict(host.headers)
+    name = url.hostname or ""
+    is_here = name == node.host or JoinTarget(name, node.port).at(node.port).is_loopback
+    has_headers = "Oci-Namespace" in headers or "max-stale" in headers.get("Cache-Control", "")
+    return has_headers or (is_here and url.port == node.port)
+
+
+def lower_keys(table: object) -> dict[str, Any]:
+    """A table with its keys in lower case, because Go's parser ignores their case; empty for any other value."""
+    return {key.lower(): value for key, value in table.items()} if isinstance(table, dict) else {}
+
+
+def listed(value: Any) -> list[Any]:
+    """The values of a key that may have one or several."""
+    return value if isinstance(value, list) else [value]

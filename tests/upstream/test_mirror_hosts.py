@@ -1,0 +1,196 @@
+"""A registry's upstreams are the hosts that containerd would ask after this node, in the same order."""
+
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from app.containerd.mirrors import hosts_toml, registry_hosts
+from app.content.location import FileAtUrl
+from app.errors import ContentUnknown, UpstreamDown, UpstreamForbidden, UpstreamRefused, UpstreamUntrusted
+from app.settings import Address
+from app.upstream.config import UpstreamConfig
+from app.upstream.source import UpstreamSource
+from tests.support.origin import always
+from tests.upstream.certificates import Authority
+from tests.upstream.conversation import Asked, Script, Upstream, Wire, response, upstream
+from tests.upstream.reading import content, fetch
+from tests.upstream.registry import BLOB, DIGEST, Registry, blob, manifest
+
+NAME = "reg.test"
+NODE = Address("127.0.0.1", 5000)
+BASIC, PASSWORD = 'Basic realm="cache"', "Basic cm9ib3Q6cHc="
+
+
+def write(folder: Path, text: str) -> None:
+    (folder / NAME).mkdir(exist_ok=True)
+    (folder / NAME / "hosts.toml").write_text(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        pytest.param("", [None], id="no hosts"),
+        pytest.param('[host."https://b"]\n[host."a:5"]', ["https://b/v2", "https://a:5/v2", None], id="in order"),
+        pytest.param('server = "https://a"\n[host."https://a"]', ["https://a/v2"], id="server, repeated as a host"),
+        pytest.param('[host."http://a/x/"]\n[host."http://b/v2"]', ["http://a/x/v2", "http://b/v2", None], id="paths"),
+        pytest.param('[host."http://a/v2/x"]\noverride_path = true', ["http://a/v2/x", None], id="override_path"),
+        pytest.param(
+            '[host."http://a"]\n[host."http://localhost:5000"]\n[host."http://b"]\n[host."http://127.0.0.1:5000/v2"]',
+            ["http://b/v2", None],
+            id="only those after this node",
+        ),
+        pytest.param('[host."http://a".header]\nOCI-Namespace = "reg.test"', [None], id="this node by another address"),
+        pytest.param('server = "http://127.0.0.1:5000"', [None], id="this node as the server"),
+    ],
+)
+def test_hosts_of_a_file(tmp_path: Path, text: str, expected: list[str | None]) -> None:
+    write(tmp_path, text)
+    assert [host.api for host in registry_hosts([tmp_path], NAME, NODE).in_order] == expected
+
+
+def test_hosts_that_peerd_has_added_do_not_count(tmp_path: Path) -> None:
+    mirror = hosts_toml.Mirror("http://127.0.0.1:30000", f"https://{NAME}", registry=NAME)
+    write(tmp_path, hosts_toml.install('[host."https://cache"]\n', mirror))
+    assert [host.api for host in registry_hosts([tmp_path], NAME, NODE).in_order] == ["https://cache/v2", None]
+
+
+@pytest.mark.parametrize(
+    "text", ["[host", '[host."http://a".header]\nx = "1\\r\\ny: 2"'], ids=["not TOML", "line break"]
+)
+def test_unusable_file_leaves_the_registry(tmp_path: Path, text: str) -> None:
+    write(tmp_path, text)
+    found = registry_hosts([tmp_path], NAME, NODE)
+    assert ([host.api for host in found.in_order], len(found.problems)) == ([None], 1)
+
+
+@dataclass
+class Hosts:
+    """A cache in front of a registry. No option allows their addresses."""
+
+    cache: Upstream
+    registry: Upstream
+    scripts: dict[str, Script]
+    open: Callable
+
+
+@pytest.fixture
+async def hosts(open_source, tmp_path: Path) -> AsyncIterator[Hosts]:
+    scripts: dict[str, Script] = {"cache": Registry(), "registry": Registry()}
+
+    async def answer(name: str, asked: Asked, wire: Wire) -> None:
+        await scripts[name](asked, wire)
+
+    async with upstream(partial(answer, "cache")) as cache, upstream(partial(answer, "registry")) as registry:
+
+        async def open_with(settings: str = "", *, url: str = cache.url, **options) -> UpstreamSource:
+            write(tmp_path, f'server = "{registry.url}"\n[host."{url}"]\n{settings}')
+            read = partial(registry_hosts, [tmp_path], node=NODE)
+            return await open_source(UpstreamConfig(registry_hosts=read, **options))
+
+        yield Hosts(cache, registry, scripts, open_with)
+
+
+async def pull(source: UpstreamSource, authorization: str | None = None) -> None:
+    location = blob(NAME, authorization=authorization)
+    await source.manifest_stat(manifest(NAME, authorization=authorization))
+    assert (await source.stat(location)).size == len(BLOB)
+    assert await fetch(source, content(location, len(BLOB)), 1, 9) == BLOB[1:9]
+
+
+async def test_registry_is_not_asked_for_what_the_cache_has(hosts: Hosts) -> None:
+    await pull(await hosts.open())
+    assert hosts.cache.asked[-1].target == f"/v2/test/app/blobs/{DIGEST}?ns={NAME}"
+    assert not hosts.registry.asked
+
+
+@pytest.mark.parametrize("status", [403, 404, 412, 429, 500, 503])
+async def test_registry_is_asked_after_the_cache_has_failed(hosts: Hosts, status: int) -> None:
+    hosts.scripts["cache"] = always(response(status))
+    await pull(await hosts.open())
+    assert hosts.cache.asked
+
+
+async def test_cache_without_resolve_gets_no_tags(hosts: Hosts) -> None:
+    await pull(await hosts.open('capabilities = ["pull"]'))
+    assert {"/manifests/" in one.target for one in hosts.registry.asked} == {True}
+    assert {"/manifests/" in one.target for one in hosts.cache.asked} == {False}
+
+
+async def test_option_replaces_the_file(hosts: Hosts) -> None:
+    await pull(await hosts.open(registries={NAME: hosts.registry.url}))
+    assert not hosts.cache.asked
+
+
+async def test_cache_that_wants_a_login_is_not_skipped(hosts: Hosts) -> None:
+    hosts.scripts["cache"] = Registry(BASIC, {PASSWORD})
+    source = await hosts.open()
+    with pytest.raises(UpstreamRefused) as refusal:
+        await pull(source)
+    assert refusal.value.challenge == BASIC
+    await pull(source, PASSWORD)
+    assert not hosts.registry.asked
+
+
+async def test_cache_that_wants_no_login_gets_no_credential(hosts: Hosts) -> None:
+    hosts.scripts |= {"cache": always(response(404)), "registry": Registry(BASIC, {PASSWORD})}
+    await pull(await hosts.open(), PASSWORD)
+    assert {one.authorization for one in hosts.cache.asked} == {None}
+
+
+async def test_untrusted_cache_is_not_skipped(hosts: Hosts, tmp_path: Path) -> None:
+    async with upstream(Registry(), ssl=Authority(tmp_path / "authority").server("127.0.0.1")) as cache:
+        with pytest.raises(UpstreamUntrusted):
+            await pull(await hosts.open(url=f"https://{cache.netloc}"))
+    assert not hosts.registry.asked
+
+
+async def test_headers_are_credentials_of_the_node(hosts: Hosts) -> None:
+    hosts.scripts["cache"] = Registry(accepts={PASSWORD})
+    source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}')
+    await pull(source)
+    assert await source.node_secret(blob(NAME)) is not None
+    with pytest.raises(UpstreamRefused):
+        await source.stat(blob(NAME), client_only=True)
+    assert not hosts.registry.asked
+
+
+async def test_headers_go_to_no_other_host(hosts: Hosts) -> None:
+    hosts.scripts["cache"] = Registry(redirect=f"{hosts.registry.url}/blobs/{DIGEST}")
+    await pull(await hosts.open('header = { x-key = "secret" }', allow=(hosts.registry.netloc,)))
+    assert {one.headers.get("x-key") for one in hosts.cache.asked} == {"secret"}
+    assert {one.headers.get("x-key") for one in hosts.registry.asked} == {None}
+
+
+@pytest.mark.parametrize(
+    ("cache", "registry", "error"),
+    [(404, 404, ContentUnknown), (404, 500, UpstreamDown), (500, 404, UpstreamDown), (500, 403, UpstreamRefused)],
+)
+async def test_error_of_two_hosts(hosts: Hosts, cache: int, registry: int, error: type[Exception]) -> None:
+    hosts.scripts |= {"cache": always(response(cache)), "registry": always(response(registry))}
+    with pytest.raises(error):
+        await (await hosts.open()).stat(blob(NAME))
+
+
+async def test_outage_needs_all_hosts_down(hosts: Hosts) -> None:
+    source = await hosts.open()
+    hosts.scripts["cache"] = always(response(500))
+    assert not await source.is_down(blob(NAME), 30)
+    hosts.scripts["registry"] = always(response(500))
+    assert await source.is_down(blob(NAME), 30)
+
+
+async def test_hosts_of_the_file_are_not_allowed_for_files(hosts: Hosts) -> None:
+    source = await hosts.open()
+    await pull(source)
+    with pytest.raises(UpstreamForbidden):
+        await source.stat(FileAtUrl(f"{hosts.cache.url}/v2/test/app/blobs/{DIGEST}"))
+
+
+async def test_deny_unlisted_applies_to_hosts_of_the_file(hosts: Hosts) -> None:
+    with pytest.raises(UpstreamForbidden):
+        await pull(await hosts.open(deny_unlisted=True, allow=(hosts.registry.netloc,)))
+    assert not hosts.cache.asked
+    assert not hosts.registry.asked
