@@ -131,6 +131,8 @@ class Library:
             entry = self.cache.get(key)
             if entry is not None and entry.is_deleted():
                 self.cache.forget(entry)
+            elif entry is not None and key == keys[-1] and not (entry.present or entry.is_in_use):
+                continue  # No bytes confirm its size, which may be from the wrong manifest of another repository.
             elif entry is not None and not (entry.meta.kind == "manifest" and isinstance(location, BlobInRegistry)):
                 return Found(self._content(entry, location), entry)
         # The refusal of one client's credentials does not apply to others.
