@@ -6,8 +6,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-nodes
 rules:
 - apiGroups:
@@ -29,8 +29,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall
 rules:
 - apiGroups:
@@ -48,8 +48,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-nodes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -72,8 +72,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -98,8 +98,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall
   namespace: peerd-ns
 ---
@@ -111,8 +111,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd
   namespace: peerd-ns
 spec:
@@ -426,8 +426,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-restore
   namespace: peerd-ns
 spec:
@@ -521,8 +521,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall-stop
   namespace: peerd-ns
 spec:
@@ -601,8 +601,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall-wait
   namespace: peerd-ns
 spec:
@@ -677,8 +677,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
     pod-security.kubernetes.io/enforce: privileged
   name: peerd-ns
 ---
@@ -690,8 +690,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-priority
   namespace: peerd-ns
 spec:
@@ -712,8 +712,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd
   namespace: peerd-ns
 rules:
@@ -743,8 +743,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall
   namespace: peerd-ns
 rules:
@@ -779,8 +779,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd
   namespace: peerd-ns
 roleRef:
@@ -804,8 +804,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall
   namespace: peerd-ns
 roleRef:
@@ -828,8 +828,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-ca
   namespace: peerd-ns
 type: kubernetes.io/tls
@@ -844,8 +844,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-serf
   namespace: peerd-ns
 type: Opaque
@@ -858,8 +858,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-members
   namespace: peerd-ns
 spec:
@@ -888,8 +888,8 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd
   namespace: peerd-ns
 ---
@@ -905,7 +905,7 @@ metadata:
     app.kubernetes.io/instance: peerd
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: peerd
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: peerd-0.2.0
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: peerd-0.3.0
   name: peerd-uninstall
   namespace: peerd-ns

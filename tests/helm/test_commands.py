@@ -112,7 +112,7 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     release = cluster.api.get(RELEASE)
     assert release is not None
     (container,) = release["spec"]["template"]["spec"]["containers"]
-    assert container["image"] == "registry.example/peerd:0.2.0"
+    assert container["image"] == "registry.example/peerd:0.3.0"
     assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com"}] * 2, (
         "previous values are kept"
     )

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from app import __version__
 from tests.helm.chart import CHART, environment, helm, refusal
 
 SCHEMA: dict[str, Any] = json.loads((CHART / "values.schema.json").read_text())
@@ -71,7 +72,7 @@ def test_invalid_values(value: str, message: str) -> None:
 
 @pytest.mark.parametrize("enabled", [True, False])
 def test_chart_as_dependency(enabled: bool, tmp_path: Path) -> None:
-    dependency = {"name": "peerd", "version": "0.2.0", "condition": "peerd.enabled"}
+    dependency = {"name": "peerd", "version": __version__, "condition": "peerd.enabled"}
     chart = {"apiVersion": "v2", "name": "platform", "version": "1.0.0", "dependencies": [dependency]}
     (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(chart))
     shutil.copytree(CHART, tmp_path / "charts" / "peerd")
