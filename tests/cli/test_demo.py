@@ -145,6 +145,7 @@ def wait_until_running(demo: subprocess.Popen[bytes], log: Path) -> None:
         time.sleep(0.1)
 
 
+@pytest.mark.slow
 def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
     demo = start(log=tmp_path / "log")
     code = demo.wait(120)
@@ -154,6 +155,7 @@ def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT])
 def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None:
     log = tmp_path / "log"

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.forked import forked_peerd
+
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "app.cli", *arguments]
+    command = [forked_peerd(), *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 

@@ -6,6 +6,7 @@ commands really run: `peerd`, and the scripts of the chart's Jobs.
 
 import http.client
 import json
+import os
 import re
 import subprocess
 import time
@@ -20,6 +21,7 @@ from tests.containerd.network import Host, network
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import Document, helm_program
 from tests.helm.kubelet import Node
+from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.program import Program
 
@@ -196,7 +198,8 @@ class Cluster:
         (container,) = document["spec"]["template"]["spec"]["containers"]
         probe = container[f"{kind}Probe"]
         if "exec" in probe:
-            command = ["timeout", "2", *probe["exec"]["command"]]  # Callers also check whether peerd still runs.
+            # With a time-out, because callers also check whether peerd still runs.
+            command = ["env", f"PATH={search_path(os.defpath)}", "timeout", "10", *probe["exec"]["command"]]
             return subprocess.run(self.hosts[node].command(*command), check=False).returncode == 0
         request = probe["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in container.get("ports", [])}

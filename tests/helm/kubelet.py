@@ -10,7 +10,6 @@ have no capabilities. They run as root, which owns the folders.
 import base64
 import re
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,8 +17,9 @@ from typing import Any
 
 from tests.containerd.network import Host
 from tests.helm.chart import Document, containers
+from tests.support.forked import search_path
 
-_PATH = f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
+_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 _SECONDS = 60
 
 
@@ -57,7 +57,7 @@ class Process:
             *without_capabilities,
             "env",
             "--ignore-environment",
-            f"PATH={_PATH}",
+            f"PATH={search_path(_PATH)}",
             *pairs,
             *command,
         ]

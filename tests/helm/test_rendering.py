@@ -1,7 +1,9 @@
 """The chart's output for different values: valid objects for Kubernetes, and valid options for peerd."""
 
+import json
 import re
 import subprocess
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -54,6 +56,13 @@ def settings_of(documents: list[Document], tmp_path: Path) -> Settings:
     return load_settings(given, process.environment)
 
 
+@cache
+def validate_once(document: str, version: str) -> None:
+    """Most objects are the same for all values, and each validation parses all of Kubernetes' schemas."""
+    kubernetes_validate.validate(json.loads(document), version, strict=True)
+
+
+@pytest.mark.slow
 @WITH_ALL_VALUES
 def test_objects_match_kubernetes_schemas(values: str, rendered: Rendered) -> None:
     documents = rendered(values)
@@ -62,7 +71,7 @@ def test_objects_match_kubernetes_schemas(values: str, rendered: Rendered) -> No
     for document in checked:
         # The chart creates admission policies only where Kubernetes has them.
         for version in KUBERNETES[1:] if document["kind"].startswith("ValidatingAdmissionPolicy") else KUBERNETES:
-            kubernetes_validate.validate(document, version, strict=True)
+            validate_once(json.dumps(document), version)
 
 
 def test_invalid_object_is_detected() -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.forked import forked_peerd
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, ClientError, contents
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
@@ -53,7 +54,7 @@ def preheated_without_hub(folder: Path, models: Mapping[str, tuple[Mapping[str, 
         for name, (files, token) in models.items():
             hub.repository(name, tokens=frozenset({token}) if token else None).push(files)
             arguments = ("preheat", "--node", nodes[0].netloc, "--nodes", "1", f"hf://{name}")
-            preheat = Client(hub.url, folder / "operator", token).run("peerd", *arguments)
+            preheat = Client(hub.url, folder / "operator", token).run(forked_peerd(), *arguments)
             assert preheat.returncode == 0, preheat.stderr
         hub.stop()
         with nodes[1].program.stopped(), nodes[0].program.stopped():

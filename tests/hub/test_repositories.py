@@ -12,6 +12,7 @@ import pytest
 
 from app.consent.outages import SILENT_SECONDS
 from tests.hub.conftest import options
+from tests.support.forked import forked_peerd
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, contents
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
@@ -78,7 +79,10 @@ def test_one_file_is_enough_to_answer_other_reads_in_an_outage(hub: Hub, nodes: 
 def test_branch_of_a_preheated_commit_is_known(hub: Hub, nodes: list[Node], client: Callable[..., Client]) -> None:
     commit = hub.repository("org/pinned").push(FILES)
     assert (
-        client(nodes[0]).run("peerd", "preheat", "--node", nodes[0].netloc, f"hf://org/pinned@{commit}").returncode == 0
+        client(nodes[0])
+        .run(forked_peerd(), "preheat", "--node", nodes[0].netloc, f"hf://org/pinned@{commit}")
+        .returncode
+        == 0
     )
     with outage(hub, nodes):
         assert nodes[1].ask("/hf/org/pinned/resolve/main/w.bin").body == FILES["w.bin"]

@@ -21,7 +21,7 @@ def kube_apiserver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KubeApi
         yield server
 
 
-@pytest.fixture(params=["fake_server", "kube_apiserver"])
+@pytest.fixture(params=["fake_server", pytest.param("kube_apiserver", marks=pytest.mark.system)])
 def server(request: pytest.FixtureRequest) -> FakeApiServer | KubeApiserver:
     """The fake API server, and a real one."""
     running_server: FakeApiServer | KubeApiserver = request.getfixturevalue(request.param)

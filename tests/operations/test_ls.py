@@ -4,7 +4,6 @@ import json
 import re
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ import pytest
 from app.demo.registry import serving
 from tests.consent.world import ALICE, TOKEN, World, running_world
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.support.forked import forked_peerd
 from tests.support.nodes import Node, running_alone, running_nodes
 from tests.support.origin import file
 
@@ -27,7 +27,7 @@ def world(request: pytest.FixtureRequest) -> Iterator[World]:
 
 
 def peerd(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [str(Path(sys.executable).with_name("peerd")), *arguments, "--node", node.netloc]
+    command = [forked_peerd(), *arguments, "--node", node.netloc]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
 
 

@@ -61,7 +61,7 @@ def _load() -> None:
     commands = importlib.import_module("app.cli.commands")
     for module in pkgutil.iter_modules(commands.__path__, "app.cli.commands."):
         importlib.import_module(module.name)
-    for name in ("app.main", "anyio._backends._asyncio", "peerd"):
+    for name in ("app.main", "app.kubernetes.api", "anyio._backends._asyncio", "peerd"):
         importlib.import_module(name)
     gc.freeze()
 

@@ -5,7 +5,6 @@ the same seed for Python's hashes, and share memory pages. So tests of start-up,
 """
 
 import atexit
-import os
 import shutil
 import socket
 import subprocess
@@ -49,6 +48,6 @@ def forked_peerd() -> str:
     return str(launcher)
 
 
-def search_path(rest: str | None = None) -> str:
+def search_path(rest: str) -> str:
     """A value of PATH in which `peerd` is the forked one, followed by this environment's programs and `rest`."""
-    return f"{Path(forked_peerd()).parent}:{Path(EXECUTABLE).parent}:{rest or os.environ['PATH']}"
+    return f"{Path(forked_peerd()).parent}:{Path(EXECUTABLE).parent}:{rest}"

@@ -52,7 +52,7 @@ class Client:
         return environment
 
     def run(self, program: Path | str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run a program, such as `hf` or `peerd`, with this client's settings."""
+        """Run a program, such as `hf`, with this client's settings."""
         command = [Path(sys.executable).parent / program, *arguments]
         return subprocess.run(
             command,

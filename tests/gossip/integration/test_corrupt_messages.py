@@ -33,6 +33,8 @@ from peerd_gossip.replication.messages import (
 from peerd_gossip.replication.store import image_of
 from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
 
+pytestmark = pytest.mark.slow
+
 Until = Callable[..., Awaitable[None]]
 MUTANTS = 10_000
 KEYS = [key_hash(str(i)) for i in range(50)]

@@ -19,6 +19,8 @@ from peerd_gossip.transport.channels import Channels
 from peerd_gossip.transport.grpc_transport import CONNECTIONS_MAX, EXCHANGE, GREET, MEMBER_CALLS_MAX
 from tests.gossip.integration.test_tls_nodes import Authority, Until, alive, node
 
+pytestmark = pytest.mark.slow
+
 HOST = "127.0.0.1"
 SECONDS_MAX = 60
 

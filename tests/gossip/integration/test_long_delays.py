@@ -6,11 +6,15 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import pytest
+
 from peerd_gossip import Gossip, GossipConfig, Member, StaticMembership, key_hash
 from peerd_gossip.member import join_address
 from tests.gossip.integration.test_tls_nodes import INCARNATIONS, Authority
 from tests.support.ports import free_port
 from tests.support.slow_line import slow_line
+
+pytestmark = pytest.mark.slow
 
 Until = Callable[..., Awaitable[None]]
 ROUND_TRIP_S = 0.5

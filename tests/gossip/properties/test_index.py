@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
@@ -13,6 +14,8 @@ from peerd_gossip.filters.index import Index
 from peerd_gossip.filters.rows import FRESH_MAX, RowTable
 from peerd_gossip.member import MemberId
 from tests.gossip.filters import may_hold
+
+pytestmark = pytest.mark.slow
 
 _RNG = random.Random(5)
 UNIVERSE = [_RNG.getrandbits(64) for _ in range(60)]

@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
@@ -16,6 +17,8 @@ from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import Message, decode_frame, encode_frame
 from peerd_gossip.replication.replicator import Replica
 from peerd_gossip.replication.store import FilterStore
+
+pytestmark = pytest.mark.slow
 
 REPLICAS = 4
 _RNG = random.Random(11)
