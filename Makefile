@@ -51,6 +51,7 @@ test-go:
 
 test-conda:
 	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd
+	scripts/npm_programs.sh azurite
 
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_TEST_SEED ?= $(NEW_SEED)
@@ -105,6 +106,7 @@ lock:  ## Pin the newest dependencies that pyproject.toml allows
 	$(COMPILE) pyproject.toml --constraint requirements/dev.txt --output-file requirements/run.txt
 	$(COMPILE) requirements/build.in --constraint requirements/dev.txt --output-file requirements/build.txt
 	$(COMPILE) requirements/helm.in --no-deps --output-file requirements/helm.txt
+	$(COMPILE) requirements/azure.in --no-deps --output-file requirements/azure.txt
 	$(COMPILE) requirements/hub.in --no-deps --output-file requirements/hub.txt
 	$(COMPILE) requirements/old-hub.in --no-deps --output-file requirements/old-hub.txt
 	$(COMPILE) requirements/transformers.in --output-file requirements/transformers.txt
@@ -134,11 +136,11 @@ $(VENV)/.installed-run: $(VENV)/pyvenv.cfg requirements/build.txt requirements/r
 	@rm $(INSTALLING)
 	@touch $@
 
-$(VENV)/.installed-dev: $(VENV)/.installed-run requirements/dev.txt requirements/helm.txt requirements/hub.txt requirements/old-hub.txt
+$(VENV)/.installed-dev: $(VENV)/.installed-run requirements/dev.txt requirements/azure.txt requirements/helm.txt requirements/hub.txt requirements/old-hub.txt
 	@echo "Installing the development tools into $(CURDIR)/$(VENV)"
 	@touch $(INSTALLING)
 	@$(PIP_INSTALL) --require-hashes --requirement requirements/dev.txt
-	@$(PIP_INSTALL) --require-hashes --no-deps --requirement requirements/helm.txt --requirement requirements/hub.txt
+	@$(PIP_INSTALL) --require-hashes --no-deps --requirement requirements/azure.txt --requirement requirements/helm.txt --requirement requirements/hub.txt
 	@rm -rf $(VENV)/old-hub
 	@$(PIP_INSTALL) --require-hashes --no-deps --target $(VENV)/old-hub --requirement requirements/old-hub.txt
 	@rm $(INSTALLING)

@@ -540,6 +540,18 @@ paths:
         - $ref: "#/components/parameters/IfMatch"
         - $ref: "#/components/parameters/IfModifiedSince"
         - $ref: "#/components/parameters/IfUnmodifiedSince"
+        - name: x-ms-range
+          in: header
+          description: Replaces `Range`, as in Azure Storage.
+          x-read-from-request: true
+          schema: { type: string }
+          example: bytes=0-4
+        - name: x-ms-version
+          in: header
+          description: The version of Azure Storage's API. The node sends it upstream, because a token is refused without it.
+          x-read-from-request: true
+          schema: { type: string }
+          example: "2023-11-03"
         - $ref: "#/components/parameters/Authorization"
         - $ref: "#/components/parameters/CorrelationId"
       security: *optional_credential

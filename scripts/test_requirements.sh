@@ -6,6 +6,8 @@ set -eu
 
 packages="$* busybox-static chromium containerd docker-compose docker-registry docker.io iproute2 mmdebstrap nginx-light
     openssl podman prometheus runc serf skopeo xfsprogs"
+# Node.js from another source conflicts with these packages.
+command -v npm >/dev/null || packages="$packages nodejs npm"
 
 if ! command -v dpkg-query >/dev/null; then
     echo "This system has no dpkg, so the tests use the programs that are installed." >&2

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from app.content.location import FileAtUrl
 from app.content.url_digest import digest_in_url
-from app.errors import BadRequest
+from app.errors import BadRequest, RangeNotSatisfiable
 from app.reading.library import Found
 from app.routes.error_responses import problem
 from app.routes.node import node_of
@@ -32,6 +32,7 @@ _PREFIX = "/blobs/"
 _ESCAPED_URL = re.compile(r"https?(?::|%3a)%2f", re.IGNORECASE)
 # Proxies merge the slashes. boto3 also escapes the colons of an endpoint, but nothing else.
 _BEGINNING = re.compile(r"(https?)(?::|%3a)/{1,2}(?!/)([^/]*)", re.IGNORECASE)
+_AZURE_VERSION = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _URL_LENGTH_MAX = 16 << 10
 _DEFAULT_TYPE = "application/octet-stream"
 
@@ -49,12 +50,18 @@ async def get_file(
     """The file at a URL; see openapi/peerd.yaml."""
     node = node_of(request)
     url = upstream_url(request.scope["raw_path"], request.scope["query_string"])
-    location = FileAtUrl(url, digest_in_url(url, registry_hosts=node.registry_hosts), authorization)
+    # Azure Storage refuses a token without the version of its API, and prefers its own header for ranges.
+    version = request.headers.get("x-ms-version", "")
+    headers = (("x-ms-version", version),) if _AZURE_VERSION.fullmatch(version) else ()
+    location = FileAtUrl(url, digest_in_url(url, registry_hosts=node.registry_hosts), authorization, headers=headers)
+    found = await node.access.find(location)
+    if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
+        raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
     return await answer_file(
         request,
-        await node.access.find(location),
+        found,
         node.access,
-        range_=range_,
+        range_=request.headers.get("x-ms-range", range_),
         if_range=if_range,
         if_none_match=if_none_match,
         if_match=if_match,

@@ -40,7 +40,7 @@ PLANS_MAX = 1024
 """Maximum number of plans. Requests for more targets use the routes, which is fast enough then."""
 
 _RANGE = re.compile(rb"bytes=(\d{1,18})-(\d{0,18})")
-# Headers that no plan covers: they mean a condition, a body or another protocol.
+# Headers that no plan covers: they mean a condition, Azure's range, a body or another protocol.
 _NOT_COVERED = frozenset(
     (
         b"if-match",
@@ -48,6 +48,7 @@ _NOT_COVERED = frozenset(
         b"if-range",
         b"if-modified-since",
         b"if-unmodified-since",
+        b"x-ms-range",
         b"content-length",
         b"transfer-encoding",
         b"expect",
