@@ -29,8 +29,9 @@ install() {
     flock 9
     [ ! -d "$1" ] || return 0
     echo "Building $1, which takes some minutes once" >&2
+    # Without inlining and debug information, and with rarer garbage collections, the compiler needs 40 % less time.
     # shellcheck disable=SC2086 # a list of words
-    GOBIN=$1.part go install $2 || return 1
+    GOBIN=$1.part GOGC=400 CGO_ENABLED=0 go install -gcflags='all=-l -dwarf=false' -ldflags='-s -w' $2 || return 1
     mv "$1.part" "$1"
 }
 
