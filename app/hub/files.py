@@ -79,14 +79,17 @@ class HubFiles:
         key = ContentKey.of_url(location.url, Validator(file.response.headers["etag"], None, None))
         return self._library.file(location, Resolution(location.size), key)
 
-    async def read(self, file: HubFile, read: Callable[[Found], Awaitable[T]]) -> T:
+    async def read(self, file: HubFile, read: Callable[[Found], Awaitable[T]], token: str | None = None) -> T:
         """Call `read` with a file. If it gets no bytes, wait until the hub sends one, and call it again.
 
         Some mirrors fetch a whole file before they answer, which takes longer than a request for a chunk may.
+        `token` is the client's `Authorization`. It is used for a public file only if the hub limits anonymous requests.
         """
         try:
             return await read(await self.find(file))
-        except (Unobtainable, UpstreamUnavailable):
+        except (Unobtainable, UpstreamUnavailable) as error:
+            if isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is not None:
+                file = replace(file, credential=file.credential or token)
             await self._source.wait_for(file.target, file.credential)
         return await read(await self.find(file))
 

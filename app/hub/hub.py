@@ -107,12 +107,15 @@ class Hub:
         if (repository := await self._repository(target, authorization)) is not None:
             try:
                 file = _successful(await repository.file(target))
-                return await self.files.read(file, partial(read, file.response))
+                return await self.files.read(file, partial(read, file.response), authorization)
             except UpstreamRefused as error:  # A mirror may have rules for single files.
                 if isinstance(error, HubRefused) and not error.response.is_refusal:
                     raise
+            except UpstreamUnavailable as error:  # The hub may limit only anonymous requests.
+                if error.retry_after_seconds is None or authorization in (None, repository.credential):
+                    raise
         file = (await self._admit(target, authorization)).file
-        return await self.files.read(file, partial(read, file.response))
+        return await self.files.read(file, partial(read, file.response), authorization)
 
     # Preheating
 

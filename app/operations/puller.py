@@ -274,7 +274,7 @@ class Puller:
             await self._download(job, planned, await self._find(planned))
         else:
             files, file = planned.model
-            await files.read(file, partial(self._download, job, planned))
+            await files.read(file, partial(self._download, job, planned), job.authorization)
 
     async def _download(self, job: PullJob, planned: _Download, found: Found) -> None:
         await self._read_to_end(job, found)

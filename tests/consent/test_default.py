@@ -177,3 +177,32 @@ def test_credentials_share_a_file_if_its_etag_is_unique(world: World, tmp_path: 
         for authorization in (ALICE, BOB):
             assert gets(node, f"/blobs/{world.origin.url}/files/report", authorization) == world.files["team"]
         assert len(json.loads(node.ask("/api/v1/contents").body)["contents"]) == copies
+
+
+def test_file_that_was_fetched_with_a_credential_is_cached_for_it_alone(world: World, tmp_path: Path) -> None:
+    """The files of both users have the same URL, size and ETag."""
+    target = f"/blobs/{world.origin.url}/files/mine"
+    with local_node(tmp_path, *world.options) as node:
+        assert [gets(node, target, one) for one in (ALICE, BOB, None)] == [world.files[ALICE], world.files[BOB], None]
+
+
+def test_repeated_request_is_answered_only_for_the_same_credential(world: World, tmp_path: Path) -> None:
+    with local_node(tmp_path, *world.options) as node:
+        for (target, authorization), data in private_content(world).items():
+            for other in ({}, {"Authorization": WRONG}) if authorization else ():
+                assert node.ask(target, headers={"Authorization": authorization or ""}).body == data
+                assert node.ask(target, headers=other).status >= 400
+
+
+@pytest.mark.parametrize("name", ["model.bin", "config.json"])
+def test_token_is_used_for_a_public_model_once_the_hub_limits_anonymous_requests(
+    world: World, tmp_path: Path, name: str
+) -> None:
+    files = {"README.md": b"#", "model.bin": world.models["open"], "config.json": b"{}"}
+    commit = world.hub.repositories["org/open"].push(files)
+    with local_node(tmp_path, *world.options) as node:
+        assert gets(node, "/hf/org/open/resolve/main/README.md", TOKEN) == b"#"
+        assert {token for _, _, token in world.hub.requests} == {None}
+        world.hub.is_limiting, target = True, f"/hf/org/open/resolve/{commit}/{name}"
+        assert node.ask(target).status == 429
+        assert gets(node, target, TOKEN) == files[name]
