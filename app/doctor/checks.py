@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.doctor.finding import Finding, failed, ok, warning
-from app.doctor.mirroring import MirroringFacts, examine_mirroring
+from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
 from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
 
 _CERTIFICATE_DAYS_MIN = 14
@@ -114,6 +114,7 @@ def examine(facts: Facts) -> list[Finding]:
     """All findings, in the order in which an operator should deal with them."""
     return [
         *(finding for findings in examine_mirroring(facts).values() for finding in findings),
+        *check_logins(facts),
         *([check_endpoint(facts.endpoint)] if facts.endpoint else []),
         *([check_overlaybd(facts.overlaybd)] if facts.overlaybd else []),
         check_node(facts.node),

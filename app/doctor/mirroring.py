@@ -1,6 +1,6 @@
 """Checks whether containerd asks this node for images, and what to do if not. Pure. `peerd serve` uses it, too."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from app.containerd.config import ContainerdConfig, Release, plugin_section
@@ -65,12 +65,16 @@ class MirrorFileFacts:
 
 @dataclass(frozen=True, slots=True)
 class MirroringFacts:
-    """What determines whether containerd asks this node. `mirror_url` is the URL that mirror files must contain."""
+    """What determines whether containerd asks this node. `mirror_url` is the URL that mirror files must contain.
+
+    `unknown_passwords` are mirrored hosts for which containerd's configuration has a credential, and this node none.
+    """
 
     containerd: ContainerdFacts
     config: ConfigFacts
     mirrors: tuple[MirrorFileFacts, ...]
     mirror_url: str
+    unknown_passwords: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def examine_mirroring(facts: MirroringFacts) -> dict[str, list[Finding]]:
@@ -184,3 +188,16 @@ def check_mirror_file(facts: MirrorFileFacts, mirror_url: str) -> Finding:
     if facts.hosts[0] != mirror_url:
         return warning(subject, f"{facts.file} asks {facts.hosts[0]} before {mirror_url}", "put peerd's host first")
     return ok(subject, f"{facts.file} asks {mirror_url} first")
+
+
+def check_logins(facts: MirroringFacts) -> list[Finding]:
+    """Warn of passwords that never reach this node: containerd looks them up by the host that it asks."""
+    return [
+        warning(
+            f"login at {host}",
+            f"containerd does not send peerd the password in registry.configs of {facts.config.path}, so private images are not shared",
+            "give pods a pull secret, or name the file with the password in --registry-auth (in the chart: "
+            "peerd.upstream.credentialsSecret), which lets all clients of this node pull them",
+        )
+        for host in facts.unknown_passwords
+    ]

@@ -63,6 +63,7 @@ def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFI
         config=mirroring.config,
         mirrors=mirroring.mirrors,
         mirror_url=url,
+        unknown_passwords=mirroring.unknown_passwords,
         endpoint=observe_endpoint(url) if mirroring.mirrors else None,
         node=node_facts,
         listeners=observe_listeners(node, settings.tls) if status is not None else (),

@@ -24,8 +24,10 @@ from app.containerd.mirrors import (
     search_path,
     unused_files,
 )
+from app.containerd.mirrors.registry_name import DEFAULT
 from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
 from app.settings import Settings
+from app.upstream.auth import CredentialFile
 
 
 def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFacts:
@@ -34,11 +36,27 @@ def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFa
     `url` is the node's own URL, if it differs from that in the options.
     """
     containerd = observe_containerd(settings.containerd_socket)
+    config, mirrors = (
+        observe_config(settings, containerd.version),
+        observe_mirrors(settings, Release.parse(containerd.version)),
+    )
     return MirroringFacts(
         containerd=containerd,
-        config=observe_config(settings, containerd.version),
-        mirrors=observe_mirrors(settings, Release.parse(containerd.version)),
+        config=config,
+        mirrors=mirrors,
         mirror_url=url or mirror_url(settings),
+        unknown_passwords=_unknown_passwords(settings, config, mirrors),
+    )
+
+
+def _unknown_passwords(settings: Settings, facts: ConfigFacts, mirrors: tuple[MirrorFileFacts, ...]) -> tuple[str, ...]:
+    servers = {one.registry for one in mirrors}
+    servers |= {url.rpartition("://")[2].partition("/")[0] for one in mirrors for url in one.hosts or ()}
+    credentials = CredentialFile(None if settings.consent == "upstream" else settings.registry_auth)
+    return tuple(
+        host
+        for host in (facts.config.passwords if facts.config else ())
+        if (host in servers or DEFAULT in servers) and not credentials.find(host, "")
     )
 
 

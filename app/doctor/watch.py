@@ -11,7 +11,7 @@ from functools import partial
 
 from app.concurrency.tasks import Tasks
 from app.doctor.finding import Finding, Verdict
-from app.doctor.mirroring import MirroringFacts, examine_mirroring
+from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
 from app.doctor.observe_mirroring import observe_mirroring
 from app.settings import Settings
 
@@ -77,9 +77,14 @@ async def watched_mirroring(settings: Settings, disk: _Disk, report: _Report) ->
 
 
 async def _watch(faults: MirroringFaults, settings: Settings, disk: _Disk, report: _Report) -> None:
+    logins: list[Finding] = []
     while True:
-        previous = faults.first
-        faults.check(examine_mirroring(await disk(partial(observe_mirroring, settings))))
+        previous, facts = faults.first, await disk(partial(observe_mirroring, settings))
+        logged, logins = logins, check_logins(facts)
+        for finding in logins:
+            if finding not in logged:
+                log.warning("%s", finding.line)
+        faults.check(examine_mirroring(facts))
         report(frozenset(faults.by_reason))
         if faults.first != previous:
             if faults.first is not None:

@@ -18,6 +18,7 @@ from starlette.types import Receive, Scope, Send
 
 from app import docker_hub
 from app.consent import Staleness
+from app.consent.logins import Turn
 from app.containerd.mirrors import RegistryName
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
@@ -40,6 +41,7 @@ from app.routes.node import Node, node_of
 from app.routes.responses import (
     CACHE_STATUS,
     FoundContent,
+    asks_registry_next,
     falls_back,
     if_match_holds,
     if_none_match_holds,
@@ -84,7 +86,8 @@ async def get_manifest(
     try:
         async with _mirror_timeout(request, is_last_resort=staleness is Staleness.ALWAYS):
             # Also for HEAD: containerd then pulls the digest from the response, so this node must have its manifest.
-            found = await node.access.find_manifest(location, staleness)
+            with node.logins.following(location, _turn(request)):
+                found = await node.access.find_manifest(location, staleness)
     except PeerdError as error:
         is_unavailable = isinstance(error, UpstreamUnavailable | Unobtainable)
         if is_unavailable and prefer == "redirect" and not isinstance(location.reference, Digest):
@@ -147,7 +150,8 @@ async def get_blob(
     registry, repository = _image(request, name, ns or oci_namespace)
     location = BlobInRegistry(registry, repository, wanted, authorization)
     async with _mirror_timeout(request):
-        found = await node.access.find(location)
+        with node.logins.following(location, _turn(request)):
+            found = await node.access.find(location)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
     if is_ollama(request.scope["headers"]):
         # Ollama reads no blob from this response, only ranges from its `Location`, even if it is not a redirect.
@@ -244,6 +248,14 @@ def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
     if "max-stale" in directives:
         return Staleness.ALWAYS
     return Staleness.NEVER if "max-stale=0" in directives and not air_gapped else Staleness.IN_OUTAGE
+
+
+def _turn(request: Request) -> Turn | None:
+    """Which entry of peerd's mirror files containerd uses, if it resolves an image with this request."""
+    headers = request.scope["headers"]
+    if request.method != "HEAD" or not is_containerd(headers) or "cache-control" not in request.headers:
+        return None
+    return Turn.FIRST if asks_registry_next(headers) else Turn.SECOND
 
 
 @asynccontextmanager

@@ -1,13 +1,14 @@
 """The parts of a node that the routes use. `assembly` creates the object, and FastAPI's state holds it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from fastapi import Request
 
 from app.cache.chunk_cache import ChunkCache
 from app.consent import Access
+from app.consent.logins import Logins
 from app.doctor.watch import MirroringFaults
 from app.hub.hub import Hub
 from app.observability.copies import Copies
@@ -59,6 +60,7 @@ class Node:
     doors: dict[str, str | None]
     containerd_asked_at: float | None = None
     mirroring: MirroringFaults | None = None
+    logins: Logins = field(default_factory=Logins)
 
 
 def node_of(request: Request) -> Node:

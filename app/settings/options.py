@@ -231,8 +231,8 @@ class UpstreamOptions(Options):
     )
     registry_auth: ExistingFile | None = _option(
         None,
-        "File with credentials for upstreams: a Docker config.json or an image pull secret, read as kubelet reads it. "
-        "Credential helpers that it names are run. Changes apply from the next login.",
+        "File with credentials for upstreams: a Docker config.json or an image pull secret, read as kubelet reads it, "
+        "or containerd's config.toml. Credential helpers that it names are run. Changes apply from the next login.",
     )
     pull_through: bool = _option(
         True, "Fetch missing content from the registry. If off, answer 404, and containerd does it."

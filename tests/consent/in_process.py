@@ -41,9 +41,9 @@ class LocalNode:
         self.stop()
         self.start()
 
-    def ask(self, target: str, *, headers: Mapping[str, str] | None = None) -> Reply:
+    def ask(self, target: str, *, method: str = "GET", headers: Mapping[str, str] | None = None) -> Reply:
         with Wire("127.0.0.1", self.settings.http_addr.port) as wire:
-            return wire.ask(target, headers=headers)
+            return wire.ask(target, method=method, headers=headers)
 
     def metric(self, name: str, **labels: str) -> float:
         """The sum of a metric over all samples with these labels."""

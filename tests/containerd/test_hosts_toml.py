@@ -36,21 +36,21 @@ MIRROR = Mirror(URL, "https://ghcr.io")
 def test_new_file() -> None:
     assert install("", MIRROR) == (
         '# peerd begins: written by "peerd hosts install", taken out by "peerd hosts restore"; changes in here are lost.\n'
+        'capabilities = ["push"]\n'
         'server = "https://ghcr.io"\n'
         "\n"
         '[host."http://127.0.0.1:5000"]\n'
         'capabilities = ["pull", "resolve"]\n'
-        'dial_timeout = "1s"\n'
+        'dial_timeout = "15s"\n'
         "\n"
         '[host."http://127.0.0.1:5000".header]\n'
         'Cache-Control = "max-stale=0"\n'
         "\n"
         '[host."https://ghcr.io"]\n'
-        'capabilities = ["pull", "resolve"]\n'
         "\n"
         '[host."http://127.0.0.1:5000/v2"]\n'
         'capabilities = ["pull", "resolve"]\n'
-        'dial_timeout = "1s"\n'
+        'dial_timeout = "15s"\n'
         "\n"
         '[host."http://127.0.0.1:5000/v2".header]\n'
         'Cache-Control = "max-stale"\n'
@@ -70,10 +70,40 @@ def test_registry_is_asked_with_the_settings_of_the_server_before_old_tags() -> 
     original = tomlkit.dumps({"server": "https://corp.example", **settings})
     added = tomllib.loads(install(original, MIRROR))["host"]
     assert list(added) == [URL, "https://corp.example", AGAIN]
-    assert added["https://corp.example"] == {"capabilities": ["pull", "resolve"], **settings}
+    assert added["https://corp.example"] == settings
+
+
+def test_registry_is_asked_once_so_that_failed_logins_are_not_repeated() -> None:
+    added = tomllib.loads(install("", MIRROR))
+    assert (added["capabilities"], added["host"]["https://ghcr.io"]) == (["push"], {})
+    restricted = tomllib.loads(install('capabilities = ["pull", "resolve"]\n', MIRROR))
+    assert restricted["host"]["https://ghcr.io"] == {"capabilities": ["pull", "resolve"]}
+
+
+@pytest.mark.parametrize(
+    ("original", "mirror", "expected"),
+    [
+        pytest.param("", MIRROR, {}, id="none"),
+        pytest.param('ca = "a.crt"\nskip_verify = true\n', MIRROR, {"ca": ["a.crt"], "skip_verify": True}, id="server"),
+        pytest.param(
+            'ca = "a.crt"\n[host."https://ghcr.io"]\nCA = ["a.crt", "b.crt"]\nclient = [["c.cert", "c.key"]]\n',
+            MIRROR,
+            {"ca": ["a.crt", "b.crt"], "client": [["c.cert", "c.key"]]},
+            id="host",
+        ),
+        pytest.param("", Mirror(URL, None, ["folder.crt"]), {"ca": ["folder.crt"]}, id="folder of _default"),
+    ],
+)
+def test_token_server_is_asked_with_the_tls_settings_of_the_registry(
+    original: str, mirror: Mirror, expected: dict[str, object]
+) -> None:
+    added = tomllib.loads(install(original, mirror))["host"]
+    for url in (URL, AGAIN):
+        assert {key: added[url][key] for key in ("ca", "client", "skip_verify") if key in added[url]} == expected
 
 
 NEVER, ALWAYS = {"Cache-Control": "max-stale=0"}, {"Cache-Control": "max-stale"}
+IF_ERROR = {"Cache-Control": "stale-if-error=31536000"}
 OWN_HOST = 'server = "https://a"\n[host."https://a"]\n'
 
 
@@ -84,7 +114,7 @@ OWN_HOST = 'server = "https://a"\n[host."https://a"]\n'
         pytest.param(f'{OWN_HOST}capabilities = ["pull"]\n', MIRROR, {URL: {}, "https://a": {}}, id="but not for tags"),
         pytest.param('capabilities = ["pull"]\n', MIRROR, {URL: NEVER, AGAIN: ALWAYS}, id="a server without tags"),
         pytest.param("", Mirror(URL, "https://[fd00::1]"), {URL: {}}, id="unreadable for containerd 1.6"),
-        pytest.param("", Mirror(URL, None), {URL: NEVER | {"Prefer": "redirect"}, AGAIN: {}}, id="_default"),
+        pytest.param("", Mirror(URL, None), {URL: NEVER | {"Prefer": "redirect"}, AGAIN: IF_ERROR}, id="_default"),
     ],
 )
 def test_old_tags_come_after_the_registry(original: str, mirror: Mirror, expected: dict[str, dict[str, str]]) -> None:
@@ -140,6 +170,8 @@ def test_peerd_is_first_and_other_settings_are_unchanged(text: str, mirror: Mirr
     assert hosts(install(text, mirror))[0] == mirror.url
     if "server" not in before:
         assert after.pop("server", None) == mirror.server
+    if "capabilities" not in before:
+        assert after.pop("capabilities", ["push"]) == ["push"]
     for key, value in (("ca", list(mirror.ca)), ("client", [list(pair) for pair in mirror.client])):
         if key not in before and value:
             assert after.pop(key) == value

@@ -11,12 +11,14 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from app.containerd.mirrors.hosts_toml import Mirror, install
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
 from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import Programs, with_each_release
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
+from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, response
 
 pytestmark = [with_each_release]
@@ -211,3 +213,35 @@ def test_tokens_expire_during_pull(puller: Puller) -> None:
     pulled = puller.pull(repository, "pod")
     assert pulled.returncode == 0, pulled.stderr
     assert puller.holds(image)
+
+
+def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_logins(
+    client: Containerd, tmp_path: Path
+) -> None:
+    authority = Authority(tmp_path / "authority")
+    with Origin.running(authority.server("localhost")) as origin:
+        registry, name = TokenRegistry(origin), origin.url.removeprefix("https://")
+        registry.publish("team/app", build_image(seed="own CA", layers=1, layer_size=1000))
+        file = tmp_path / "hosts" / name / "hosts.toml"
+        file.parent.mkdir(parents=True)
+        original = f'server = "{origin.url}"\nca = "{authority.ca}"\n[host]\n'
+
+        def pull(text: str, password: str) -> tuple[bool, int]:
+            """Whether a pull works, and how often containerd presents the password."""
+            file.write_text(text)
+            before, login = len(origin.asked_for("/token")), ("--user", f"pod:{password}")
+            pulled = client.ctr(
+                "images", "pull", "--hosts-dir", tmp_path / "hosts", *login, f"{name}/team/app:v1", check=False
+            )
+            logins = [one for one in origin.asked_for("/token")[before:] if one.authorization or one.body]
+            return pulled.returncode == 0, len(logins)
+
+        options = "--registry", f"{name}={origin.url}", "--upstream-ca", str(authority.ca)
+        with running_alone(tmp_path, *options) as node:
+            installed = install(original, Mirror(f"http://{node.netloc}", origin.url, registry=name))
+            client.remove_images()
+            assert pull(installed, USERS["pod"])[0]
+            assert registry.asked("team/app", "containerd/") == []
+            (_, direct), (is_pulled, through) = pull(original, "wrong"), pull(installed, "wrong")
+            assert not is_pulled
+            assert 0 < through <= 2 * direct

@@ -62,6 +62,7 @@ class ContainerdConfig:
         mirrors: registries whose mirrors are in `config.toml` itself, which is deprecated.
         tls: registries whose certificates are there, too (`registry.configs.….tls`), if this keeps containerd from
             reading mirror files.
+        passwords: hosts for which the file has a credential (`registry.configs.….auth`).
         ignored: headers of sections that configure registries, but that this containerd ignores.
         drop_ins: the folder from which the file imports all `*.toml`, if they are merged key by key.
         is_joined: whether containerd treats several folders in `config_path` as a single one (`joined_path`).
@@ -71,6 +72,7 @@ class ContainerdConfig:
     config_path: tuple[Path, ...] = ()
     mirrors: tuple[str, ...] = ()
     tls: tuple[str, ...] = ()
+    passwords: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
     drop_ins: Path | None = None
     is_joined: bool = False
@@ -100,6 +102,7 @@ def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
         config_path=folders,
         mirrors=mirrors,
         tls=() if is_modern and folders else tls,
+        passwords=tuple(host for host in configs if any(_table(_table(configs, host), "auth").values())),
         ignored=() if registry else tuple(_sections(documents, other_than=name)),
         drop_ins=_drop_ins(path, documents) if is_modern else None,
         is_joined=len(folders) > 1

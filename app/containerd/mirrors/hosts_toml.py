@@ -9,11 +9,13 @@ answers with an old tag. At the end of the file follow the registry, and peerd a
 
     ca = "/etc/ssl/corp.pem"            original
     # peerd begins: …
+    capabilities = ["push"]             for pulls, the copy of `server` below takes its place
     server = "https://ghcr.io"          only if the original has none
 
     [host."http://127.0.0.1:5000"]
     capabilities = ["pull", "resolve"]
-    dial_timeout = "1s"
+    dial_timeout = "15s"
+    ca = ["/etc/ssl/corp.pem"]          for the token server
 
     [host."http://127.0.0.1:5000".header]
     OCI-Namespace = "ghcr.io"
@@ -38,7 +40,7 @@ import tomllib
 from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -47,11 +49,15 @@ from tomlkit.exceptions import TOMLKitError
 
 from app.errors import PeerdError
 
-DIAL_TIMEOUT = "1s"
-"""How long containerd waits for a connection to peerd. On loopback, only a node with a problem takes longer.
+DIAL_TIMEOUT = "15s"
+"""How long containerd waits for a connection to peerd, and to a token server that peerd names, including DNS. Each name
+server that does not respond costs five seconds.
 
 containerd 2.1 and newer know this setting. 1.6 and 1.7 ignore unknown keys and wait 30 s (tested with 1.6).
 """
+
+_IF_ERROR = "stale-if-error=31536000"
+"""Marks the second host of a file that cannot name the registry. The node itself judges whether that has an outage."""
 
 # A node reads its mirror files every 30 seconds, and parsing takes milliseconds. Each registry has up to four texts.
 _CACHE_SIZE = 4096
@@ -134,7 +140,7 @@ def install(text: str, mirror: Mirror) -> str:
     settings = parse(base)
     if mirror.url in settings.get("host", {}):
         return base
-    root, first, last = _root_keys(mirror, settings), *_added_hosts(mirror, settings)
+    root, first, last = _additions(mirror, settings)
     position = _end_of_root(base)
     before, after = base[:position], base[position:]
     if after and last:
@@ -283,20 +289,27 @@ def _root_keys(mirror: Mirror, settings: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in keys.items() if value and key not in settings}
 
 
-def _added_hosts(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The hosts to add before those of the file, and after them."""
-    keys, again = {**settings, **_root_keys(mirror, settings)}, f"{mirror.url}/v2"
+def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any], dict[str, Any]]:
+    """The keys to add outside of all tables, the hosts to add before those of the file, and those to add after them."""
+    root = _root_keys(mirror, settings)
+    keys, again = settings | root, f"{mirror.url}/v2"
     other_root, never = _other_root(mirror, settings, keys), {"Cache-Control": "max-stale=0"}
+    registry = _registry_host(mirror, keys)
+    own = partial(_own_keys, mirror, [keys, *settings.get("host", {}).values(), *(registry or {}).values()])
     if again not in settings.get("host", {}):
-        if (registry := _registry_host(mirror, keys)) is not None:
+        if registry is not None:
             # A `server` with `v2` in its path is the same as its other root.
             last = {url: host for url, host in registry.items() if url not in other_root}
-            last[again] = _own_keys(mirror, {"Cache-Control": "max-stale"})
-            return {mirror.url: _own_keys(mirror, never), **other_root}, last
+            if last and "server" in keys and "capabilities" not in lower_keys(keys):
+                # The copy takes the place of `server`. Asking both would repeat each failed login.
+                del last[keys["server"]]["capabilities"]
+                root = {"capabilities": ["push"], **root}
+            last[again] = own({"Cache-Control": "max-stale"})
+            return root, {mirror.url: own(never), **other_root}, last
         if "server" not in keys:
             # The file cannot name the registry, so peerd redirects containerd there.
-            return {mirror.url: _own_keys(mirror, never | {"Prefer": "redirect"})}, {again: _own_keys(mirror, {})}
-    return {mirror.url: _own_keys(mirror, {}), **other_root}, {}
+            return root, {mirror.url: own(never | {"Prefer": "redirect"})}, {again: own({"Cache-Control": _IF_ERROR})}
+    return root, {mirror.url: own({}), **other_root}, {}
 
 
 def _registry_host(mirror: Mirror, keys: dict[str, Any]) -> dict[str, Any] | None:
@@ -339,10 +352,32 @@ def _other_root(mirror: Mirror, settings: dict[str, Any], keys: dict[str, Any]) 
     return {server._replace(path=path).geturl(): {"capabilities": ["pull", "resolve"], "override_path": True, **tls}}
 
 
-def _own_keys(mirror: Mirror, header: dict[str, str]) -> dict[str, Any]:
+def _own_keys(mirror: Mirror, tables: list[Any], header: dict[str, str]) -> dict[str, Any]:
+    """The table of a host that is this node. `tables` are those of the other servers.
+
+    containerd asks a token server with the TLS settings of the host that sent it there, so this one needs theirs.
+    """
+    others = list(map(lower_keys, tables))
+    own: dict[str, Any] = {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT}
+    for key in ("ca", "client"):
+        values = [one for table in others if key in table for one in listed(table[key])]
+        if values:
+            own[key] = [one for place, one in enumerate(values) if one not in values[:place]]
+    if any(table.get("skip_verify") is True for table in others):
+        own["skip_verify"] = True
     if mirror.registry is not None:
         header = {"OCI-Namespace": mirror.registry, **header}
-    return {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT, **({"header": header} if header else {})}
+    return own | ({"header": header} if header else {})
+
+
+def lower_keys(table: object) -> dict[str, Any]:
+    """A table with its keys in lower case, because Go's parser ignores their case; empty for any other value."""
+    return {key.lower(): value for key, value in table.items()} if isinstance(table, dict) else {}
+
+
+def listed(value: Any) -> list[Any]:
+    """The values of a key that may have one or several."""
+    return value if isinstance(value, list) else [value]
 
 
 def _check(installed: str, expected: dict[str, Any], mirror: Mirror) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from app.containerd.mirrors import hosts_toml
-from app.containerd.mirrors.hosts_toml import HostsTomlRefused
+from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys
 from app.containerd.mirrors.lookup import FILE, certificates_in, entry_of
 from app.containerd.mirrors.registry_name import RegistryName
 from app.settings.registry_tls import RegistryTls
@@ -64,7 +64,7 @@ def _servers_in(folder: Path) -> list[_Server]:
 def _servers(document: Mapping[str, Any], folder: Path) -> Iterator[_Server]:
     for url, table in document.get("host", {}).items():
         yield url, _settings(_checked(url, table, dict), folder)
-    yield _checked("server", _lower(document).get("server", ""), str), _settings(document, folder)
+    yield _checked("server", lower_keys(document).get("server", ""), str), _settings(document, folder)
 
 
 def _settings(table: Mapping[str, Any], folder: Path) -> RegistryTls:
@@ -81,10 +81,10 @@ def _settings(table: Mapping[str, Any], folder: Path) -> RegistryTls:
             case _:
                 return path("client", value), path("client", value)
 
-    keys = _lower(table)
+    keys = lower_keys(table)
     return RegistryTls(
-        ca=tuple(path("ca", value) for value in _listed(keys.get("ca", []))),
-        client=tuple(pair(value) for value in _listed(keys.get("client", []))),
+        ca=tuple(path("ca", value) for value in listed(keys.get("ca", []))),
+        client=tuple(pair(value) for value in listed(keys.get("client", []))),
         skip_verify=_checked("skip_verify", keys.get("skip_verify", False), bool),
     )
 
@@ -105,15 +105,6 @@ def _is_at(url: str, host: str, port: int) -> bool:
     except ValueError:
         return False
     return (parts.hostname or "").removesuffix(".") == host and port in ports
-
-
-def _lower(table: Mapping[str, Any]) -> dict[str, Any]:
-    """Go's parser ignores the case of keys."""
-    return {key.lower(): value for key, value in table.items()}
-
-
-def _listed(value: object) -> list[object]:
-    return value if isinstance(value, list) else [value]
 
 
 def _checked(key: str, value: object, kind: type) -> Any:

@@ -1,6 +1,10 @@
-"""Reads a Docker `config.json` (docker/cli, `cli/config/configfile`), or the same entries in an image pull secret."""
+"""Reads a Docker `config.json` (docker/cli, `cli/config/configfile`), or the same entries in other files.
+
+These are an image pull secret, and containerd's `config.toml`.
+"""
 
 import json
+import tomllib
 from base64 import b64decode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -34,9 +38,12 @@ def read_docker_config(path: Path) -> DockerConfig:
     """
     try:
         with path.open("rb") as file:
-            return _parsed(file.read(_BYTES_MAX))
+            data = file.read(_BYTES_MAX)
+        return _of_containerd(data) if path.suffix == ".toml" else _parsed(data)
     except OSError as error:
         raise ValueError(f"{path} cannot be read: {error.strerror}") from error
+    except tomllib.TOMLDecodeError:
+        raise ValueError(f"{path} is not valid TOML") from None
     except json.JSONDecodeError as error:
         # The decoder's own message may quote the file.
         fault = f"it is not valid JSON at line {error.lineno}, column {error.colno}"
@@ -47,6 +54,19 @@ def read_docker_config(path: Path) -> DockerConfig:
         raise ValueError(f"{path} is not a Docker config.json: it is not UTF-8") from None
     except ValueError as error:
         raise ValueError(f"{path} is not a Docker config.json: {error}") from None
+
+
+def _of_containerd(data: bytes) -> DockerConfig:
+    """The entries in `plugins.….registry.configs.HOST.auth`. The plugin's name depends on the version of the file."""
+    entries = {}
+    for plugin in _tables(tomllib.loads(data.decode("utf-8-sig")).get("plugins")).values():
+        configs = _tables(_tables(plugin).get("registry", {}).get("configs"))
+        entries |= {host: config["auth"] for host, config in configs.items() if "auth" in config}
+    return DockerConfig(entries)
+
+
+def _tables(table: object) -> dict[str, dict[str, Any]]:
+    return {key: one for key, one in table.items() if isinstance(one, dict)} if isinstance(table, dict) else {}
 
 
 def _parsed(data: bytes) -> DockerConfig:
