@@ -16,6 +16,7 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
 from app.consent import Access, Gate, Mode, Outages, Records
+from app.consent.pulled import PulledImages
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs, store_for
 from app.containerd.store.inventory import Change
@@ -131,6 +132,7 @@ async def running(
         def store_changed(change: Change) -> None:
             shared.changed(change)
             core.items.changed(change)
+            core.pulled.changed()
 
         store = store_for(settings, threads.upstream, store_changed)
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
@@ -254,6 +256,7 @@ class _Core:
     library: Library
     manifests: Manifests
     records: Records
+    pulled: PulledImages
     access: Access
     own_access: Access
     hubs: Mapping[str, Hub]
@@ -346,7 +349,7 @@ def _core(
         checks_signatures=mode is not Mode.CLUSTER,
     )
     manifests = Manifests(*parts, delegate=delegate, known_sizes=sizes, pull_through=through)
-    records = Records(cache, store.repositories)
+    records = Records(cache, store.images)
     labels = Labels(cache.layout, settings.consent)
     outages = Outages(
         upstream.is_down, tasks=tasks, ttl_seconds=min(settings.tag_ttl, settings.consent_ttl), clock=time.monotonic
@@ -368,6 +371,9 @@ def _core(
 
     access = gated(mode)
     own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else access
+    pulled = PulledImages(records, store.images, access.learn)
+    if mode is Mode.AUTO and through:
+        tasks.create_task(pulled.run(), name="finding public images")
     hubs = open_hubs(settings.hub, upstream.hub_api, library, reader, catalogues, delegate, own_access, labels)
     items = Items(cache, store, labels, records, threads=threads)
     return _Core(
@@ -377,6 +383,7 @@ def _core(
         library,
         manifests,
         records,
+        pulled,
         access,
         own_access,
         hubs,

@@ -19,7 +19,7 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Location, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.signatures import canonical_url, is_signed
-from app.content.source import Delegate, ManifestStat, Stat
+from app.content.source import Delegate, ManifestStat, NoDelegate, Stat
 from app.content.url_digest import is_at_registry
 from app.errors import (
     ContentUnknown,
@@ -127,19 +127,26 @@ class Access:
             return await self.gate.public_size(*self._manifest(location), delegate)
         return await self.gate.public_size(*self._blob(location), delegate)
 
+    async def learn(self, location: ManifestInRegistry) -> None:
+        """Find out whether a manifest with a digest is public, as `Gate.learn`."""
+        await self.gate.learn(*self._manifest(location))
+
     # Tags
 
     async def _resolve(
         self, location: ManifestInRegistry, staleness: Staleness
     ) -> tuple[Resolution, PeerdError | None]:
         """The resolution of a tag; and if it is an old one, why. The gate still has to admit its manifest."""
+        scope = _repository(location)
 
         async def ask() -> tuple[Resolution, PeerdError | None]:
             try:
-                return await self._manifests.resolve(location), None
+                # Other nodes would only be refused too, and registries count the 401s of an address.
+                is_private = self.gate.is_refused_here(scope) and await self._upstream.node_secret(location) is None
+                return await self._manifests.resolve(location, NoDelegate() if is_private else None), None
             except UpstreamRefused as refusal:
                 if location.authorization is None:
-                    self.gate.record_refusal(_repository(location), None, refusal)
+                    self.gate.record_refusal(scope, None, refusal)
                 raise
             except (UpstreamUnavailable, SourceLied) as error:
                 raise NoAnswer(error, is_outage=isinstance(error, UpstreamDown)) from None

@@ -19,7 +19,7 @@ from cachetools import FIFOCache
 from app.concurrency.single_flight import SingleFlight
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Verdict, without_upstream
+from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Verdict, opened_in, without_upstream
 from app.consent.subject import Authority, Inconclusive, StaleKind, Subject, Version
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
@@ -163,6 +163,16 @@ class Gate:
         await self._record_grant(subject, ANONYMOUS, version)
         return version.size
 
+    async def learn(self, subject: Subject[T], authority: Authority[T]) -> None:
+        """Record whether content with a digest is public. Asks upstream if no node knows, and raises its errors."""
+        version = await self._public_at_nodes(subject, self._delegate)
+        key = subject.fixed and subject.fixed.key
+        if version is None and key is not None and await self.is_refused(key, subject.scope, subject.location.host):
+            self._record_private(subject.scope)
+        else:
+            version = version or await self._ask_upstream(subject, authority, ANONYMOUS)
+            await self._record_grant(subject, ANONYMOUS, version)
+
     async def is_shared_with_host(self, key: ContentKey, scope: Name, host: str, size: int | None) -> bool:
         """Whether the host's consent counts for the cluster's copy. Other nodes are asked if this one cannot tell."""
         if self._records.report(key, scope, host).is_shared_with_host(size):
@@ -171,7 +181,11 @@ class Gate:
 
     async def is_refused(self, key: ContentKey, scope: Name, host: str) -> bool:
         """Whether this node, or one that has the content, has recorded an anonymous refusal in the scope."""
-        return self._records.get(scope).is_refused or (await self._report(key, scope, host)).scope.is_refused
+        return self.is_refused_here(scope) or (await self._report(key, scope, host)).scope.is_refused
+
+    def is_refused_here(self, scope: Name) -> bool:
+        """Whether upstream refused this node's last anonymous request in the scope."""
+        return self._records.get(scope).is_refused
 
     async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
         """Record which credentials upstream has accepted for private content on other nodes."""
@@ -227,7 +241,7 @@ class Gate:
     async def _ask_all(self, subject: Subject[T], authority: Authority[T]) -> Version[T]:
         """Ask with one identity after the other. Raises upstream's refusal of the client, or NoAnswer."""
         identities = list(subject.identities)
-        if self._is_strict or self._records.get(subject.scope).is_refused:
+        if self._is_strict or self.is_refused_here(subject.scope):
             identities = sorted(identities, key=lambda one: one == ANONYMOUS)
         errors: dict[Identity, PeerdError] = {}
         for identity in identities:
@@ -385,12 +399,14 @@ class Gate:
                 reports[key] = reports.get(key) or await self._report(key, subject.scope, subject.location.host)
                 verdict = await self._verdict(subject, identity, version, reports[key])
             if verdict is not None:
-                serve = partial(self._serve, subject, authority, replace(version, size=verdict.size))
+                serve = partial(self._serve, subject, authority, version, verdict)
                 found.append(Substitute(serve, verdict.needs_outage, silent_seconds))
                 if not verdict.needs_outage:
                     return found[-1]
         if subject.is_open_in_outage and subject.fixed is not None:
-            found.append(Substitute(partial(self._serve, subject, authority, subject.fixed), needs_outage=True))
+            found.append(
+                Substitute(partial(self._serve, subject, authority, subject.fixed, Verdict()), needs_outage=True)
+            )
         scopes = [self._records.get(subject.scope), *(report.scope for report in reports.values())]
         if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
             found.append(
@@ -413,6 +429,8 @@ class Gate:
     async def _verdict(
         self, subject: Subject[T], identity: Identity, version: Version[T], report: Report
     ) -> Verdict | None:
+        if subject.fixed is not None and report.content.is_private:
+            self._record_private(version.key)  # This node may have a copy for longer than the one that knows.
         if identity != ANONYMOUS and not (report.content.grants or report.scope.grants):
             return None  # No need to compute a fingerprint.
         grantee = await self._grantee(subject, identity, is_accepted=False)
@@ -420,9 +438,12 @@ class Gate:
         return without_upstream(report, grantee, version.standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
 
     async def _serve(
-        self, subject: Subject[T], authority: Authority[T], version: Version[T], reason: PeerdError
+        self, subject: Subject[T], authority: Authority[T], version: Version[T], verdict: Verdict, reason: PeerdError
     ) -> Version[T]:
+        version = replace(version, size=verdict.size)
         await _check_size(subject, authority, version)
+        if verdict.needs_outage and subject.fixed is not None and version.key is not None:
+            self._records.put(version.key, self._records.get(version.key).granted(opened_in(subject.scope), None))
         if subject.stale_kind is not None:
             self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
         return version

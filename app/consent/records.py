@@ -2,13 +2,14 @@
 
 import hashlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.table import Table
-from app.consent.rule import Record, Report
+from app.consent.rule import PUBLIC, Record, Report, opened_in
+from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
 from app.content.names import Name
@@ -27,13 +28,13 @@ _OWN_DOCUMENTS = "application/vnd.peerd."
 
 
 class Records:
-    """The records of one node. `repositories` returns the blobs that containerd has in each repository."""
+    """The records of one node. `images` returns those that containerd has in each repository."""
 
     def __init__(
-        self, cache: ChunkCache, repositories: Callable[[], Mapping[Name, set[Digest]]], *, limit: int = RECORDS_MAX
+        self, cache: ChunkCache, images: Callable[[], Mapping[Name, Sequence[HeldImage]]], *, limit: int = RECORDS_MAX
     ) -> None:
         self._cache = cache
-        self._repositories = repositories
+        self._images = images
         self._table = Table(cache.layout.consents(), cache.layout.consent)
         self._limit = self._next_trim = limit
         self._latest: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
@@ -67,12 +68,27 @@ class Records:
         """What this node knows about content that is requested within `scope`, at `host`."""
         digest = Digest.parse(common_name(key.text)) if key.names_digest else None
         keys = [key] if digest is None else [key, ContentKey.of_unverified(digest, host)]
+        holding = [
+            (name, self.is_open(image, name))
+            for name, images in self._images().items()
+            for image in images
+            if digest in image.blobs
+        ]
         return Report(
-            content=self.get(key),
+            # A copy in a cache may have come from that containerd instead of from the host.
+            content=self.get(key) | Record(is_private=not all(is_open for _, is_open in holding)),
             scope=self.get(scope),
             is_from_host=any(self._is_from(one, host) for one in keys),
-            is_in_scope=digest in self._repositories().get(scope, ()),
+            is_in_scope=(scope, True) in holding,
+            is_in_closed_image=(scope, False) in holding,
         )
+
+    def is_open(self, image: HeldImage, scope: Name) -> bool:
+        """Whether an image of containerd is known to need no credential."""
+        if image.is_imported:
+            return True
+        grants = self.get(ContentKey.of_digest(image.root)).grants
+        return PUBLIC in grants or opened_in(scope) in grants
 
     def _is_from(self, key: ContentKey, host: str) -> bool:
         entry = self._cache.get(key)
@@ -83,8 +99,9 @@ class Records:
         return is_content and normal_registry(entry.meta.source) == normal_registry(host)
 
     def _of_held_content(self) -> set[str]:
-        repositories = self._repositories()
-        digests = {entry.meta.digest for entry in self._cache}.union(*repositories.values())
+        repositories = self._images()
+        blobs = (image.blobs for images in repositories.values() for image in images)
+        digests = {entry.meta.digest for entry in self._cache}.union(*blobs)
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
         return {_identity(one) for one in keys} | {_identity(one) for one in repositories}
 

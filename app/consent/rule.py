@@ -6,11 +6,21 @@ from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
+from app.content.names import Name
+
 PUBLIC: Final = "public"
 """The grantee of content that upstream gave to an anonymous request."""
 
 GRANTS_MAX: Final = 64
 """For each content, the latest ones are kept. Every pull with a registry's token adds one."""
+
+
+def opened_in(scope: Name) -> str:
+    """The grantee of content that all clients got within a scope during an outage, such as an imported image.
+
+    containerd labels it as pulled, so only this grant keeps it open once the node that imported it is gone.
+    """
+    return f"open in {scope.identity[:32]}"
 
 
 class Mode(StrEnum):
@@ -48,11 +58,12 @@ class Record(BaseModel):
     """What upstream has answered about some content, or about a scope (`Name.of_scope`). Stored and sent to peers.
 
     Attributes:
-        is_private: whether upstream refused an anonymous request, or a credential was used to get it.
+        is_private: whether upstream refused an anonymous request, or a credential may have been used to get it.
         is_refused: of a scope: whether upstream refused the last anonymous request.
         wants_password: of a scope: whether that refusal asked for `Basic`. Unlike a token, a password stays the same
             between pulls, so it can be recognised during an outage.
-        grants: of content: the size that upstream reported, by grantee: PUBLIC, or a hash of a scope and an identity.
+        grants: of content: the size that upstream reported, by grantee: PUBLIC, a hash of a scope and an identity,
+            or `opened_in` a scope.
             A page that asks for a login may have status 200, but it has another size than the content.
             Of a scope: the grantees that got some of its content.
     """
@@ -89,7 +100,9 @@ class Report(BaseModel):
 
     Attributes:
         is_from_host: whether a cache has the content from that host. It does not know from which repository.
-        is_in_scope: whether a containerd has the content in an image of that repository.
+        is_in_scope: whether a containerd has the content in an *open* image of that repository: one that was imported,
+            or is known to be public. Nodes before 0.3.0 take all images for open.
+        is_in_closed_image: the same for any other image of that repository.
         is_at_older_node: whether a node has it that keeps no records, and serves its content under any name.
     """
 
@@ -99,6 +112,7 @@ class Report(BaseModel):
     scope: Record = Record()
     is_from_host: bool = False
     is_in_scope: bool = False
+    is_in_closed_image: bool = False
     is_at_older_node: bool = False
 
     def __or__(self, other: "Report") -> "Report":
@@ -108,12 +122,18 @@ class Report(BaseModel):
             scope=self.scope | other.scope,
             is_from_host=self.is_from_host or other.is_from_host,
             is_in_scope=self.is_in_scope or other.is_in_scope,
+            is_in_closed_image=self.is_in_closed_image or other.is_in_closed_image,
             is_at_older_node=self.is_at_older_node or other.is_at_older_node,
         )
 
+    @property
+    def is_in_repository(self) -> bool:
+        """Whether a containerd has the content in any image of the repository."""
+        return self.is_in_scope or self.is_in_closed_image
+
     def is_shared_with_host(self, size: int | None) -> bool:
         """Whether the host may vouch for what nodes have, with this size, even if any client may have set it up."""
-        return self.is_from_host or self.is_in_scope or (PUBLIC, size) in self.content.grants.items()
+        return self.is_from_host or self.is_in_repository or (PUBLIC, size) in self.content.grants.items()
 
 
 class Standing(Enum):
@@ -150,16 +170,15 @@ def without_upstream(
         if grantee in content.grants:
             return Verdict(content.grants[grantee])
         # containerd does not request a layer that it has from another image, so nobody may have asked about that one.
-        return Verdict() if report.is_in_scope and grantee in scope.grants else None
+        return Verdict() if report.is_in_repository and grantee in scope.grants else None
     if is_fixed or not scope.is_refused:
         for one in (PUBLIC, grantee):
             if one in content.grants:
                 return Verdict(content.grants[one])
         if standing is Standing.PUBLIC:
             return Verdict()
-    # Imported images, and what older versions have cached, are served under the names that they came by. Otherwise a
-    # client could name any digest at a registry that does not exist. A layer of a private image can also be in an
-    # imported one.
+    # Open images, and what older versions have cached, are served under the names that they came by. Otherwise a client
+    # could name any digest at a registry that does not exist. A layer of a private image can also be in an open one.
     is_at_origin = report.is_in_scope or ((report.is_from_host or report.is_at_older_node) and not content.is_private)
     if standing is Standing.UNKNOWN and is_at_origin and not scope.is_private:
         return Verdict(needs_outage=True)

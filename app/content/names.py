@@ -38,6 +38,11 @@ class Name:
         return cls(hashlib.sha256(f"scope:{scope}".encode()).hexdigest())
 
     @classmethod
+    def of_imports(cls, scope: "Name") -> Self:
+        """The imported images of a repository."""
+        return cls(hashlib.sha256(f"imports:{scope.identity}".encode()).hexdigest())
+
+    @classmethod
     def of_url(cls, url: str) -> Self:
         """A URL. Those that differ only in interchangeable signatures have the same name (`named_url`)."""
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())

@@ -111,10 +111,9 @@ class Items:
     def held(self) -> dict[str, _Held]:
         """The content in the cache and in containerd's store, by ID, without the stored responses of model hubs."""
         held: dict[str, _Held] = {}
-        for digest in set[Digest]().union(*self._store.repositories().values()):
-            if (blob := self._store.shared(digest)) is not None:
-                kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
-                held[str(digest)] = _Held(kind, "containerd", blob.size, blob.size)
+        for blob in self._store.blobs():
+            kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
+            held[str(blob.digest)] = _Held(kind, "containerd", blob.size, blob.size)
         for entry in self._cache:
             meta, content = entry.meta, content_id(entry.meta)
             is_best = content not in held or entry.held_bytes >= held[content].count

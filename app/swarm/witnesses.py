@@ -46,9 +46,11 @@ class NodeWitnesses:
         holders = self.peers.holders(
             [text for one in keys for text in (advertised.whole(one), advertised.stretch(one, 0))], path
         )
-        # Many nodes may have a layer in other images than the requested one.
-        in_scope = set(self.peers.holders([advertised.name(scope.identity)], path))
-        holders = sorted(holders, key=lambda member: member not in in_scope)[:ASKED_MAX]
+        # Many nodes may have a layer in other images than the requested one, and only one may have imported that.
+        importers, in_scope = (
+            set(self.peers.holders([advertised.name(name.identity)], path)) for name in (Name.of_imports(scope), scope)
+        )
+        holders = sorted(holders, key=lambda member: (member not in importers, member not in in_scope))[:ASKED_MAX]
         if not thorough:
             reports = [await self.peers.first(holders, lambda member: self._report(member, path, is_holder=False))]
         else:

@@ -1,8 +1,9 @@
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.consent.gates import Gates, running_gates
 from tests.consent.private_upstreams import PrivateRegistry, SignedStore, running_private_registry, running_signed_store
 from tests.consent.world import World, running_world
 
@@ -23,3 +24,9 @@ def signed_store(new_folder: Callable[[], Path]) -> Iterator[SignedStore]:
 def world(request: pytest.FixtureRequest) -> Iterator[World]:
     with running_world(request.node.name) as world:
         yield world
+
+
+@pytest.fixture
+async def gates(tmp_path: Path) -> AsyncIterator[Gates]:
+    async with running_gates(tmp_path) as gates:
+        yield gates

@@ -119,3 +119,15 @@ def test_what_a_hub_said_about_a_private_model_is_not_served_by_digest(
         for node in nodes:
             for registry in ("reg.test", world.hub.url.removeprefix("http://")):
                 assert not any(gets(node, f"/v2/open/app/blobs/{digest}?ns={registry}") for digest in digests)
+
+
+def test_tag_of_a_private_repository_costs_one_refusal_in_a_cluster(world: World, tmp_path: Path) -> None:
+    """Three nodes have one that leaves the resolution of a tag to the other two."""
+    path, world.refusal = "/v2/alice/app/manifests/v1", response(403)  # A node would remember a 401 for a moment.
+    with running_nodes(tmp_path, 3, *world.options) as nodes:
+        for node in nodes:
+            assert gets(node, next(target for target in image(world, "alice/app") if "/blobs/" in target)) is None
+        for node in nodes:
+            before = len(world.origin.asked_for(path))
+            assert gets(node, f"{path}?ns=reg.test") is None
+            assert len(world.origin.asked_for(path)) - before == 1

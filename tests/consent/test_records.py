@@ -16,6 +16,7 @@ from app.content.key import ContentKey
 from app.content.names import Name
 from app.hub.response import MEDIA_TYPE
 from app.reading.fingerprints import Fingerprints
+from tests.consent.gates import held_image
 
 PRIVATE, SCOPE = Record(is_private=True, grants={"alice": 4}), Name.of_scope("reg.test/team/app")
 
@@ -47,7 +48,7 @@ async def test_record_survives_a_restart_and_a_damaged_one_is_private(cache: Chu
 async def test_flood_of_records_does_not_displace_those_of_held_content(cache: ChunkCache) -> None:
     in_containerd = Digest.of(b"in containerd")
     held = [cached(cache, b"data"), ContentKey.of_digest(in_containerd), SCOPE]
-    records = Records(cache, lambda: {SCOPE: {in_containerd}}, limit=20)
+    records = Records(cache, lambda: {SCOPE: [held_image(in_containerd)]}, limit=20)
     for subject in (*held, *(Name.of_scope(f"reg.test/made-up-{number}") for number in range(200))):
         records.put(subject, PRIVATE)
     assert len(list(cache.layout.consents())) <= 20

@@ -26,6 +26,7 @@ def verdict(report: Report, standing: Standing = Standing.UNKNOWN, *, is_fixed: 
         pytest.param(Report(is_from_host=True, content=PRIVATE), None, id="cached with a credential"),
         pytest.param(Report(is_from_host=True, scope=REFUSED), None, id="cached, and refused since"),
         pytest.param(Report(is_in_scope=True), IN_OUTAGE, id="imported"),
+        pytest.param(Report(is_in_closed_image=True), None, id="pulled past peerd"),
         pytest.param(Report(is_in_scope=True, content=PRIVATE), IN_OUTAGE, id="imported, and in a private image too"),
         pytest.param(Report(is_in_scope=True, scope=PRIVATE), None, id="containerd has pulled it with a credential"),
         pytest.param(Report(is_in_scope=True) | Report(scope=PRIVATE), None, id="only another node knows that"),
@@ -59,7 +60,7 @@ def test_credential_needs_its_own_grant() -> None:
 def test_credential_gets_a_layer_that_containerd_has_in_an_image_of_its_repository() -> None:
     accepted = REFUSED.granted("alice", None)
     reports = [
-        Report(scope=accepted, is_in_scope=True),
+        Report(scope=accepted, is_in_closed_image=True),
         Report(scope=accepted),
         Report(scope=REFUSED, is_in_scope=True),
     ]

@@ -197,17 +197,24 @@ def test_next_pull_after_a_push_gets_the_new_image(site: Site, situation: str) -
 def test_pull_by_tag_from_another_node_while_the_registry_is_stopped(site: Site) -> None:
     first, second = site.fleet.machines
     entrances = [one for one in ENTRANCES.values() if not one.delay_seconds]
-    images = [site.push(entrance, "before the outage") for entrance in entrances]
+    # peerd cannot find out whether the images of a registry that it never reaches are public.
+    unknown = [one for one in entrances if one.host.endswith(".proxied")]
+    images = {entrance: site.push(entrance, "before the outage") for entrance in entrances}
     for entrance in entrances:
         pull(first, entrance)
     site.fleet.wait_until_advertised()
     site.relays.stop()
     try:
         with site.fleet.registry.program.stopped():
-            assert [pull(second, entrance) for entrance in entrances] == [str(image.config) for image in images]
+            for entrance, image in images.items():
+                if entrance in unknown:
+                    target = f"/v2/app{entrance.port}/manifests/{image.target}?ns={entrance.name}"
+                    assert second.node.ask(target).status == 404
+                else:
+                    assert pull(second, entrance) == str(image.config)
     finally:
         site.relays.start()
-    assert old_tags(second) >= len(entrances)
+    assert old_tags(second) >= len(entrances) - len(unknown)
     assert second.node.program.log.read_text().count("serving the last known version") == old_tags(second)
 
 

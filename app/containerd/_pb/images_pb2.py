@@ -25,21 +25,25 @@ _sym_db = _symbol_database.Default()
 from app.containerd._pb import descriptor_pb2 as app_dot_containerd_dot___pb_dot_descriptor__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x61pp/containerd/_pb/images.proto\x12\x1d\x63ontainerd.services.images.v1\x1a#app/containerd/_pb/descriptor.proto\"\x81\x01\n\x05Image\x12\x0c\n\x04name\x18\x01 \x01(\t\x12,\n\x06target\x18\x03 \x01(\x0b\x32\x1c.containerd.types.Descriptor\x12<\n\nupdated_at\x18\x08 \x01(\x0b\x32(.containerd.services.images.v1.Timestamp\"+\n\tTimestamp\x12\x0f\n\x07seconds\x18\x01 \x01(\x03\x12\r\n\x05nanos\x18\x02 \x01(\x05\"\x13\n\x11ListImagesRequest\"J\n\x12ListImagesResponse\x12\x34\n\x06images\x18\x01 \x03(\x0b\x32$.containerd.services.images.v1.Image2u\n\x06Images\x12k\n\x04List\x12\x30.containerd.services.images.v1.ListImagesRequest\x1a\x31.containerd.services.images.v1.ListImagesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x61pp/containerd/_pb/images.proto\x12\x1d\x63ontainerd.services.images.v1\x1a#app/containerd/_pb/descriptor.proto\"\xf2\x01\n\x05Image\x12\x0c\n\x04name\x18\x01 \x01(\t\x12@\n\x06labels\x18\x02 \x03(\x0b\x32\x30.containerd.services.images.v1.Image.LabelsEntry\x12,\n\x06target\x18\x03 \x01(\x0b\x32\x1c.containerd.types.Descriptor\x12<\n\nupdated_at\x18\x08 \x01(\x0b\x32(.containerd.services.images.v1.Timestamp\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"+\n\tTimestamp\x12\x0f\n\x07seconds\x18\x01 \x01(\x03\x12\r\n\x05nanos\x18\x02 \x01(\x05\"\x13\n\x11ListImagesRequest\"J\n\x12ListImagesResponse\x12\x34\n\x06images\x18\x01 \x03(\x0b\x32$.containerd.services.images.v1.Image2u\n\x06Images\x12k\n\x04List\x12\x30.containerd.services.images.v1.ListImagesRequest\x1a\x31.containerd.services.images.v1.ListImagesResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'app.containerd._pb.images_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_IMAGE_LABELSENTRY']._loaded_options = None
+  _globals['_IMAGE_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_IMAGE']._serialized_start=104
-  _globals['_IMAGE']._serialized_end=233
-  _globals['_TIMESTAMP']._serialized_start=235
-  _globals['_TIMESTAMP']._serialized_end=278
-  _globals['_LISTIMAGESREQUEST']._serialized_start=280
-  _globals['_LISTIMAGESREQUEST']._serialized_end=299
-  _globals['_LISTIMAGESRESPONSE']._serialized_start=301
-  _globals['_LISTIMAGESRESPONSE']._serialized_end=375
-  _globals['_IMAGES']._serialized_start=377
-  _globals['_IMAGES']._serialized_end=494
+  _globals['_IMAGE']._serialized_end=346
+  _globals['_IMAGE_LABELSENTRY']._serialized_start=301
+  _globals['_IMAGE_LABELSENTRY']._serialized_end=346
+  _globals['_TIMESTAMP']._serialized_start=348
+  _globals['_TIMESTAMP']._serialized_end=391
+  _globals['_LISTIMAGESREQUEST']._serialized_start=393
+  _globals['_LISTIMAGESREQUEST']._serialized_end=412
+  _globals['_LISTIMAGESRESPONSE']._serialized_start=414
+  _globals['_LISTIMAGESRESPONSE']._serialized_end=488
+  _globals['_IMAGES']._serialized_start=490
+  _globals['_IMAGES']._serialized_end=607
 # @@protoc_insertion_point(module_scope)

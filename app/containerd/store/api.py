@@ -5,6 +5,7 @@ when containerd restarts, its calls fail with `ContainerdUnavailable`, and the c
 """
 
 import asyncio
+import re
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -27,6 +28,13 @@ _CALL_TIMEOUT_SECONDS = 10.0
 
 # Labels with this prefix name blobs that the garbage collector keeps for as long as the labelled one.
 _PROTECTS = "containerd.io/gc.ref.content"
+
+# containerd gives a label with this prefix to each blob of a pull (`AppendDistributionSourceLabel`), and none to those
+# of an import.
+_SOURCE = "containerd.io/distribution.source."
+
+# k3s and RKE2 give that label to imported blobs too. They give this one to the images from their folder `agent/images`.
+_PRELOADED = re.compile(r"io\.cattle\.[^.]+\.pinned")
 
 # The filter language: https://github.com/containerd/containerd/blob/main/pkg/filters/filter.go
 _EVENT_FILTERS = ('topic~="^/images/"', 'topic=="/content/delete"')
@@ -81,7 +89,8 @@ class ContainerdApi:
             digest = _digest(image.target.digest)
             if digest is not None:
                 target = BlobDescriptor(image.target.media_type, digest, image.target.size)
-                images.append(Image(image.name, target, image.updated_at.seconds + image.updated_at.nanos / 1e9))
+                updated_at = image.updated_at.seconds + image.updated_at.nanos / 1e9
+                images.append(Image(image.name, target, updated_at, any(map(_PRELOADED.fullmatch, image.labels))))
         return images
 
     async def blobs(self) -> dict[Digest, HeldBlob]:
@@ -93,7 +102,8 @@ class ContainerdApi:
                 for info in response.info:
                     digest = _digest(info.digest)
                     if digest is not None:
-                        held[digest] = HeldBlob(info.size, _protected_by(info.labels))
+                        is_pulled = any(name.startswith(_SOURCE) for name in info.labels)
+                        held[digest] = HeldBlob(info.size, _protected_by(info.labels), is_pulled)
         return held
 
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:

@@ -13,7 +13,7 @@ Owns the connection, as containerd may restart at any time or be missing, and th
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -24,7 +24,7 @@ from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
 from app.containerd.store.image import ShareRule
-from app.containerd.store.inventory import Change, Inventory, SharedBlob, difference, take_inventory
+from app.containerd.store.inventory import Change, HeldImage, Inventory, SharedBlob, difference, take_inventory
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -126,9 +126,13 @@ class ContainerdStore:
         """The blob of this digest, if it is shared."""
         return self._shared.blobs.get(digest)
 
-    def repositories(self) -> Mapping[Name, set[Digest]]:
-        """The blobs of each repository's shared images, by `Name.of_scope`."""
-        return self._shared.repositories
+    def images(self) -> Mapping[Name, Sequence[HeldImage]]:
+        """The shared images of each repository, by `Name.of_scope`."""
+        return self._shared.images
+
+    def blobs(self) -> Iterable[SharedBlob]:
+        """All shared blobs."""
+        return self._shared.blobs.values()
 
     def remembered(self, name: Name) -> Resolution | None:
         """What a name resolves to, in the form that nodes use among each other."""

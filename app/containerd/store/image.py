@@ -15,11 +15,17 @@ from app.content.reference import split_image
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """An image's name and the content that it points to, as in containerd. `updated_at` in seconds since the epoch."""
+    """An image's name and the content that it points to, as in containerd.
+
+    Attributes:
+        updated_at: in seconds since the epoch.
+        is_preloaded: whether the operator has put it on the node, whatever the labels of its blobs say.
+    """
 
     name: str
     target: BlobDescriptor
     updated_at: float = 0.0
+    is_preloaded: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,13 +5,14 @@ reads only new manifests. Manifests are content-addressed, so their references a
 exists.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from app.cache import advertised
 from app.containerd.store.image import Image, ImageName, ShareRule
 from app.content.digest import Digest
 from app.content.key import ContentKey
+from app.content.location import ManifestInRegistry
 from app.content.manifest_document import BlobDescriptor
 from app.content.names import Name, Resolution
 
@@ -23,10 +24,29 @@ class HeldBlob:
     Attributes:
         size: in bytes.
         protects: the blobs that containerd's garbage collector keeps for as long as this one.
+        is_pulled: whether it was part of a pull from a registry.
     """
 
     size: int
     protects: frozenset[Digest] = frozenset()
+    is_pulled: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class HeldImage:
+    """A shared image.
+
+    Attributes:
+        location: of its manifest or index, by digest.
+        root: that digest.
+        blobs: those that containerd has of it.
+        is_imported: whether it came from no registry. Otherwise it may have needed a credential.
+    """
+
+    location: ManifestInRegistry
+    root: Digest
+    blobs: frozenset[Digest]
+    is_imported: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,13 +66,18 @@ class Inventory:
         blobs: by digest.
         tags: digests by `registry/repository:tag`.
         updated_at: when containerd stored each tag, in seconds since the epoch.
-        repositories: the blobs of each repository's images, by `Name.of_scope`.
+        images: of each repository, by `Name.of_scope`.
     """
 
     blobs: Mapping[Digest, SharedBlob] = field(default_factory=dict)
     tags: Mapping[str, Digest] = field(default_factory=dict)
     updated_at: Mapping[str, float] = field(default_factory=dict)
-    repositories: Mapping[Name, set[Digest]] = field(default_factory=dict)
+    images: Mapping[Name, Sequence[HeldImage]] = field(default_factory=dict)
+
+    def repositories(self) -> set[Name]:
+        """The names by which other nodes find this one as a holder of a repository, and of imported images in it."""
+        imports = (scope for scope, images in self.images.items() if any(image.is_imported for image in images))
+        return {*self.images, *map(Name.of_imports, imports)}
 
     def resolutions(self) -> dict[Name, Resolution]:
         """The digest, size and media type behind each tag, for other nodes and the resolver."""
@@ -93,8 +118,8 @@ def difference(before: Inventory, after: Inventory) -> Change:
         removed=tuple(digest for digest in before.blobs if digest not in after.blobs),
         tags_added={tag: digest for tag, digest in after.tags.items() if before.tags.get(tag) != digest},
         tags_removed=tuple(tag for tag in before.tags if tag not in after.tags),
-        repositories_added=tuple(name for name in after.repositories if name not in before.repositories),
-        repositories_removed=tuple(name for name in before.repositories if name not in after.repositories),
+        repositories_added=tuple(after.repositories() - before.repositories()),
+        repositories_removed=tuple(before.repositories() - after.repositories()),
     )
 
 
@@ -119,12 +144,12 @@ async def take_inventory(
     blobs: dict[Digest, SharedBlob] = {}
     tags: dict[str, Digest] = {}
     updated_at: dict[str, float] = {}
-    repositories: dict[Name, set[Digest]] = {}
+    repositories: dict[Name, dict[Digest, HeldImage]] = {}
     for image in images:
         name = ImageName.parse(image.name)
         if name is None or not rule.allows(image.name):
             continue
-        found = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), set())
+        found: set[Digest] = set()
         pending = [image.target]
         while pending:
             descriptor = pending.pop()
@@ -135,9 +160,15 @@ async def take_inventory(
             blobs.setdefault(descriptor.digest, SharedBlob(descriptor.digest, blob.size, descriptor.media_type))
             if descriptor.is_document:
                 pending.extend(child for child in await children_of(descriptor) if child.digest in blob.protects)
-        if name.reference is not None and image.target.digest in blobs:
-            tags[name.reference], updated_at[name.reference] = image.target.digest, image.updated_at
-    return Inventory(blobs, tags, updated_at, repositories)
+        if (root := image.target.digest) not in found:
+            continue
+        if name.reference is not None:
+            tags[name.reference], updated_at[name.reference] = root, image.updated_at
+        by_root = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), {})
+        if root not in by_root or image.is_preloaded:
+            location = ManifestInRegistry(name.registry, name.repository, root)
+            by_root[root] = HeldImage(location, root, frozenset(found), image.is_preloaded or not held[root].is_pulled)
+    return Inventory(blobs, tags, updated_at, {scope: list(one.values()) for scope, one in repositories.items()})
 
 
 def _keys(blobs: Iterable[Digest], tags: Iterable[str], repositories: Iterable[Name]) -> list[str]:

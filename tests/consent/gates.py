@@ -1,0 +1,157 @@
+"""Gates with real records, whose upstream, containerd, peers and clock are values that a test changes."""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from app.cache.chunk_cache import ChunkCache
+from app.concurrency.tasks import Tasks
+from app.concurrency.threads import Threads
+from app.consent import ANONYMOUS, Authority, Gate, Identity, Mode, Outages, Records, Report, Subject, Version
+from app.containerd.store.inventory import HeldImage
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.names import Name
+from app.content.source import NoDelegate
+from app.errors import PeerdError, UpstreamDown, UpstreamRefused
+from app.observability.metrics import Metrics
+from app.reading.fingerprints import Fingerprints
+
+HOST, REPOSITORY, SIZE, TTL_SECONDS = "reg.test", "team/app", 1000, 300.0
+SCOPE = Name.of_scope(f"{HOST}/{REPOSITORY}")
+MANIFEST, LAYER = Digest.of(b"manifest"), Digest.of(b"layer")
+ALICE, BOB = Identity("Basic alice"), Identity("Basic bob")
+
+
+def held_image(root: Digest, *layers: Digest, is_imported: bool = False) -> HeldImage:
+    return HeldImage(ManifestInRegistry(HOST, REPOSITORY, root), root, frozenset((root, *layers)), is_imported)
+
+
+def subject(digest: Digest, client: Identity = ANONYMOUS, *, host: str = HOST) -> Subject[None]:
+    """A request for content of REPOSITORY. Any client may have set up another host than HOST."""
+    return Subject(
+        location=BlobInRegistry(host, REPOSITORY, digest),
+        scope=Name.of_scope(f"{host}/{REPOSITORY}"),
+        client=client,
+        identities=list(dict.fromkeys((ANONYMOUS, client))),
+        fixed=Version(ContentKey.of_digest(digest), None),
+        is_trusted=host == HOST,
+    )
+
+
+@dataclass
+class Registry:
+    """Upstream. `sizes` has what it reports to each identity that it accepts, and `failure` replaces all answers."""
+
+    sizes: dict[Identity, int] = field(default_factory=dict)
+    failure: PeerdError | None = None
+    asked: list[Identity] = field(default_factory=list)
+
+    async def is_down(self, _location: object, _seconds: float) -> bool:
+        return isinstance(self.failure, UpstreamDown)
+
+
+@dataclass
+class _Blob(Authority[None]):
+    registry: Registry
+    version: Version[None]
+    node: Identity | None
+
+    async def ask(self, identity: Identity) -> Version[None]:
+        self.registry.asked.append(identity)
+        if self.registry.failure is not None:
+            raise self.registry.failure
+        if identity not in self.registry.sizes:
+            raise UpstreamRefused("refused", status=401, challenge='Bearer realm="https://reg.test/token"')
+        return replace(self.version, size=self.registry.sizes[identity])
+
+    async def node_identity(self) -> Identity | None:
+        return self.node
+
+    async def true_size(self, version: Version[None]) -> int:
+        return SIZE
+
+
+class GatedNode:
+    """One node. `images` are in its containerd, and `credential` is its own."""
+
+    def __init__(self, cluster: "Gates", cache: ChunkCache, mode: Mode) -> None:
+        self.cache = cache
+        self.images: list[HeldImage] = []
+        self.credential: Identity | None = None
+        self._cluster = cluster
+        self._mode = mode
+        self.restart()
+
+    def restart(self) -> None:
+        """Keep only what is on the disk."""
+        cluster = self._cluster
+        self.records = Records(self.cache, lambda: {SCOPE: self.images})
+        self._gate = Gate(
+            self._mode,
+            self.records,
+            Outages(cluster.registry.is_down, tasks=cluster.tasks, ttl_seconds=TTL_SECONDS, clock=cluster.clock),
+            witnesses=self,
+            delegate=NoDelegate(),
+            fingerprints=cluster.fingerprints,
+            tally=Metrics("node"),
+            ttl_seconds=TTL_SECONDS,
+            clock=cluster.clock,
+        )
+
+    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
+        others = [one.records.report(key, scope, host) for one in self._cluster.nodes if one is not self]
+        return others if thorough else others[:1]
+
+    async def admits(self, digest: Digest, client: Identity = ANONYMOUS, *, host: str = HOST) -> bool:
+        asked = subject(digest, client, host=host)
+        try:
+            await self._gate.admit(asked, self._authority(digest))
+        except PeerdError:
+            return False
+        return True
+
+    async def learn(self, location: ManifestInRegistry) -> None:
+        assert isinstance(location.reference, Digest)
+        await self._gate.learn(subject(location.reference), self._authority(location.reference))
+
+    def _authority(self, digest: Digest) -> _Blob:
+        return _Blob(self._cluster.registry, Version(ContentKey.of_digest(digest), None), self.credential)
+
+
+@dataclass
+class Gates:
+    """A cluster."""
+
+    folder: Path
+    stack: AsyncExitStack
+    threads: Threads
+    tasks: Tasks
+    registry: Registry = field(default_factory=Registry)
+    fingerprints: Fingerprints = field(default_factory=Fingerprints)
+    nodes: list[GatedNode] = field(default_factory=list)
+    now: float = 1000.0
+    started: int = 0
+
+    def clock(self) -> float:
+        return self.now
+
+    async def node(self, mode: Mode = Mode.AUTO) -> GatedNode:
+        """Add a node."""
+        self.started += 1
+        opening = ChunkCache.open(self.folder / str(self.started), quota=1 << 20, chunk_size=4096, threads=self.threads)
+        self.nodes.append(GatedNode(self, await self.stack.enter_async_context(opening), mode))
+        return self.nodes[-1]
+
+    def begin_outage(self) -> None:
+        """After all remembered consent has expired."""
+        self.now += TTL_SECONDS
+        self.registry.failure = UpstreamDown("no connection")
+
+
+@asynccontextmanager
+async def running_gates(folder: Path) -> AsyncIterator[Gates]:
+    async with Threads() as threads, AsyncExitStack() as stack, Tasks() as tasks:
+        yield Gates(folder, stack, threads, tasks)

@@ -1,0 +1,108 @@
+"""The gate's decisions about content with a digest."""
+
+import pytest
+
+from app.consent import ANONYMOUS, Identity, Mode
+from app.consent.gate import REFUSED_SECONDS, STRICT_PUBLIC_SECONDS
+from app.errors import UpstreamUnavailable
+from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
+
+OWN_HOST = "own.test"
+
+
+@pytest.mark.parametrize("mode", [Mode.AUTO, Mode.UPSTREAM])
+async def test_consent_expires(gates: Gates, mode: Mode) -> None:
+    node, gates.registry.sizes = await gates.node(mode), {ALICE: SIZE}
+    assert await node.admits(LAYER, ALICE)
+    gates.registry.sizes, gates.registry.asked = {}, []
+    gates.now += TTL_SECONDS - 1
+    assert (await node.admits(LAYER, ALICE), gates.registry.asked) == (True, [])
+    gates.now += 1
+    assert not await node.admits(LAYER, ALICE)
+
+
+@pytest.mark.parametrize("mode", [Mode.AUTO, Mode.UPSTREAM])
+async def test_consent_is_for_one_credential_and_one_digest(gates: Gates, mode: Mode) -> None:
+    node, gates.registry.sizes = await gates.node(mode), {ALICE: SIZE}
+    assert [await node.admits(LAYER, one) for one in (ALICE, BOB, ANONYMOUS)] == [True, False, False]
+    gates.registry.sizes = {}
+    assert not await node.admits(MANIFEST, ALICE)
+
+
+async def test_public_content_costs_the_cluster_one_request(gates: Gates) -> None:
+    first, second, gates.registry.sizes = await gates.node(), await gates.node(), {ANONYMOUS: SIZE}
+    assert await first.admits(LAYER, ALICE)
+    first.restart()
+    gates.now += 100 * TTL_SECONDS
+    assert [await first.admits(LAYER), await second.admits(LAYER, BOB)] == [True, True]
+    assert gates.registry.asked == [ANONYMOUS]
+
+
+async def test_host_that_no_option_names_makes_a_digest_public_only_at_itself(gates: Gates) -> None:
+    first, second, gates.registry.sizes = await gates.node(), await gates.node(), {ANONYMOUS: SIZE}
+    assert await first.admits(LAYER, host=OWN_HOST)
+    gates.registry.sizes = {ALICE: SIZE}
+    assert [await first.admits(LAYER), await second.admits(LAYER)] == [False, False]
+    assert await first.admits(LAYER, host=OWN_HOST)
+
+
+async def test_login_page_with_another_size_is_no_consent(gates: Gates) -> None:
+    node, gates.registry.sizes = await gates.node(), {ANONYMOUS: 300, BOB: 300, ALICE: SIZE}
+    for _ in ("normally", "in an outage"):
+        assert [await node.admits(LAYER, one) for one in (ANONYMOUS, BOB, ALICE)] == [False, False, True]
+        gates.begin_outage()
+
+
+async def test_refusal_is_repeated_briefly_without_a_request(gates: Gates) -> None:
+    node = await gates.node()
+    assert not await node.admits(LAYER, ALICE)
+    gates.registry.sizes, gates.registry.asked = {ALICE: SIZE}, []
+    assert (await node.admits(LAYER, ALICE), gates.registry.asked) == (False, [])
+    gates.now += REFUSED_SECONDS
+    assert await node.admits(LAYER, ALICE)
+
+
+async def test_private_repository_is_not_asked_anonymously_again(gates: Gates) -> None:
+    node, gates.registry.sizes = await gates.node(), {ALICE: SIZE}
+    assert [await node.admits(MANIFEST, ALICE), await node.admits(LAYER, ALICE)] == [True, True]
+    assert gates.registry.asked == [ANONYMOUS, ALICE, ALICE]
+
+
+async def test_only_accepted_credentials_work_in_an_outage_on_any_node(gates: Gates) -> None:
+    first, second, gates.registry.sizes = await gates.node(), await gates.node(), {ALICE: SIZE, BOB: SIZE}
+    assert await first.admits(LAYER, ALICE)
+    first.restart()
+    gates.begin_outage()
+    for node in (first, second):
+        assert [await node.admits(LAYER, one) for one in (ALICE, BOB, ANONYMOUS)] == [True, False, False]
+        assert not await node.admits(LAYER, ALICE, host=OWN_HOST)
+
+
+async def test_refused_credential_stays_refused_in_an_outage(gates: Gates) -> None:
+    node, gates.registry.sizes = await gates.node(), {ALICE: SIZE}
+    assert await node.admits(LAYER, ALICE)
+    gates.registry.sizes = {}
+    gates.now += TTL_SECONDS
+    assert not await node.admits(LAYER, ALICE)
+    node.restart()
+    gates.begin_outage()
+    assert not await node.admits(LAYER, ALICE)
+
+
+async def test_credential_of_a_node_counts_only_on_that_node(gates: Gates) -> None:
+    first, second = await gates.node(), await gates.node()
+    first.credential = Identity("Basic node", is_node=True)
+    gates.registry.sizes = {first.credential: SIZE}
+    for _ in ("normally", "in an outage"):
+        assert [await first.admits(LAYER), await second.admits(LAYER)] == [True, False]
+        gates.begin_outage()
+
+
+async def test_strict_node_believes_no_other_and_serves_public_content_for_an_hour(gates: Gates) -> None:
+    other, strict, gates.registry.sizes = await gates.node(), await gates.node(Mode.UPSTREAM), {ANONYMOUS: SIZE}
+    assert [await other.admits(MANIFEST), await strict.admits(LAYER)] == [True, True]
+    gates.now += TTL_SECONDS
+    gates.registry.failure = UpstreamUnavailable("429")
+    assert [await strict.admits(MANIFEST), await strict.admits(LAYER)] == [False, True]
+    gates.now += STRICT_PUBLIC_SECONDS
+    assert not await strict.admits(LAYER)
