@@ -166,7 +166,7 @@ class Gate:
     async def learn(self, subject: Subject[T], authority: Authority[T]) -> None:
         """Record whether content with a digest is public. Asks upstream if no node knows, and raises its errors."""
         version = await self._public_at_nodes(subject, self._delegate)
-        key = subject.fixed and subject.fixed.key
+        key = subject.fixed.key if subject.fixed else None
         if version is None and key is not None and await self.is_refused(key, subject.scope, subject.location.host):
             self._record_private(subject.scope)
         else:

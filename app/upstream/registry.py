@@ -264,7 +264,8 @@ class Registry:
         # Remember a 401 for the whole repository: containerd's first request for each layer has no credential. Lists
         # are exempt, because a registry may refuse them to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
-            key = url.origin, url.target.rsplit("/", 2)[0], location.registry, client_only
+            is_anonymous = client_only or not (url.headers or self._tokens.has_credentials)
+            key = url.origin, url.target.rsplit("/", 2)[0], location.registry, is_anonymous
             return await self._retries.gates.unless_failed(key, UpstreamRefused, ask_as_client)
         try:
             return await ask_as_client()

@@ -114,3 +114,16 @@ def test_node_uses_the_password_in_the_configuration_of_containerd(world: World,
     private, config = image(world, "alice/app"), containerd_config(tmp_path, "reg.test")
     with local_node(tmp_path, *world.options, "--registry-auth", str(config)) as node:
         assert {target: gets(node, target) for target in private} == private
+
+
+def test_pull_with_a_right_password_causes_one_401(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """containerd 2 first asks without a credential, both to resolve an image and to fetch it."""
+    monkeypatch.setattr("app.upstream.retry.rate_limits._FAILURE_SECONDS", 3600.0)  # However slow this machine is.
+    private = image(world, "alice/app")
+    with local_node(tmp_path, *world.options) as node:
+        assert [gets(node, target) for target in private] == [None] * len(private)
+        assert {target: gets(node, target, ALICE) for target in private} == private
+    asked = [one for target in private for one in world.origin.asked_for(target.partition("?")[0])]
+    assert sum(one.authorization is None for one in asked) == 1

@@ -10,11 +10,10 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from urllib.parse import urlsplit
 
 from app.containerd.mirrors import hosts_toml
-from app.containerd.mirrors.hosts_toml import HostsTomlRefused
+from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys
 from app.containerd.mirrors.lookup import FILE, entry_of
 from app.containerd.mirrors.registry_name import RegistryName
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
@@ -82,13 +81,3 @@ def _is_node(host: RegistryHost, node: Address) -> bool:
     is_here = name == node.host or JoinTarget(name, node.port).at(node.port).is_loopback
     has_headers = "Oci-Namespace" in headers or "max-stale" in headers.get("Cache-Control", "")
     return has_headers or (is_here and url.port == node.port)
-
-
-def lower_keys(table: object) -> dict[str, Any]:
-    """A table with its keys in lower case, because Go's parser ignores their case; empty for any other value."""
-    return {key.lower(): value for key, value in table.items()} if isinstance(table, dict) else {}
-
-
-def listed(value: Any) -> list[Any]:
-    """The values of a key that may have one or several."""
-    return value if isinstance(value, list) else [value]

@@ -58,7 +58,7 @@ def read_docker_config(path: Path) -> DockerConfig:
 
 def _of_containerd(data: bytes) -> DockerConfig:
     """The entries in `plugins.….registry.configs.HOST.auth`. The plugin's name depends on the version of the file."""
-    entries = {}
+    entries: dict[str, Any] = {}
     for plugin in _tables(tomllib.loads(data.decode("utf-8-sig")).get("plugins")).values():
         configs = _tables(_tables(plugin).get("registry", {}).get("configs"))
         entries |= {host: config["auth"] for host, config in configs.items() if "auth" in config}

@@ -102,6 +102,11 @@ class Tokens:
         self._hash = KeyedHash()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
 
+    @property
+    def has_credentials(self) -> bool:
+        """Whether this node may have a credential of its own for any registry."""
+        return not self._credentials.is_absent
+
     def _key(self, scope: LoginScope) -> str:
         """The key for remembered logins. Contains only a hash of the credential."""
         default = "anonymous" if scope.client_only else "node"
