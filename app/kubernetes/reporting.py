@@ -45,6 +45,10 @@ ZONE_RETRY_SECONDS = 0.5
 
 TAINT_CHECK_SECONDS = 0.25
 TAINT_PAUSE_SECONDS_MAX = 10.0
+TAINT_RECHECK_SECONDS, TAINT_RECHECKS = 10.0, 90
+"""Karpenter adds a pool's startup taints again when it registers the node, which it tries for 15 minutes. A kubelet
+renews its lease at the same interval, so these reads add little load."""
+
 TAINT_AT_FAILURE_SECONDS = 5.0
 """How long a node that fails tries to remove the startup taint."""
 
@@ -218,12 +222,20 @@ async def _zone(server: "ApiServer") -> str | None:
 
 
 async def _admit_pods(server: "ApiServer", key: str, node: Node) -> None:
-    """Remove the startup taint when that is due."""
+    """Remove the startup taint when that is due, and again if it comes back while the node is new."""
     began = time.monotonic()
     while True:
         await asyncio.sleep(TAINT_CHECK_SECONDS)  # First, because containerd is being checked at this moment.
         if is_taint_removal_due(_facts(node), serving_seconds=time.monotonic() - began):
-            return await _remove_taint(server, key)
+            break
+    await keep_untainted(server, key)
+
+
+async def keep_untainted(server: "ApiServer", key: str, *, pause_seconds: float = TAINT_RECHECK_SECONDS) -> None:
+    """Remove the startup taint from the pod's node TAINT_RECHECKS times, with a pause after each."""
+    for _ in range(TAINT_RECHECKS):
+        await _remove_taint(server, key)
+        await asyncio.sleep(pause_seconds)
 
 
 async def _remove_taint(server: "ApiServer", key: str) -> None:

@@ -53,6 +53,7 @@ MIRROR_OPTIONS = {
     "containerd-socket": "PEERD_CONTAINERD_SOCKET",
     "hosts-dir": "PEERD_HOSTS_DIR",
 }
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 DIGEST = f"sha256:{'0' * 64}"
 GPU = {"key": "gpu", "value": "yes", "effect": "NoSchedule"}
 
@@ -337,6 +338,14 @@ class TestStartupTaint:
         assert can_be_scheduled(pods["peerd-restore"], self.TAINTS)
         assert not can_be_scheduled(pods["peerd-taint"], self.TAINTS)
         assert environment(rendered("startup taint"))["PEERD_STARTUP_TAINT"] == "example.com/peerd"
+
+    def test_job_avoids_nodes_that_karpenter_could_remove(self, rendered: Rendered) -> None:
+        """Only as a preference, because Karpenter may manage all nodes."""
+        affinity = dict(pod_specs(rendered("startup taint")))["peerd-taint"]["affinity"]
+        assert {rule for kind in affinity.values() for rule in kind} == {PREFERRED}
+        (nodes,), (pods,) = affinity["nodeAffinity"][PREFERRED], affinity["podAffinity"][PREFERRED]
+        assert nodes["preference"]["matchExpressions"] == [{"key": "karpenter.sh/nodepool", "operator": "DoesNotExist"}]
+        assert pods["podAffinityTerm"]["labelSelector"]["matchLabels"] == {"k8s-app": "kube-dns"}
 
     def test_command_of_job(self, rendered: Rendered) -> None:
         (container,) = dict(pod_specs(rendered("startup taint")))["peerd-taint"]["containers"]

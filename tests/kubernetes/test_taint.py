@@ -1,5 +1,6 @@
 """The startup taint: when it is removed, by which requests, and what else the chart's accounts may do to Nodes."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from app.kubernetes import api as api_module
 from app.kubernetes.api import ApiServer
 from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, Facts, is_taint_removal_due
 from app.kubernetes.pod import Pod
+from app.kubernetes.reporting import keep_untainted
 from tests.helm.chart import render
 from tests.helm.cluster import becomes_true
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
@@ -67,6 +69,18 @@ def test_taint_that_is_added_meanwhile_stays(
     with pytest.raises(LookupError, match="409"):
         api_of(fake_server, tmp_path).remove_taint("new", KEY)
     assert fake_server.taints("new") == [KEY, "gpu"]
+
+
+async def test_taint_of_a_late_registration_is_removed(fake_server: FakeApiServer, tmp_path: Path) -> None:
+    add_node(fake_server, "own", KEY, "karpenter.sh/unregistered")
+    keeping = asyncio.create_task(keep_untainted(api_of(fake_server, tmp_path), KEY, pause_seconds=0.1))
+    try:
+        assert await asyncio.to_thread(becomes_true, lambda: fake_server.taints("own") == ["karpenter.sh/unregistered"])
+        fake_server.set_taints("own", KEY)
+        assert await asyncio.to_thread(becomes_true, lambda: not fake_server.taints("own"))
+    finally:
+        keeping.cancel()
+        await asyncio.wait([keeping])
 
 
 def test_overdue_nodes_are_released(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -125,6 +125,23 @@ spec:
           {{- /* Not on a tainted node, where its image may be what is missing. */}}
           {{- $tolerations := list (dict "key" "CriticalAddonsOnly" "operator" "Exists") (dict "key" "node-role.kubernetes.io/control-plane" "operator" "Exists") }}
           {{- include "peerd.scheduling" (merge (dict "tolerations" $tolerations) (pick $p "image" "nodeSelector")) | trim | nindent 10 }}
+          # Each new pod restarts the time after which Karpenter consolidates a node, and the scheduler would choose the emptiest one.
+          affinity:
+            nodeAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+                - weight: 100
+                  preference:
+                    matchExpressions:
+                      - {key: karpenter.sh/nodepool, operator: DoesNotExist}
+            podAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+                - weight: 100
+                  podAffinityTerm:
+                    topologyKey: kubernetes.io/hostname
+                    namespaces: [kube-system]
+                    labelSelector:
+                      matchLabels:
+                        k8s-app: kube-dns
           securityContext:
             runAsNonRoot: true
             runAsUser: 65532
