@@ -4,6 +4,7 @@ The client's generated classes for the core API are not used: they would take mo
 paths. Calls block, so make them in a thread.
 """
 
+import ssl
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -86,6 +87,9 @@ class ApiServer:
         except (ConfigException, OSError) as error:
             raise NoAccount(str(error)) from error
         self._client = ApiClient(configuration)
+        # Since Python 3.13, urllib3's own context refuses CAs without key identifiers or a key usage. Older clusters
+        # have those, and Kubernetes' Go clients accept them. urllib3 loads the CA into this context.
+        self._client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = _tls_context()
         self._client.user_agent = f"peerd/{__version__}"
         self._pod = pod
 
@@ -158,6 +162,13 @@ class ApiServer:
         if reply.status in (401, 408, 429) or reply.status >= 500:
             raise Unavailable(f"{reply.status} {document.message}", retry_after_seconds(reply.headers) or 0.0)
         return reply.status, document
+
+
+def _tls_context() -> ssl.SSLContext:
+    """A context that verifies the server and, like Go, accepts an intermediate CA as its root."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 def _check(status: int, document: _Document) -> _Document:

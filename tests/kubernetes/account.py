@@ -5,6 +5,9 @@ import ipaddress
 from dataclasses import dataclass
 from pathlib import Path
 
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+
 from app.cli.authority import issue, new_authority
 from tests.support.needs import need_root
 
@@ -51,3 +54,20 @@ def server_certificate(folder: Path) -> tuple[Path, Path, bytes]:
     certificate, key = folder / "server.crt", folder / "server.key"
     issue(authority, "kubernetes", [ipaddress.ip_address("127.0.0.1")], days=1, now=now).write(certificate, key)
     return certificate, key, (folder / "ca.crt").read_bytes()
+
+
+def older_server_certificate(folder: Path) -> tuple[Path, Path, bytes]:
+    """The same, but the server's certificate has no key identifiers."""
+    file, key, ca = server_certificate(folder)
+    modern = x509.load_pem_x509_certificate(file.read_bytes())
+    older = x509.CertificateBuilder(
+        modern.issuer,
+        modern.subject,
+        modern.public_key(),
+        modern.serial_number,
+        modern.not_valid_before_utc,
+        modern.not_valid_after_utc,
+        [modern.extensions.get_extension_for_class(x509.SubjectAlternativeName)],
+    ).sign(serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None), hashes.SHA256())
+    file.write_bytes(older.public_bytes(serialization.Encoding.PEM))
+    return file, key, ca

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +13,7 @@ from app.kubernetes.api import ApiServer, NoAccount
 from app.kubernetes.events import Event, Unavailable
 from app.kubernetes.lifecycle import Occurrence, Reason
 from app.kubernetes.pod import Pod, pod_of
+from tests.kubernetes.account import older_server_certificate
 from tests.kubernetes.fake_server import NAMESPACE, TOKEN, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
 
@@ -205,6 +207,16 @@ class TestFaults:
         server.faults.delay_seconds = 1.0
         with pytest.raises(Unavailable):
             api.write_event(connected(pod))
+
+    def test_ca_of_an_older_cluster(self, pod: Pod, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Its certificates have no key identifiers. urllib3 requires them if it finds Python 3.13 or newer."""
+        monkeypatch.setattr("urllib3.util.ssl_.sys", SimpleNamespace(version_info=(3, 13)))
+        monkeypatch.setattr("tests.kubernetes.fake_server.server_certificate", older_server_certificate)
+        (folder := tmp_path / "older").mkdir()
+        with FakeApiServer(folder).running() as server:
+            server.add_node(pod.node, {"topology.kubernetes.io/zone": "a"})
+            account = server.account(folder / "account")
+            assert ApiServer(account.environ, pod, account=account.folder).zone_of_node() == "a"
 
     def test_certificate_of_another_ca(self, server: FakeApiServer, pod: Pod, tmp_path: Path) -> None:
         (tmp_path / "other").mkdir()
