@@ -270,17 +270,20 @@ class ClusterItems:
         self._seconds = seconds
         self._asking: SingleFlight[None, ItemList] = SingleFlight()
 
-    async def for_client(self, limit: int, failed: Sequence[str]) -> ItemList:
-        """The list for a client of this node. `failed` are members that are not asked. Concurrent calls share one."""
-        listed = await self._asking.ask(None, partial(self._ask_all, failed))
+    async def for_client(self, limit: int, expected: Sequence[str]) -> ItemList:
+        """The list for a client of this node. Concurrent calls share one.
+
+        Each of the `expected` members is either included or reported as missing, also if it cannot be asked.
+        """
+        listed = await self._asking.ask(None, partial(self._ask_all, expected))
         return listed.model_copy(update={"items": listed.items[:limit]})
 
-    async def _ask_all(self, failed: Sequence[str]) -> ItemList:
+    async def _ask_all(self, expected: Sequence[str]) -> ItemList:
         names = [other.name for other in self._others.live()]
         request = ItemsRequest(consent=self._own.consent, limit=max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)))
         own = await self._own.for_client(CLUSTER_ITEMS_MAX)
         lists, parts = [own.items], set(own.parts)
-        missing: dict[str, Reason] = dict.fromkeys([*failed, *names], "no_answer")
+        missing: dict[str, Reason] = dict.fromkeys([*expected, *names], "no_answer")
         pending = iter(names)
 
         async def ask() -> None:

@@ -100,8 +100,9 @@ async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemLi
     node = node_of(request)
     if not all_nodes or node.gossip is None:
         return await node.items.for_client(limit)
-    failed = [member.name for member, state in node.gossip.members() if state is MemberState.FAILED]
-    return await node.cluster_items.for_client(limit, failed)
+    _, *others = node.gossip.members()
+    expected = [member.name for member, state in others if state is not MemberState.LEFT]
+    return await node.cluster_items.for_client(limit, expected)
 
 
 async def list_contents(request: Request, *, limit: int, after: str | None) -> ContentList:

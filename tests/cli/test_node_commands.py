@@ -238,3 +238,18 @@ def test_doctor_finds_the_node_by_its_options(
     config.write_text(f"http-addr: {host}:{node.url.rpartition(':')[2]}\ncache-dir: {tmp_path}\n")
     peerd("doctor", "--config", str(config))
     assert ("GET /api/v1/status", "") in node.requests
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+@pytest.mark.parametrize(("reason", "code"), [("no_answer", 1), ("older_version", 0)])
+def test_ls_names_every_node_that_it_leaves_out(
+    node: Any, peerd: Peerd, options: tuple[str, ...], reason: str, code: int
+) -> None:
+    me, *_ = example("/api/v1/members")["members"]
+    node.answers("GET /api/v1/members", json.dumps({"members": [me, me | {"name": "node-x", "state": "left"}]}))
+    missing = [{"reason": reason, "count": 3, "names": ["node-y"]}]
+    node.answers("GET /api/v1/items", json.dumps(example("/api/v1/items") | {"missing": missing}))
+    result = peerd("ls", "--cluster", "--node", node.url, *options)
+    assert result.exit_code == code
+    assert "restarting: node-x." in result.stderr
+    assert "node-y and 2 more." in result.stderr

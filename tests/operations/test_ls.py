@@ -26,9 +26,9 @@ def world(request: pytest.FixtureRequest) -> Iterator[World]:
         yield world
 
 
-def peerd(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
+def peerd(node: Node, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
     command = [forked_peerd(), *arguments, "--node", node.netloc]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=check)
 
 
 def items(node: Node, query: str = "") -> list[dict[str, Any]]:
@@ -162,10 +162,10 @@ def test_cluster(world: World, tmp_path: Path) -> None:
 
         nodes[2].program.send(signal.SIGSTOP)
         try:
-            result = peerd(nodes[0], "ls", "--cluster")
+            result = peerd(nodes[0], "ls", "--cluster", check=False)
         finally:
             nodes[2].program.send(signal.SIGCONT)
-        assert result.stderr == "Not included, because of no answer: node-3.\n"
+        assert (result.returncode, "did not answer: node-3." in result.stderr) == (1, True), result.stderr
         assert "reg.test/open/app:v1" in result.stdout
 
 

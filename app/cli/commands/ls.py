@@ -15,12 +15,14 @@ from app.cli.units import bytes_text, seconds_text
 from app.client import api
 from app.client.identity import recognise
 from app.client.node import Node
+from app.errors import Unobtainable
 
 _MISSING = {
-    "no_answer": "Not included, because of no answer",
+    "no_answer": "the list is incomplete, because these nodes did not answer",
     "older_version": "Not included, because of an older version of peerd",
     "truncated": "Included only with what was read most recently",
 }
+_NAMES_MAX = 10
 _PIPE_WIDTH = 1000
 
 
@@ -42,22 +44,38 @@ _PIPE_WIDTH = 1000
 def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
     """List the images, files and models in a node's cache and in containerd's store, most recently read first.
 
-    Content whose name is unknown or private is listed by its digest or key.
+    Content whose name is unknown or private is listed by its digest or key. With --cluster, nodes that are not
+    included are named on standard error, and the exit code is 1 if one did not answer.
     """
     recognise(node)
     listed = api.items(node, all_nodes=cluster, limit=limit)
     if as_json:
         click.echo(listed.model_dump_json(indent=2))
-        return
+    else:
+        _show(listed, is_cluster=cluster)
+    if cluster and (left := sorted(one.name for one in api.members(node).members if one.state == "left")):
+        click.echo(f"Not included, because they have stopped or are restarting: {_names(left, len(left))}.", err=True)
+    messages = {one.reason: f"{_MISSING[one.reason]}: {_names(one.names, one.count)}." for one in listed.missing}
+    failure = messages.pop("no_answer", None)
+    for message in messages.values():
+        click.echo(message, err=True)
+    if failure:
+        raise Unobtainable(failure)
+
+
+def _show(listed: ItemList, *, is_cluster: bool) -> None:
     console = Console()
     if not console.is_terminal:  # One line for each row, for grep.
         console.width = _PIPE_WIDTH
-    console.print(_table(listed, is_cluster=cluster) if listed.items else "No images, files or models.")
+    console.print(_table(listed, is_cluster=is_cluster) if listed.items else "No images, files or models.")
     if listed.total > len(listed.items):
         click.echo(f"{len(listed.items)} of {listed.total} are shown (--limit).", err=True)
-    for missing in listed.missing:
-        more = f" and {missing.count - len(missing.names)} more" if missing.count > len(missing.names) else ""
-        click.echo(f"{_MISSING[missing.reason]}: {name_text(', '.join(missing.names))}{more}.", err=True)
+
+
+def _names(names: list[str], count: int) -> str:
+    """The first names of `count` nodes."""
+    shown = names[:_NAMES_MAX]
+    return f"{name_text(', '.join(shown))}" + (f" and {count - len(shown)} more" if count > len(shown) else "")
 
 
 def _table(listed: ItemList, *, is_cluster: bool) -> Table:
