@@ -894,7 +894,7 @@ paths:
                   uptime_seconds: 5025.2
                   containerd_asked_at: "2025-06-01T09:21:40Z"
                   containerd_fault: null
-                cache: { used_bytes: 134217728, quota_bytes: 10737418240, limit_bytes: 10737418240, min_free_bytes: 21474836480, contents: 7, chunks: 131 }
+                cache: { used_bytes: 134217728, quota_bytes: 10737418240, limit_bytes: 10737418240, min_free_bytes: 21474836480, dir: /var/lib/peerd, free_bytes: 64424509440, contents: 7, chunks: 131 }
                 bytes:
                   served: { cache: 17301504, containerd: 0, peer: 64000321, upstream: 3145728 }
                   received: { peer: 64000321, upstream: 3145728 }
@@ -2195,6 +2195,8 @@ components:
         quota_bytes: { type: integer, minimum: 0, description: Maximum disk space (`--cache-size`). }
         limit_bytes: { type: integer, minimum: 0, description: "Disk space that the cache may use now: `quota_bytes`, or less if its disk has less room." }
         min_free_bytes: { type: integer, minimum: 0, description: Disk space that the cache leaves free (`--cache-min-free`). }
+        dir: { type: string, description: "The cache's folder, as the node sees it (`--cache-dir`)." }
+        free_bytes: { type: integer, minimum: 0, description: Free space on the disk of that folder. }
         contents: { type: integer, minimum: 0, description: "Number of cached blobs, manifests and files, including incomplete ones." }
         chunks: { type: integer, minimum: 0, description: Number of cached chunks. }
     Bytes:

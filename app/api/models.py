@@ -87,6 +87,8 @@ class Cache(BaseModel):
     min_free_bytes: Annotated[
         int | None, Field(description="Disk space that the cache leaves free (`--cache-min-free`).", ge=0)
     ] = None
+    dir: Annotated[str | None, Field(description="The cache's folder, as the node sees it (`--cache-dir`).")] = None
+    free_bytes: Annotated[int | None, Field(description="Free space on the disk of that folder.", ge=0)] = None
     contents: Annotated[
         int, Field(description="Number of cached blobs, manifests and files, including incomplete ones.", ge=0)
     ]

@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -221,15 +221,19 @@ def observe_clock() -> ClockFacts:
 
 
 def observe_disk(settings: Settings, status: Status | None) -> DiskFacts:
-    """Disk space for the cache. The cache's sizes are the node's own, if it runs."""
-    folder = settings.cache_dir
-    existing = nearest_existing(folder)
-    # A node that runs may be another user's, but nobody can write to a read-only disk.
-    is_writable = os.access(existing, os.W_OK) if status is None else not os.statvfs(existing).f_flag & os.ST_RDONLY
-    if not is_writable:
-        return DiskFacts(folder, error=f"{existing} cannot be written to by this user")
-    used = status.cache.used_bytes if status else 0
-    quota = status.cache.quota_bytes if status else settings.cache_size
-    disk = shutil.disk_usage(existing)
-    min_free = (status.cache.min_free_bytes or 0) if status else settings.cache_min_free.bytes_of(disk.total)
-    return DiskFacts(folder, disk.free, used, quota, min_free)
+    """Disk space for the cache. A node that runs reports its own, because it may have other options and mounts."""
+    cache = status.cache if status else None
+    folder = Path(cache.dir) if cache and cache.dir else settings.cache_dir
+    if cache is None:
+        existing = nearest_existing(folder)
+        if not os.access(existing, os.W_OK):
+            return DiskFacts(folder, error=f"{existing} cannot be written to by this user")
+        disk = shutil.disk_usage(existing)
+        return DiskFacts(folder, disk.free, 0, settings.cache_size, settings.cache_min_free.bytes_of(disk.total))
+    # The node may be another user's, but nobody can write to a read-only disk.
+    with suppress(OSError):
+        if os.statvfs(folder).f_flag & os.ST_RDONLY:
+            return DiskFacts(folder, error=f"{folder} is on a read-only disk")
+    # Older nodes report neither their folder nor its free space.
+    free = shutil.disk_usage(nearest_existing(folder)).free if cache.free_bytes is None else cache.free_bytes
+    return DiskFacts(folder, free, cache.used_bytes, cache.quota_bytes, cache.min_free_bytes or 0)

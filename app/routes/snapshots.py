@@ -64,6 +64,8 @@ def status_of(node: Node) -> Status:
             quota_bytes=node.cache.quota,
             limit_bytes=node.cache.limit,
             min_free_bytes=node.cache.room.min_free,
+            dir=str(node.cache.layout.root.absolute()),
+            free_bytes=node.cache.room.disk.free,
             contents=len(node.cache),
             chunks=node.cache.chunks,
         ),

@@ -113,6 +113,12 @@ def test_cache_folder_of_another_user(tmp_path: Path, monkeypatch: pytest.Monkey
     assert observe_disk(options, running).error is None, "the running node can write to it"
 
 
+def test_running_node_reports_its_own_disk(tmp_path: Path) -> None:
+    cache = Cache(used_bytes=1, quota_bytes=2, dir="/data/elsewhere", free_bytes=3, contents=0, chunks=0)
+    facts = observe_disk(settings(cache_dir=tmp_path), Status.model_construct(cache=cache))
+    assert (facts.folder, facts.free_bytes, facts.error) == (Path("/data/elsewhere"), 3, None)
+
+
 def test_clock_has_the_current_time() -> None:
     facts = observe_clock()
     assert abs(facts.now - dt.datetime.now(dt.UTC)) < dt.timedelta(minutes=1)

@@ -19,6 +19,7 @@ def test_crowd_still_shares_one_download(tmp_path: Path, blob_store: BlobStore) 
         assert sum(node.metric("peerd_received_bytes_total", source="upstream") for node in nodes) < 1.5 * SIZE
         node = nodes[0]
         assert node.metric("peerd_cache_disk_full") == 1
-        assert json.loads(node.ask("/api/v1/status").body)["cache"]["limit_bytes"] == 16 << 20
+        cache = json.loads(node.ask("/api/v1/status").body)["cache"]
+        assert (cache["limit_bytes"], cache["dir"]) == (16 << 20, str(tmp_path / node.name))
         node.program.wait_until(lambda: node.metric("peerd_cache_bytes") == 0, "returning the space")
         assert node.program.log.read_text().count("--cache-min-free") == 1
