@@ -155,6 +155,13 @@ class TestPod:
         assert strategy == {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": "10%"}}
         assert "ephemeral-storage" in serve_of(documents)["resources"]["requests"]
 
+    def test_default_resources(self, rendered: Rendered) -> None:
+        """They are those of the docs. A CPU limit would slow pulls down."""
+        assert serve_of(rendered("defaults"))["resources"] == {
+            "requests": {"cpu": "100m", "memory": "256Mi", "ephemeral-storage": "128Mi"},
+            "limits": {"memory": "1Gi"},
+        }
+
     def test_quota_admits_the_priority_class(self, rendered: Rendered) -> None:
         quota = only(rendered("defaults"), "ResourceQuota", "peerd-priority")
         assert quota["metadata"]["namespace"] == "peerd-ns"

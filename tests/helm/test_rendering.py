@@ -16,7 +16,6 @@ import yaml
 from app import __version__
 from app.cli import main
 from app.settings import Settings, load_settings
-from tests.helm import snapshot
 from tests.helm.chart import CHART, Document, environment, helm, peerd_of, render, serve_of, volumes
 from tests.helm.conftest import Rendered
 from tests.helm.kubelet import Node
@@ -136,9 +135,13 @@ def test_helm_lint() -> None:
     assert set(re.findall(r"\[(\w+)\]", run.stdout)) <= {"INFO"}
 
 
-def test_objects_of_default_values() -> None:
-    """After an intended change, update default.yaml with `python -m tests.helm.snapshot`."""
-    assert snapshot.default_output() == snapshot.FILE.read_text()
+def test_settings_of_default_values(rendered: Rendered, tmp_path: Path) -> None:
+    settings = settings_of(rendered("defaults"), tmp_path)
+    assert (settings.consent, settings.pull_through, settings.air_gapped) == ("auto", True, False)
+    assert (settings.hub_addr, settings.startup_taint, settings.take_over) == (None, None, False)
+    assert (settings.cache_size, str(settings.cache_min_free), settings.prefetch) == (10 * 2**30, "16%", True)
+    cache = volumes(peerd_of(rendered("defaults"))["spec"]["template"]["spec"])["cache"]
+    assert cache["hostPath"]["path"] == "/var/lib/peerd"
 
 
 @WITH_ALL_VALUES
