@@ -215,7 +215,7 @@ async def running(
         opening = {  # Metrics first, so that this listener closes last.
             "metrics": partial(serve_clients, app=operations_only(app), drain_seconds=0.0),
             "peer": partial(serve_peers, app=for_peers, tls=certificates, drain_seconds=settings.drain_timeout),
-            "hub": partial(drained, app=hubs_only(logged, core.hubs)),
+            "hub": partial(drained, app=hubs_only(logged, core.hubs, settings.hub_allow)),
             "http": partial(drained, app=logged),
         }
         opened = {

@@ -1,6 +1,7 @@
-"""Restricts the application to some of its paths, for additional listeners that serve clients on other hosts."""
+"""Restricts the application to some of its paths and clients, for additional listeners that serve clients on other hosts."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address
 
 from starlette.responses import PlainTextResponse
 
@@ -14,10 +15,25 @@ def operations_only(app: App) -> App:
     return _restricted(app, lambda path: path in _OPERATIONS, "/metrics/prometheus, /healthz and /readyz")
 
 
-def hubs_only(app: App, names: Iterable[str]) -> App:
-    """`app` for `--hub-addr`: serves only the model hubs with these names."""
+def hubs_only(app: App, names: Iterable[str], networks: Sequence[IPv4Network | IPv6Network]) -> App:
+    """`app` for `--hub-addr`: serves only the model hubs with these names, and only to clients in these networks."""
     paths = tuple(f"/{name}/" for name in names)
-    return _restricted(app, lambda path: path.startswith(paths), " and ".join(paths))
+    hubs = _restricted(app, lambda path: path.startswith(paths), " and ".join(paths))
+
+    async def listener(scope: Message, receive: Receive, send: Send) -> None:
+        # A client that has disconnected has no address.
+        client = ip_address(scope["client"][0]) if scope.get("client") else None
+        if isinstance(client, IPv6Address):
+            client = client.ipv4_mapped or client  # A listener on [::] also accepts IPv4.
+        if client is not None and any(client in network for network in networks):
+            await hubs(scope, receive, send)
+            return
+        reason = f"{client} is not in a network of --hub-allow"
+        # huggingface_hub shows this header in its error.
+        headers = {"Connection": "close", "X-Error-Message": reason}
+        await PlainTextResponse(f"{reason}\n", 403, headers)(scope, receive, send)
+
+    return listener
 
 
 def _restricted(app: App, is_served: Callable[[str], bool], served: str) -> App:

@@ -28,6 +28,7 @@ from app.settings.values import (
     HostPort,
     HubUrl,
     Mirrored,
+    Network,
     NodeName,
     Pattern,
     RegistryName,
@@ -115,6 +116,11 @@ class ListenerOptions(Options):
     hub_addr: HostPort | None = _option(
         None,
         "Additional listener with only the model hubs of --hub, for pods, which cannot reach the loopback of their node.",
+    )
+    hub_allow: Annotated[tuple[Network, ...], _SEVERAL] = _option(
+        "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 fc00::/7 127.0.0.0/8 ::1",
+        "Networks whose clients may use --hub-addr; replaces the default.",
+        shown="private and loopback",
     )
     peer_addr: HostPort = _option("0.0.0.0:5001", "Listener for other nodes, with mutual TLS.")
     gossip_addr: HostPort = _option(

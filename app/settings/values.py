@@ -9,6 +9,7 @@ import ipaddress
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Annotated, Final, Self
 from urllib.parse import urlsplit
@@ -298,13 +299,18 @@ class MirroredRegistry:
 _HOST_PATTERN: Final = re.compile(r"[A-Za-z0-9_.*?\[\]!:-]+")
 
 
+def parse_network(text: str) -> IPv4Network | IPv6Network:
+    """A network such as `10.0.0.0/8`, or a single address."""
+    try:
+        return ipaddress.ip_network(text)
+    except ValueError as error:
+        raise ValueError(f"is not a network: {error}") from None
+
+
 def parse_host_pattern(text: str) -> str:
     """A network, or a glob for `host` or `host:port`, lower case. URLs are refused: a path would have no effect."""
     if re.fullmatch(r"[0-9A-Fa-f.:]+/\d{1,3}", text):
-        try:
-            return str(ipaddress.ip_network(text))
-        except ValueError as error:
-            raise ValueError(f"is not a network: {error}") from None
+        return str(parse_network(text))
     if not _HOST_PATTERN.fullmatch(text):
         raise ValueError("is not a pattern for hosts")
     return text.lower()
@@ -404,6 +410,11 @@ HostPattern = Annotated[
     Notation(
         "GLOB", "a pattern for host or host:port, or a network, e.g. *.example.local, 10.0.0.7:9000 or 10.0.0.0/8"
     ),
+]
+Network = Annotated[
+    IPv4Network | IPv6Network,
+    _text(parse_network),
+    Notation("CIDR", "a network or an address, e.g. 10.0.0.0/8 or fd00::/8"),
 ]
 NodeName = Annotated[str, _text(parse_node_name), Notation("NAME", f"at most 100 {_NAME}")]
 ZoneName = Annotated[str, _text(_parse_label), Notation("NAME", f"at most 63 {_NAME}")]

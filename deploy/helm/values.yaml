@@ -65,6 +65,8 @@ peerd:
     metrics: 0.0.0.0:5004
     # Model hubs for pods, e.g. 0.0.0.0:5006. Empty: only pods on the host's network can use them, at `http`.
     hub: ""
+  # --hub-allow: networks whose clients may use `addresses.hub`. Empty: private and loopback ones.
+  hubAllow: []
 
   # serf, dns or static
   membership: serf

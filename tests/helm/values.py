@@ -70,6 +70,7 @@ MATRIX: dict[str, dict[str, Any]] = {
             "zone": "zone-1",
             "filterFalsePositiveRate": 0.001,
             "addresses": {"hub": "0.0.0.0:5006"},
+            "hubAllow": ["10.244.0.0/16", "2001:db8::/32"],
             "cache": {"size": "20GiB", "minFree": "25%", "chunkSize": 4194304, "prefetch": False},
             "upstream": {
                 "registries": {"example.local": "http://10.0.0.7:5000", "other.local:5000": "https://10.0.0.8"},

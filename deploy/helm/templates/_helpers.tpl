@@ -320,6 +320,7 @@ Empty ones are omitted.
   "PEERD_HTTP_ADDR" $p.addresses.http
   "PEERD_METRICS_ADDR" $p.addresses.metrics
   "PEERD_HUB_ADDR" $p.addresses.hub
+  "PEERD_HUB_ALLOW" (include "peerd.words" $p.hubAllow)
   "PEERD_PEER_ADDR" $p.addresses.peer
   "PEERD_GOSSIP_ADDR" $p.addresses.gossip
   "PEERD_MEMBERSHIP" $p.membership
