@@ -309,6 +309,7 @@ def _core(
         catalogues,
         ttl_seconds=settings.tag_ttl,
         credential_ttl_seconds=settings.consent_ttl,
+        trusts_nodes=settings.trust_peer_tags,
         listener=advertiser.holder(),
     )
     replaced = Replaced(cache.clock, resolver.expire, announce)

@@ -35,6 +35,7 @@ class Resolver:
         catalogues: containerd and other nodes, which know theirs.
         ttl_seconds: how long a resolution is reused (`--tag-ttl`).
         credential_ttl_seconds: how long at most, if upstream gave it to a credential (`--consent-ttl`).
+        trusts_nodes: whether `resolve` asks other nodes before upstream (`--trust-peer-tags`).
         listener: advertises the stored names.
         clock: in seconds since the epoch, because nodes exchange these times.
     """
@@ -46,6 +47,7 @@ class Resolver:
         *,
         ttl_seconds: float,
         credential_ttl_seconds: float = float("inf"),
+        trusts_nodes: bool = True,
         listener: HeldListener = advertised.NO_LISTENER,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -53,6 +55,7 @@ class Resolver:
         self._table = table
         self._catalogues = catalogues
         self._credential_ttl_seconds = credential_ttl_seconds
+        self._trusts_nodes = trusts_nodes
         self._clock = clock
         # Each name has a namespace, with a key for each credential (`_for`). No timeout, because that would create a
         # task for each lookup.
@@ -110,7 +113,7 @@ class Resolver:
             return await self._remember(name, replace(found, seen_at=self._clock()), credential, seconds)
 
         request = name, location, credential
-        found = await self._asking_nodes.ask((*request, delegate), from_nodes)
+        found = await self._asking_nodes.ask((*request, delegate), from_nodes) if self._trusts_nodes else None
         return found or await self._asking_upstream.ask(request, from_upstream)
 
     async def fresh(self, name: Name, credential: str | None = None) -> Resolution | None:

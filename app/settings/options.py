@@ -235,6 +235,11 @@ class UpstreamOptions(Options):
         "How long a tag's digest is reused before upstream is asked again, and a moved tag is noticed.",
         ge=0,
     )
+    trust_peer_tags: bool = _option(
+        True,
+        "Accept what two other nodes say that a tag, URL or branch stands for. If off, this node asks upstream itself, "
+        "and uses other nodes' answers only while upstream gives none.",
+    )
     registry_auth: ExistingFile | None = _option(
         None,
         "File with credentials for upstreams: a Docker config.json or an image pull secret, read as kubelet reads it, "

@@ -90,7 +90,7 @@ peerd:
 
   tls:
     # Secret of type kubernetes.io/tls with the cluster's CA and its ECDSA key. Empty: the chart creates one and keeps it at upgrades.
-    # `helm template` and Argo CD cannot read it from the cluster, so create a Secret for them.
+    # `helm template` and Argo CD cannot read it from the cluster, so create a Secret for them. Either way, the key reaches every node.
     existingSecret: ""
     # Validity of a node's certificate. Each start of a pod issues a new one.
     days: 1825
@@ -129,6 +129,8 @@ peerd:
     caConfigMap: ""
     # --tag-ttl
     tagTTL: ""
+    # --trust-peer-tags. false: each node asks upstream itself about tags; see docs/security.md.
+    trustPeerTags: true
     # --mirror-timeout
     mirrorTimeout: ""
     # --cluster-upstream-limit: bytes per second for all nodes together, e.g. 100MiB

@@ -122,3 +122,14 @@ async def test_no_more_resolutions_are_remembered_than_the_table_has(world: Worl
     for tag in tags:
         await world.resolve(tag)
     assert [await world.resolver.fresh(tag) for tag in tags] == [None] * 7 + [OLD] * 3
+
+
+@pytest.mark.parametrize(("trusts_nodes", "expected"), [(True, OTHER), (False, OLD)])
+async def test_other_nodes_count_only_if_they_are_trusted(
+    world: World, trusts_nodes: bool, expected: Resolution
+) -> None:
+    nodes = Knows(replace(OTHER, seen_at=world.now + 1))
+    table = NameTable(Layout(world.folder))
+    world.resolver = Resolver(table, [nodes], ttl_seconds=TTL, trusts_nodes=trusts_nodes, clock=lambda: world.now)
+    assert await world.resolver.last_known(NAME) == nodes.resolution, "for an outage"
+    assert (await world.resolve(delegate=nodes)).digest == expected.digest

@@ -82,6 +82,7 @@ MATRIX: dict[str, dict[str, Any]] = {
                 "denyUnlisted": True,
                 "caConfigMap": "upstream-ca",
                 "tagTTL": "1m",
+                "trustPeerTags": False,
                 "mirrorTimeout": "2s",
                 "clusterLimit": "100MiB",
                 "airGapped": True,

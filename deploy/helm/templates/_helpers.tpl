@@ -334,6 +334,7 @@ Empty ones are omitted.
   "PEERD_PREFETCH" $p.cache.prefetch
   "PEERD_DEFAULT_REGISTRY" $p.upstream.defaultRegistry
   "PEERD_TAG_TTL" $p.upstream.tagTTL
+  "PEERD_TRUST_PEER_TAGS" $p.upstream.trustPeerTags
   "PEERD_PULL_THROUGH" $p.upstream.pullThrough
   "PEERD_UPSTREAM_DENY_UNLISTED" $p.upstream.denyUnlisted
   "PEERD_AIR_GAPPED" $p.upstream.airGapped
