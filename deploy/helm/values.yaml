@@ -259,6 +259,6 @@ peerd:
     deleteCache: false
     # Must be less than Helm's --timeout (5m).
     timeoutSeconds: 240
-    # For the two Jobs that Helm waits for. Empty: those of peerd, without tolerating nodes that are not ready. If every node has a
-    # custom taint with the effect NoExecute, tolerate it here.
+    # For the two Jobs that Helm waits for. Empty: those of peerd, but not for nodes that are full, cordoned or not ready, and only for
+    # taints that nodes had at the last install or upgrade.
     tolerations: []

@@ -9,6 +9,9 @@ UNREACHABLE, NOT_READY = (
     [{"key": f"node.kubernetes.io/{state}", "effect": effect} for effect in ("NoSchedule", "NoExecute")]
     for state in ("unreachable", "not-ready")
 )
+FULL, CORDONED = (
+    {"key": f"node.kubernetes.io/{state}", "effect": "NoSchedule"} for state in ("disk-pressure", "unschedulable")
+)
 
 
 def can_be_scheduled(pod: Document, taints: Sequence[Document]) -> bool:

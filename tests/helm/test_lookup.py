@@ -8,7 +8,8 @@ import pytest
 import yaml
 
 from tests.helm.api_server import ADMINISTRATOR, ApiServer
-from tests.helm.chart import CHART, Document, environment, helm, only, peerd_of, render
+from tests.helm.chart import CHART, Document, environment, helm, only, peerd_of, pod_specs, render
+from tests.helm.scheduling import CORDONED, FULL, UNREACHABLE, can_be_scheduled
 
 
 @pytest.fixture
@@ -116,3 +117,15 @@ def test_talos_is_recognised(
     )
     assert options["PEERD_CONTAINERD_CONFIG"] == config
     assert sum(path == "/api/v1/nodes" for _, _, path in api.requests) <= 1
+
+
+def test_uninstall_tolerates_the_taints_of_healthy_nodes(api: ApiServer, tmp_path: Path) -> None:
+    pool = [{"key": "pool", "value": "gpu", "effect": effect} for effect in ("NoSchedule", "NoExecute")]
+    troubles = [[FULL], [CORDONED], UNREACHABLE]
+    for number, taints in enumerate(troubles):
+        node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": f"node-{number}"}}
+        api.store(node, spec={"taints": [*pool, *taints]})
+    pods = dict(pod_specs(render_with_server(api, tmp_path)))
+    for job in (pods["peerd-uninstall-stop"], pods["peerd-uninstall-wait"]):
+        assert can_be_scheduled(job, pool)
+        assert not any(can_be_scheduled(job, [*pool, *taints]) for taints in troubles)

@@ -28,7 +28,7 @@ from tests.helm.chart import (
     weight,
 )
 from tests.helm.conftest import Rendered
-from tests.helm.scheduling import NOT_READY, UNREACHABLE, can_be_scheduled
+from tests.helm.scheduling import CORDONED, FULL, NOT_READY, UNREACHABLE, can_be_scheduled
 from tests.helm.values import EXISTING_CONFIG_MAPS, EXISTING_SECRETS, MATRIX
 
 WITH_ALL_VALUES = pytest.mark.parametrize("values", MATRIX)
@@ -292,7 +292,7 @@ class TestNames:
     def test_service_account(self, create: bool) -> None:
         documents = render({"peerd": {"serviceAccount": {"name": "mine", "create": create}}})
         assert peerd_of(documents)["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
-        objects = [one for one in documents if not is_hook(one)]
+        objects = [one for one in documents if one["metadata"]["name"] != "peerd-uninstaller"]
         assert {subject["name"] for one in objects for subject in one.get("subjects", [])} == {"mine"}
         assert [one["metadata"]["name"] for one in objects if one["kind"] == "ServiceAccount"] == ["mine"] * create
 
@@ -453,20 +453,15 @@ class TestUninstall:
     def test_order_of_hooks(self, rendered: Rendered) -> None:
         hooks = [one for one in rendered("defaults") if is_hook(one)]
         assert {one["metadata"]["annotations"]["helm.sh/hook"] for one in hooks} == {"pre-delete"}
-        init_containers = sorted((one for one in hooks if one["kind"] in ("Job", "DaemonSet")), key=weight)
-        assert [one["metadata"]["name"] for one in init_containers] == [
+        assert [one["metadata"]["name"] for one in sorted(hooks, key=weight)] == [
             "peerd-uninstall-stop",
             "peerd-restore",
             "peerd-uninstall-wait",
-        ]
-        assert len({weight(one) for one in init_containers}) == 3
-        others = [one for one in hooks if one not in init_containers]
-        assert max(weight(one) for one in others) < weight(init_containers[0])
-        roles = [weight(one) for one in others if one["kind"].endswith("Role")]
-        assert max(roles) < min(weight(one) for one in others if one["kind"].endswith("Binding"))
+        ], "other objects would remain after a failure and with --no-hooks"
+        assert len({weight(one) for one in hooks}) == 3
 
     def test_script(self, rendered: Rendered) -> None:
-        script = only(rendered("defaults"), "ConfigMap", "peerd-uninstall")["data"]["uninstall.py"]
+        script = only(rendered("defaults"), "ConfigMap", "peerd-uninstaller")["data"]["uninstall.py"]
         assert script.strip() == (CHART / "files" / "uninstall.py").read_text().strip()
 
     def test_restore_uses_same_folders(self, rendered: Rendered) -> None:
@@ -488,7 +483,8 @@ class TestUninstall:
         [
             pytest.param("defaults", [], True, id="a node without taints"),
             pytest.param("defaults", [CONTROL_PLANE], True, id="the control plane"),
-            pytest.param("defaults", [GPU], True, id="another taint"),
+            pytest.param("defaults", [FULL], False, id="full"),
+            pytest.param("defaults", [CORDONED], False, id="cordoned"),
             pytest.param("defaults", UNREACHABLE, False, id="unreachable"),
             pytest.param("defaults", NOT_READY, False, id="not ready"),
             pytest.param("defaults", [GPU, *UNREACHABLE], False, id="unreachable, with another taint"),

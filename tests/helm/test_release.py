@@ -160,12 +160,12 @@ def check_uninstall(cluster: Cluster, before: set[Key]) -> None:
     assert cluster.api.refused == []
     # The order of the requests to the API server.
     requests = cluster.api.requests[started:]
-    account = "system:serviceaccount:peerd-ns:peerd-uninstall"
+    account = "system:serviceaccount:peerd-ns:peerd-uninstaller"
     stopped = requests.index((account, "delete", "/apis/apps/v1/namespaces/peerd-ns/daemonsets/peerd"))
     restored = requests.index((ADMINISTRATOR, "create", "/apis/apps/v1/namespaces/peerd-ns/daemonsets"))
     deleted = requests.index((ADMINISTRATOR, "delete", "/api/v1/namespaces/peerd-ns/services/peerd-members"))
     assert stopped < restored < deleted
     for step in ("stop", "wait"):
-        assert f"not ready, so skipped: {MISSING_NODE}" in cluster.logs[f"peerd-uninstall-{step}"]
+        assert f"skipped {MISSING_NODE}, because it is not ready" in cluster.logs[f"peerd-uninstall-{step}"]
     assert "not restored yet: none" in cluster.logs["peerd-uninstall-wait"]
     assert json.dumps(requests).count("/jobs") >= 4

@@ -31,14 +31,10 @@ def add_node(api: ApiServer, name: str, *, is_ready: bool = True, is_full: bool 
     api.store({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}, status={"conditions": conditions})
 
 
-def add_pod(api: ApiServer, node: str, *, app: str, is_ready: bool = True, waits_for: str | None = None) -> None:
+def add_pod(api: ApiServer, node: str, *, app: str, is_ready: bool = True) -> None:
     metadata = {"name": f"{app}-{node}", "namespace": "peerd-ns", "labels": {"app": app}}
     pod: Document = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata}
-    status = ready(is_ready)
-    if waits_for is not None:
-        container = {"name": "restore", "image": "peerd", "imageID": "", "ready": False, "restartCount": 0}
-        status["initContainerStatuses"] = [{**container, "state": {"waiting": {"reason": waits_for}}}]
-    api.store(pod, spec={"nodeName": node, "containers": []}, status=status)
+    api.store(pod, spec={"nodeName": node, "containers": []}, status=ready(is_ready))
 
 
 def add_daemon_set(api: ApiServer, name: str, pods: int) -> None:
@@ -85,23 +81,16 @@ def test_unfinished_nodes_are_named(api: ApiServer, tmp_path: Path) -> None:
     assert output.splitlines()[-1] == "after 0 s, nodes whose files are not restored yet: (1 without a pod) stuck"
 
 
-@pytest.mark.parametrize(
-    ("is_full", "reason", "is_skipped"),
-    [
-        (True, "ErrImagePull", True),
-        (True, "ImagePullBackOff", True),
-        (True, "PodInitializing", False),
-        (False, "ImagePullBackOff", False),
-    ],
-)
-def test_node_that_is_too_full_for_the_image_is_skipped(
-    api: ApiServer, tmp_path: Path, is_full: bool, reason: str, is_skipped: bool
-) -> None:
-    add_node(api, "node", is_full=is_full)
-    add_pod(api, "node", app="restore", is_ready=False, waits_for=reason)
-    add_daemon_set(api, "restore", pods=1)
-    code, output = run(api, tmp_path, "wait", "restore", seconds=0)
-    assert (code, "so skipped: node" in output) == (0 if is_skipped else 1, is_skipped), output
+def test_full_node_is_tried_and_then_skipped(api: ApiServer, tmp_path: Path) -> None:
+    for name in ("restored", "stuck"):
+        add_node(api, name, is_full=True)
+        add_pod(api, name, app="restore", is_ready=name == "restored")
+    add_daemon_set(api, "restore", pods=2)
+    code, output = run(api, tmp_path, "wait", "restore", seconds=4)
+    assert code == 0, output
+    assert [line for line in output.splitlines() if "skipped" in line] == [
+        "skipped stuck, because its disk is full: run `peerd hosts restore` there"
+    ]
 
 
 def test_stop_without_daemon_set(api: ApiServer, tmp_path: Path) -> None:
@@ -131,7 +120,7 @@ def test_stop_waits_for_last_pod(api: ApiServer, tmp_path: Path) -> None:
         kubelet.join()
     assert code == 0, output
     assert api.keys() == {("nodes", "", "slow")}
-    assert [line.partition(";")[0] for line in output.splitlines()] == [
+    assert output.splitlines() == [
         "nodes on which peerd still runs: slow",
         "nodes on which peerd still runs: none",
     ]
@@ -144,7 +133,7 @@ def test_nodes_are_listed_in_pages(api: ApiServer, tmp_path: Path) -> None:
     add_daemon_set(api, "restore", pods=NODES)
     code, output = run(api, tmp_path, "wait", "restore", seconds=30)
     assert code == 0, output
-    assert output.strip().endswith(f"skipped: node-{NODES - 1}")
+    assert f"skipped node-{NODES - 1}, because it is not ready" in output
     asked = [path for _, _, path in api.requests if path.endswith("/nodes")]
     assert len(asked) >= 3
 

@@ -4,7 +4,8 @@
     wait    return when a DaemonSet has a ready pod on every node
 
 Two kinds of nodes are named and skipped: those that are not ready, because the API server does not know the state of
-their pods, and those that are too full for the image. After the timeout, it names the remaining nodes and exits with 1.
+their pods, and those under disk pressure that have not finished in a quarter of the time. After the timeout, it names
+the remaining nodes and exits with 1.
 """
 
 import argparse
@@ -22,7 +23,6 @@ _PAUSE_SECONDS = 2.0
 _RESPONSE_SECONDS = 10.0
 # Objects per response. Those of a thousand nodes would need more memory than the Job has.
 _PAGE = 100
-_PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff")
 
 
 @dataclass(frozen=True)
@@ -62,21 +62,6 @@ class Pods:
             unready.add(f"({missing} without a pod)")
         return unready
 
-    def skipped(self) -> set[str]:
-        """Nodes that are not ready, and those under disk pressure where a pod cannot pull its image.
-
-        There the kubelet deletes the image as soon as peerd has ended, and other programs may take the space.
-        """
-        lost, full = set[str](), set[str]()
-        for node in _all(client.CoreV1Api().list_node):
-            if not _is_true("Ready", node.status.conditions):
-                lost.add(node.metadata.name)
-            elif _is_true("DiskPressure", node.status.conditions):
-                full.add(node.metadata.name)
-        if full:
-            full &= {pod.spec.node_name for pod in self._pods() if _lacks_image(pod)}
-        return lost | full
-
     def _pods(self) -> list[client.V1Pod]:
         list_pods = client.CoreV1Api().list_namespaced_pod
         return [*_all(partial(list_pods, self.namespace, label_selector=f"app={self.app}"))]
@@ -97,28 +82,36 @@ def _is_true(kind: str, conditions: list[Any] | None) -> bool:
     return any(condition.type == kind and condition.status == "True" for condition in conditions or [])
 
 
-def _lacks_image(pod: client.V1Pod) -> bool:
-    states = (status.state for status in pod.status.init_container_statuses or [])
-    return any(state and state.waiting and state.waiting.reason in _PULL_FAILURES for state in states)
+def _unhealthy(*, with_full: bool) -> dict[str, str]:
+    """What is wrong with nodes that may never finish. A full one may lack room for the image, a sandbox or a file."""
+    found: dict[str, str] = {}
+    for node in _all(client.CoreV1Api().list_node):
+        if not _is_true("Ready", node.status.conditions):
+            found[node.metadata.name] = "it is not ready"
+        elif with_full and _is_true("DiskPressure", node.status.conditions):
+            found[node.metadata.name] = "its disk is full"
+    return found
 
 
-def _until_none(waited_for: Callable[[], set[str]], pods: Pods, what: str, *, seconds: float) -> int:
-    """Wait until only skipped nodes are left; returns the exit code."""
-    deadline = time.monotonic() + seconds
-    said: tuple[set[str], set[str]] | None = None
+def _until_none(waited_for: Callable[[], set[str]], what: str, advice: str, *, seconds: float) -> int:
+    """Wait until only unhealthy nodes are left; returns the exit code."""
+    began = time.monotonic()
+    said: set[str] | None = None
     while True:
         try:
-            nodes, skipped = waited_for(), pods.skipped()
+            nodes, unhealthy = waited_for(), _unhealthy(with_full=time.monotonic() - began >= seconds / 4)
         except (client.ApiException, HTTPError) as error:
             _say(f"the API server: {error}; trying again")
         else:
-            if said != (nodes - skipped, nodes & skipped):
-                said = (nodes - skipped, nodes & skipped)
-                _say(f"{what}: {_names(said[0])}; too full or not ready, so skipped: {_names(said[1])}")
-            if not nodes - skipped:
+            if said != nodes - unhealthy.keys():
+                said = nodes - unhealthy.keys()
+                _say(f"{what}: {_names(said)}")
+            if not said:
+                for node in sorted(nodes):
+                    _say(f"skipped {node}, because {unhealthy[node]}: {advice}")
                 return 0
-        if time.monotonic() > deadline:
-            _say(f"after {seconds:.0f} s, {what}: {_names(said[0]) if said else 'unknown'}")
+        if time.monotonic() - began > seconds:
+            _say(f"after {seconds:.0f} s, {what}: {_names(said) if said else 'unknown'}")
             return 1
         time.sleep(_PAUSE_SECONDS)
 
@@ -145,8 +138,11 @@ def main() -> int:
     pods = Pods(given.namespace, given.daemon_set, given.app)
     if given.step == "stop":
         pods.stop()
-        return _until_none(pods.left, pods, "nodes on which peerd still runs", seconds=given.seconds)
-    return _until_none(pods.unready, pods, "nodes whose files are not restored yet", seconds=given.seconds)
+        return _until_none(
+            pods.left, "nodes on which peerd still runs", "peerd may still run there", seconds=given.seconds
+        )
+    advice = "run `peerd hosts restore` there"
+    return _until_none(pods.unready, "nodes whose files are not restored yet", advice, seconds=given.seconds)
 
 
 if __name__ == "__main__":

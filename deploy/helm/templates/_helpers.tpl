@@ -141,10 +141,21 @@ Helm deletes what an upgrade leaves out.
 {{- end -}}
 {{- end }}
 
-{{/*
-The platform of the nodes, as far as it changes containerd's paths. EKS, AKS and kind have those of containerd's own packages.
-The answer replaces `auto` in the values, so that a large cluster has to list its nodes only once.
-*/}}
+{{/* Whether a node `isTalos`, and the keys of all `taints`, as YAML. The values keep it, so that a large cluster has to list its nodes only once. */}}
+{{- define "peerd.nodes" -}}
+{{- if not (hasKey .Values "listedNodes") -}}
+{{- $isTalos := false -}}
+{{- $taints := dict -}}
+{{- range (lookup "v1" "Node" "" "").items | default list -}}
+{{- if hasPrefix "Talos" (dig "status" "nodeInfo" "osImage" "" .) }}{{ $isTalos = true }}{{ end -}}
+{{- range dig "spec" "taints" list . }}{{ $_ := set $taints .key true }}{{ end -}}
+{{- end -}}
+{{- $_ := set .Values "listedNodes" (dict "isTalos" $isTalos "taints" (keys $taints | sortAlpha)) -}}
+{{- end -}}
+{{ toYaml .Values.listedNodes }}
+{{- end }}
+
+{{/* The platform of the nodes, as far as it changes containerd's paths. EKS, AKS and kind have those of containerd's own packages. */}}
 {{- define "peerd.platform" -}}
 {{- if eq (.Values.peerd.platform | default "auto") "auto" -}}
 {{- $version := .Capabilities.KubeVersion.Version -}}
@@ -157,10 +168,8 @@ The answer replaces `auto` in the values, so that a large cluster has to list it
 {{- $platform = "k0s" -}}
 {{- else if contains "-gke" $version -}}
 {{- $platform = "gke" -}}
-{{- else if not (contains "-eks" $version) -}}
-{{- range (lookup "v1" "Node" "" "").items | default list -}}
-{{- if hasPrefix "Talos" (dig "status" "nodeInfo" "osImage" "" .) }}{{ $platform = "talos" }}{{ end -}}
-{{- end -}}
+{{- else if (include "peerd.nodes" . | fromYaml).isTalos -}}
+{{- $platform = "talos" -}}
 {{- end -}}
 {{- $_ := set .Values.peerd "platform" $platform -}}
 {{- end -}}
@@ -433,25 +442,22 @@ priorityClassName: {{ . | quote }}
 {{- end }}
 
 {{/*
-The tolerations of peerd, without those for the taints of a dead node, where Helm would wait for a pod until its timeout.
+The tolerations of peerd, without those for Kubernetes' own taints: a Job would fail or never start on a node that is full, cordoned or dead.
 
-Kubernetes cannot express "all taints except these". Those of a dead node have both effects, so without a key only NoSchedule is tolerated. The last two
-match no taint, because Kubernetes gives these taints no value. They keep the API server from adding its own tolerations, which would match
-(DefaultTolerationSeconds).
+Kubernetes cannot express "all taints except these". So a toleration without a key is replaced by one for each usual taint, and for each that a node
+has at the install or upgrade.
 */}}
-{{- define "peerd.tolerationsOfLiving" -}}
-{{- $dead := list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" }}
-{{- $living := list }}
-{{- range .tolerations }}
-{{- $effect := .effect | default "NoSchedule" }}
-{{- if and .key (not (has .key $dead)) }}
-{{- $living = append $living . }}
-{{- else if and (not .key) (ne $effect "NoExecute") }}
-{{- $living = append $living (dict "operator" "Exists" "effect" $effect) }}
+{{- define "peerd.tolerationsOfHealthy" -}}
+{{- $tolerations := list }}
+{{- range $given := .Values.peerd.tolerations }}
+{{- $keys := list $given.key }}
+{{- if not $given.key }}
+{{- $usual := list "node-role.kubernetes.io/control-plane" "node-role.kubernetes.io/master" "CriticalAddonsOnly" }}
+{{- $keys = concat $usual (include "peerd.nodes" $ | fromYaml).taints | uniq }}
+{{- end }}
+{{- range $keys }}
+{{- if not (hasPrefix "node.kubernetes.io/" .) }}{{ $tolerations = append $tolerations (merge (dict "key" .) $given) }}{{ end }}
 {{- end }}
 {{- end }}
-{{- range $dead }}
-{{- $living = append $living (dict "key" . "operator" "Equal" "value" "never" "effect" "NoExecute") }}
-{{- end }}
-{{- toYaml $living }}
+{{- toYaml $tolerations }}
 {{- end }}

@@ -11,7 +11,8 @@ then that is waited for. Helm waits for Jobs, not for DaemonSets.
 {{- define "peerd.uninstallJob" }}
 {{- $p := .root.Values.peerd }}
 {{- $name := printf "%s-uninstall" (include "peerd.fullname" .root) }}
-{{- $tolerations := $p.uninstall.tolerations | default (include "peerd.tolerationsOfLiving" $p | fromYamlArray) }}
+{{- $uninstaller := printf "%s-uninstaller" (include "peerd.fullname" .root) }}
+{{- $tolerations := $p.uninstall.tolerations | default (include "peerd.tolerationsOfHealthy" .root | fromYamlArray) }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -21,7 +22,11 @@ metadata:
     {{- include "peerd.labels" .root | nindent 4 }}
   annotations:
     {{- include "peerd.hook" .weight | nindent 4 }}
+    # Helm 3.18 and newer then print which nodes were skipped.
+    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
 spec:
+  # Helm does not delete a Job that has failed.
+  ttlSecondsAfterFinished: 600
   backoffLimit: 0
   # If no node can run the pod, Helm gives up. Then the Job must not stop peerd later.
   activeDeadlineSeconds: {{ add (int64 $p.uninstall.timeoutSeconds) 30 }}
@@ -31,7 +36,7 @@ spec:
         {{- include "peerd.merged" (dict "chart" "app: peerd-uninstall" "user" $p.commonLabels) | nindent 8 }}
     spec:
       restartPolicy: Never
-      serviceAccountName: {{ $name | quote }}
+      serviceAccountName: {{ $uninstaller | quote }}
       enableServiceLinks: false
       {{- include "peerd.scheduling" (merge (dict "tolerations" $tolerations) $p) | trim | nindent 6 }}
       securityContext:
@@ -70,5 +75,5 @@ spec:
       volumes:
         - name: script
           configMap:
-            name: {{ $name | quote }}
+            name: {{ $uninstaller | quote }}
 {{- end }}

@@ -1,5 +1,9 @@
+{{- /*
+What the Jobs need is part of the release instead of hooks, so that Helm also deletes it after a failed attempt and with --no-hooks. Its name
+differs from that of earlier charts' hooks, because Helm refuses to take over objects that those have left.
+*/}}
 {{- if .Values.peerd.uninstall.restoreHosts }}
-{{- $name := printf "%s-uninstall" (include "peerd.fullname" .) }}
+{{- $name := printf "%s-uninstaller" (include "peerd.fullname" .) }}
 {{- $namespace := include "peerd.namespace" . }}
 apiVersion: v1
 kind: ServiceAccount
@@ -8,8 +12,6 @@ metadata:
   namespace: {{ $namespace | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
-  annotations:
-    {{- include "peerd.hook" "-40" | nindent 4 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -18,8 +20,6 @@ metadata:
   namespace: {{ $namespace | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
-  annotations:
-    {{- include "peerd.hook" "-40" | nindent 4 }}
 rules:
   - apiGroups: [apps]
     resources: [daemonsets]
@@ -40,8 +40,6 @@ metadata:
   namespace: {{ $namespace | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
-  annotations:
-    {{- include "peerd.hook" "-30" | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -58,8 +56,6 @@ metadata:
   name: {{ $name | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
-  annotations:
-    {{- include "peerd.hook" "-40" | nindent 4 }}
 rules:
   - apiGroups: [""]
     resources: [nodes]
@@ -71,8 +67,6 @@ metadata:
   name: {{ $name | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
-  annotations:
-    {{- include "peerd.hook" "-30" | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -89,8 +83,6 @@ metadata:
   namespace: {{ $namespace | quote }}
   labels:
     {{- include "peerd.labels" . | nindent 4 }}
-  annotations:
-    {{- include "peerd.hook" "-40" | nindent 4 }}
 data:
   uninstall.py: |
     {{- .Files.Get "files/uninstall.py" | nindent 4 }}
