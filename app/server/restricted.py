@@ -1,4 +1,4 @@
-"""Restricts the application to some of its paths and clients, for additional listeners that serve clients on other hosts."""
+"""Restricts the application to some of its paths and clients, for additional listeners that other hosts can reach."""
 
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address

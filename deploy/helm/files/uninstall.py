@@ -9,6 +9,7 @@ the remaining nodes and exits with 1.
 """
 
 import argparse
+import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -125,6 +126,16 @@ def _say(line: str) -> None:
     sys.stderr.flush()
 
 
+def _connect() -> None:
+    """Configure the client, without the strict checks of Python 3.13, which refuse the CAs of older clusters."""
+    config.load_config()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    api = client.ApiClient()
+    api.rest_client.pool_manager.connection_pool_kw["ssl_context"] = context
+    client.ApiClient.set_default(api)
+
+
 def main() -> int:
     """Run one step; returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -134,7 +145,7 @@ def main() -> int:
     parser.add_argument("--app", required=True, help="the label `app` of its pods")
     parser.add_argument("--seconds", type=float, required=True)
     given = parser.parse_args()
-    config.load_config()
+    _connect()
     pods = Pods(given.namespace, given.daemon_set, given.app)
     if given.step == "stop":
         pods.stop()
