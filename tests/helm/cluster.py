@@ -43,6 +43,8 @@ class Cluster:
         self.logs: dict[str, str] = {}
         self.images: dict[str, Path] = {}
         """Source trees of other versions of the program, by image."""
+        self.debug_images: dict[str, str] = {}
+        """The image that each node has run last in an ephemeral container."""
         self.on_replaced: Callable[[str], None] = lambda _: None
         """Called with the name of each node when its pod is ready, before the next pod is replaced."""
         self._folder = folder
@@ -118,9 +120,17 @@ class Cluster:
             threads.shutdown()
 
     def _apply_change(self, verb: str, document: Document) -> None:
+        if document["kind"] == "Pod" and verb == "update":
+            self._ephemeral_container(document)
         apply = {"DaemonSet": self._daemon_set, "Job": self._job}.get(document["kind"])
         if apply is not None:
             self._pending.append(self._controllers[document["kind"]].submit(apply, verb, document))
+
+    def _ephemeral_container(self, pod: Document) -> None:
+        *_, container = pod["spec"]["ephemeralContainers"]
+        self.debug_images[pod["spec"]["nodeName"]] = container["image"]
+        ended = {"name": container["name"], "state": {"terminated": {"exitCode": 0}}}
+        self.api.store(pod, status={**pod["status"], "ephemeralContainerStatuses": [ended]})
 
     def _daemon_set(self, verb: str, document: Document) -> None:
         name, labels = document["metadata"]["name"], document["spec"]["template"]["metadata"]["labels"]

@@ -107,12 +107,15 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     assert all(cluster.programs[name] is not programs[name] for name in cluster.hosts)
     assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com"}] * 2
 
+    administrator.run("debug POD")
+
     # Both steps of `helm uninstall` have this time-out. Only the second one should exceed it.
     administrator.run("--reset-then-reuse-values", "--set peerd.uninstall.timeoutSeconds=20")
     release = cluster.api.get(RELEASE)
     assert release is not None
     (container,) = release["spec"]["template"]["spec"]["containers"]
     assert container["image"] == "registry.example/peerd:0.3.0"
+    assert cluster.debug_images == dict.fromkeys(cluster.hosts, container["image"]), "nodes have pulled it before"
     assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com"}] * 2, (
         "previous values are kept"
     )
