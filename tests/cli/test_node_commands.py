@@ -248,7 +248,8 @@ def test_ls_names_every_node_that_it_leaves_out(
     me, *_ = example("/api/v1/members")["members"]
     node.answers("GET /api/v1/members", json.dumps({"members": [me, me | {"name": "node-x", "state": "left"}]}))
     missing = [{"reason": reason, "count": 3, "names": ["node-y"]}]
-    node.answers("GET /api/v1/items", json.dumps(example("/api/v1/items") | {"missing": missing}))
+    listed = example("/api/v1/items") | {"missing": missing}
+    node.answers("GET /api/v1/items?all_nodes=true&limit=1000", json.dumps(listed))
     result = peerd("ls", "--cluster", "--node", node.url, *options)
     assert result.exit_code == code
     assert "restarting: node-x." in result.stderr
