@@ -58,7 +58,7 @@ _KINDS = {
 }
 _CLUSTER_WIDE = {"namespaces", "nodes", "clusterroles", "clusterrolebindings"}
 _PATH = re.compile(
-    r"/(?:api/(?P<core>v1)|apis/(?P<group>[^/]+/v1))(?:/namespaces/(?P<namespace>[^/]+)(?=/))?/(?P<resource>[a-z]+)(?:/(?P<name>[^/]+))?(?:/(?P<part>log|exec)(?=$))?"
+    r"/(?:api/(?P<core>v1)|apis/(?P<group>[^/]+/v1))(?:/namespaces/(?P<namespace>[^/]+)(?=/))?/(?P<resource>[a-z]+)(?:/(?P<name>[^/]+))?(?:/(?P<part>log|exec|ephemeralcontainers)(?=$))?"
 )
 DAEMON_SET_STATUS = dict.fromkeys(
     ("currentNumberScheduled", "desiredNumberScheduled", "numberMisscheduled", "numberReady"), 0
