@@ -215,7 +215,10 @@ class ChunkCache:
             return self.limit
         if any(entry.is_in_use for entry in self._entries.values() if entry.owned):
             self._needed_at = self.clock()
-        return self.limit if self.clock() - self._needed_at < IDLE_SECONDS else max(0, self.room.spare)
+            return self.limit
+        # containerd needs the most space just after a download, when it unpacks the last layer.
+        may_linger = not self.room.is_above_threshold and self.clock() - self._needed_at < IDLE_SECONDS
+        return self.limit if may_linger else max(0, self.room.spare)
 
     async def _wait_for_former_owner(self) -> None:
         await self._ownership.wait_until_sole()

@@ -22,7 +22,7 @@ MEASURE_SECONDS = 0.1
 """How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
 
 IDLE_SECONDS = 1.0
-"""After this time without a fetch or a read, transfers have ended, and the cache gives up their `room.CHUNKS_MIN`."""
+"""How long a disk that is below the kubelet's threshold anyway keeps the chunks of transfers, for slower nodes."""
 
 STEP_BYTES, STEP_ENTRIES = 64 << 20, 256
 """How much more than a fetch needs is evicted at once, because it blocks the event loop."""

@@ -56,6 +56,11 @@ class Room:
     spare: int
 
     @property
+    def is_above_threshold(self) -> bool:
+        """Whether other programs have left some of the margin, so that the cache could cause disk pressure."""
+        return self.spare > -MARGIN * self.disk.capacity
+
+    @property
     def watch_seconds(self) -> float:
         """When to measure again: before other programs can have used up the margin."""
         headroom = max(0, self.disk.free - self.min_free) + MARGIN * self.disk.capacity

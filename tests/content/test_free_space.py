@@ -132,6 +132,15 @@ async def test_full_disk_has_room_only_for_transfers(
     assert len([record for record in caplog.records if record.levelno >= logging.WARNING]) == 1
 
 
+async def test_margin_is_free_as_soon_as_a_transfer_ends(tmp_path: Path, disk: SharedDisk) -> None:
+    disk.others = 845 * CHUNK
+    data = pattern(40 * CHUNK)
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=DEFAULT) as disk.core:
+        await read_all(disk.core, data)
+        await disk.core.cache.restore_reserve()
+        assert disk.core.cache.used_bytes == 0
+
+
 @pytest.mark.parametrize(("others", "kept"), [(760, 60), (820, 20)])
 async def test_restart_keeps_what_the_disk_can_spare(tmp_path: Path, disk: SharedDisk, others: int, kept: int) -> None:
     data = pattern(60 * CHUNK)
