@@ -9,6 +9,7 @@ the remaining nodes and exits with 1.
 """
 
 import argparse
+import os
 import ssl
 import sys
 import time
@@ -128,7 +129,8 @@ def _say(line: str) -> None:
 
 def _connect() -> None:
     """Configure the client, without the strict checks of Python 3.13, which refuse the CAs of older clusters."""
-    config.load_config()
+    # `load_config` would print a warning in a pod, which Helm shows.
+    (config.load_kube_config if "KUBECONFIG" in os.environ else config.load_incluster_config)()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     api = client.ApiClient()
