@@ -186,14 +186,6 @@ def test_file_that_was_fetched_with_a_credential_is_cached_for_it_alone(world: W
         assert [gets(node, target, one) for one in (ALICE, BOB, None)] == [world.files[ALICE], world.files[BOB], None]
 
 
-def test_repeated_request_is_answered_only_for_the_same_credential(world: World, tmp_path: Path) -> None:
-    with local_node(tmp_path, *world.options) as node:
-        for (target, authorization), data in private_content(world).items():
-            for other in ({}, {"Authorization": WRONG}) if authorization else ():
-                assert node.ask(target, headers={"Authorization": authorization or ""}).body == data
-                assert node.ask(target, headers=other).status >= 400
-
-
 @pytest.mark.parametrize("name", ["model.bin", "config.json"])
 def test_token_is_used_for_a_public_model_once_the_hub_limits_anonymous_requests(
     world: World, tmp_path: Path, name: str

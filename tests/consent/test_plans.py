@@ -1,0 +1,23 @@
+"""A node answers repeated requests without its routes. That must not skip a check."""
+
+from pathlib import Path
+
+import pytest
+
+from app.routes.responses import shortcut
+from tests.consent.in_process import local_node
+from tests.consent.pulls import private_content
+from tests.consent.world import WRONG, World
+
+
+@pytest.fixture(autouse=True)
+def lasting_plans(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shortcut, "PLAN_SECONDS", 3600.0)
+
+
+def test_repeated_request_is_answered_only_for_the_same_credential(world: World, tmp_path: Path) -> None:
+    with local_node(tmp_path, *world.options) as node:
+        for (target, authorization), data in private_content(world).items():
+            for other in ({}, {"Authorization": WRONG}) if authorization else ():
+                assert node.ask(target, headers={"Authorization": authorization or ""}).body == data
+                assert node.ask(target, headers=other).status >= 400
