@@ -24,10 +24,10 @@ export PYTHONDONTWRITEBYTECODE :=
 PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help venv demo check test test-packages test-go test-conda soak bench lint generate check-generated lock clean
+.PHONY: help venv demo check test test-packages test-go test-conda soak bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
 
 help:  ## List the targets
-	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 venv: $(VENV)/.installed-dev  ## Create .venv with all development tools
 
@@ -94,14 +94,17 @@ check-generated: $(VENV)/.installed-dev  ## Fail if generated files are out of d
 	$(BIN)/python scripts/generate_grpc.py --check
 	$(BIN)/python scripts/write_options.py --check
 
-# Only this target needs uv, so it is installed in a separate folder.
+# Neither a node nor the tests need uv, so it is installed in a separate folder.
 UV := $(VENV)/lock/bin/uv
+$(UV): $(VENV)/pyvenv.cfg
+	$(PYTHON) -m venv $(VENV)/lock
+	$(VENV)/lock/bin/python -m pip install --quiet --disable-pip-version-check uv
+	@touch $@
+
 COMPILE = $(UV) pip compile --quiet --upgrade --generate-hashes --no-emit-index-url --python-version 3.11 \
 	--custom-compile-command "make lock"
 
-lock:  ## Pin the newest dependencies that pyproject.toml allows
-	$(PYTHON) -m venv $(VENV)/lock
-	$(VENV)/lock/bin/python -m pip install --quiet --disable-pip-version-check uv
+lock: $(UV)  ## Pin the newest dependencies that pyproject.toml allows
 	$(COMPILE) pyproject.toml --extra dev --output-file requirements/dev.txt
 	$(COMPILE) pyproject.toml --constraint requirements/dev.txt --output-file requirements/run.txt
 	$(COMPILE) requirements/build.in --constraint requirements/dev.txt --output-file requirements/build.txt
@@ -110,6 +113,30 @@ lock:  ## Pin the newest dependencies that pyproject.toml allows
 	$(COMPILE) requirements/hub.in --no-deps --output-file requirements/hub.txt
 	$(COMPILE) requirements/old-hub.in --no-deps --output-file requirements/old-hub.txt
 	$(COMPILE) requirements/transformers.in --output-file requirements/transformers.txt
+
+audit: $(UV)  ## Fail if a pinned package of a node has a known vulnerability
+	$(UV) tool run pip-audit --strict --disable-pip --require-hashes --requirement requirements/run.txt
+
+VERSIONS ?= lowest 3.13 3.14
+check-versions: $(VENV)/.installed-run $(UV)  ## Test the lowest allowed dependencies, and the newest on newer Pythons
+	scripts/check_versions.sh $(UV) $(VERSIONS)
+
+check-arm64: $(VENV)/.installed-run $(UV)  ## Let a node on emulated arm64 share blobs with one on this machine
+	scripts/check_arm64.sh $(UV)
+
+# Puts programs from conda-forge first in a command's PATH. Without micromamba, the machine's own programs are used.
+with = PATH="$$(scripts/conda_programs.sh $(1) | tr '\n' :)$$PATH"
+
+check-workflows:  ## Check GitHub's workflows and the shell scripts
+	$(call with,actionlint shellcheck) sh -c 'actionlint && shellcheck scripts/*.sh'
+
+# docs/releasing.md lists the variables of these two.
+release: $(VENV)/.installed-run  ## Build wheel, image and chart, and push image and chart to REGISTRY
+	$(call with,helm oras syft) scripts/release.sh
+
+sign:  ## Sign the image, the chart and the checksums of the last `make release` with Sigstore
+	$(call with,cosign) xargs --arg-file dist/pushed.txt cosign sign --yes --recursive
+	$(call with,cosign) cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
 
 clean:  ## Remove .venv and the files that tools create
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist

@@ -1,5 +1,5 @@
 #!/bin/sh
-# conda_programs.sh ollama llama.cpp …: installs programs for the tests from conda-forge, and prints their folders. They are installed once and
+# conda_programs.sh ollama llama.cpp …: installs programs for tests and releases from conda-forge, and prints their folders. They are installed once and
 # cached. If that is impossible, the script prints no folder, ends its messages with a line that says what to do,
 # and still succeeds.
 set -eu
@@ -13,6 +13,13 @@ package() {
         llama.cpp) echo "llama.cpp=9222=cpu*" ;;
         kubernetes-server) echo "kubernetes-server=1.34.3" ;;
         etcd) echo "etcd=3.4.16" ;;
+        helm) echo "kubernetes-helm=4.2.0" ;;
+        oras) echo "oras=1.2.3" ;;
+        syft) echo "syft=1.44.0" ;;
+        cosign) echo "cosign=3.0.4" ;;
+        actionlint) echo "actionlint=1.7.12" ;;
+        shellcheck) echo "shellcheck=0.11.0" ;;
+        python-3.*) echo "python=${1#python-}" ;;
         *)
             echo "$0: unknown program $1" >&2
             return 1
@@ -34,9 +41,9 @@ install() {
 
 for name in "$@"; do
     wanted=$(package "$name")
-    folder=$cache/$name-$(echo "$wanted" | cut -d = -f 2)
+    folder=$cache/${name%-3.*}-$(echo "$wanted" | cut -d = -f 2)
     if [ ! -f "$folder/.complete" ] && ! command -v micromamba >/dev/null; then
-        echo "Ollama, llama.cpp, kube-apiserver and etcd come from conda-forge: install micromamba" >&2
+        echo "Some programs come from conda-forge: install micromamba" >&2
     elif [ -f "$folder/.complete" ] || install "$folder" "$wanted"; then
         echo "$folder/bin"
     else
