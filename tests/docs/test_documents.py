@@ -48,8 +48,10 @@ def test_tests_exist(page: Page) -> None:
 
 @EVERY_PAGE
 def test_make_targets_exist(page: Page) -> None:
-    targets = set(re.findall(r"^([a-z][a-z-]*):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
-    named = {match for text in (*page.code, page.text) for match in re.findall(r"(?:^|`|\$ )make ([a-z][a-z-]*)", text)}
+    targets = set(re.findall(r"^([a-z][a-z0-9-]*):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
+    named = {
+        match for text in (*page.code, page.text) for match in re.findall(r"(?:^|`|\$ )make ([a-z][a-z0-9-]*)", text)
+    }
     assert named <= targets
 
 
