@@ -115,6 +115,12 @@ OWN_HOST = 'server = "https://a"\n[host."https://a"]\n'
         pytest.param('capabilities = ["pull"]\n', MIRROR, {URL: NEVER, AGAIN: ALWAYS}, id="a server without tags"),
         pytest.param("", Mirror(URL, "https://[fd00::1]"), {URL: {}}, id="unreadable for containerd 1.6"),
         pytest.param("", Mirror(URL, None), {URL: NEVER | {"Prefer": "redirect"}, AGAIN: IF_ERROR}, id="_default"),
+        pytest.param(
+            '[host."https://a"]\n',
+            Mirror(URL, None),
+            {URL: NEVER, "https://a": {}, AGAIN: IF_ERROR},
+            id="_default with a mirror",
+        ),
     ],
 )
 def test_old_tags_come_after_the_registry(original: str, mirror: Mirror, expected: dict[str, dict[str, str]]) -> None:

@@ -307,8 +307,9 @@ def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any]
             last[again] = own({"Cache-Control": "max-stale"})
             return root, {mirror.url: own(never), **other_root}, last
         if "server" not in keys:
-            # The file cannot name the registry, so peerd redirects containerd there.
-            return root, {mirror.url: own(never | {"Prefer": "redirect"})}, {again: own({"Cache-Control": _IF_ERROR})}
+            # The file cannot name the registry, so peerd redirects containerd there, unless that would skip mirrors.
+            redirect = {} if settings.get("host") else {"Prefer": "redirect"}
+            return root, {mirror.url: own(never | redirect)}, {again: own({"Cache-Control": _IF_ERROR})}
     return root, {mirror.url: own({}), **other_root}, {}
 
 
