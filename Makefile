@@ -11,7 +11,7 @@ BIN := $(VENV)/bin
 DEMO ?=
 TESTS ?= tests
 BENCH ?=
-SOAK ?= tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
+SOAK ?= tests/compare tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
 	tests/consent/test_properties.py tests/content/test_events_during_reads.py tests/gossip/properties tests/gossip/simulation
 # Number of test processes. With two cores, two more processes use the time in which the others wait.
@@ -69,6 +69,7 @@ soak: export PEERD_LEAKS_SECONDS ?= 300
 soak: export PEERD_LAYER_MIB ?= 1024
 soak: export PEERD_PAUSE_ROUNDS ?= 20
 soak: export PEERD_CONSENT_SEEDS ?= $(shell seq -s ' ' 1 9)
+soak: export PEERD_COMPARE_SEEDS ?= $(shell seq -s ' ' 1 300)
 soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
 soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
 	scripts/test_requirements.sh python3-torch

@@ -1,6 +1,7 @@
 """Pulls an image like a kubelet: by a CRI call to containerd."""
 
 import tempfile
+from functools import cache
 from pathlib import Path
 
 import grpc
@@ -32,6 +33,7 @@ def pull_image(socket: Path, name: str, user: str | None = None, password: str =
         return str(call(request, timeout=_PULL_SECONDS_MAX, wait_for_ready=True).image_ref)
 
 
+@cache
 def _message_pool() -> descriptor_pool.DescriptorPool:
     """The messages of `cri.proto`."""
     source = Path(__file__).with_name("cri.proto")
