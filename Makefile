@@ -67,6 +67,7 @@ soak: export PEERD_DRAIN_ROUNDS ?= 200
 soak: export PEERD_HANDOVER_SECONDS ?= 60
 soak: export PEERD_LEAKS_SECONDS ?= 300
 soak: export PEERD_LAYER_MIB ?= 1024
+soak: export PEERD_SIMULATION_MEMBERS ?= 200
 soak: export PEERD_PAUSE_ROUNDS ?= 20
 soak: export PEERD_CONSENT_SEEDS ?= $(shell seq -s ' ' 1 9)
 soak: export PEERD_COMPARE_SEEDS ?= $(shell seq -s ' ' 1 300)

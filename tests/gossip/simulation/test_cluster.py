@@ -1,9 +1,11 @@
-"""Simulated clusters of 100 or 200 members on virtual time, with all faults of peerd_gossip.simulation.
+"""Simulated clusters on virtual time, with all faults of peerd_gossip.simulation.
 
 A failure shows the command that repeats the run.
 """
 
 from __future__ import annotations
+
+import os
 
 import pytest
 
@@ -12,13 +14,14 @@ from tests.support.seeds import SEED
 
 pytestmark = pytest.mark.slow
 
-MEMBERS = {"busy": 100, "churn": 100}  # their run time grows with the square of the members; the others have 200
+MEMBERS = int(os.environ.get("PEERD_SIMULATION_MEMBERS") or 100)
+HALVED = {"busy", "churn"}  # their run time grows with the square of the members
 KEYS = 2000
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_scenario(scenario: str) -> None:
-    members = MEMBERS.get(scenario, 200)
+    members = MEMBERS // 2 if scenario in HALVED else MEMBERS
     command = f"python -m peerd_gossip.simulation {scenario} --members {members} --keys {KEYS} --seed {SEED}"
     print(command)
     outcome = SCENARIOS[scenario](Cluster(members, seed=SEED, keys=KEYS))
