@@ -47,10 +47,10 @@ test-packages:
 
 # With a low priority, because it can use all cores, and the other steps only one each.
 test-go:
-	nice scripts/go_programs.sh containerd crane oras
+	nice scripts/go_programs.sh containerd
 
 test-conda:
-	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd
+	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd crane oras
 	scripts/npm_programs.sh azurite
 
 # The environment takes precedence; docs/build.md has an example.

@@ -14,6 +14,7 @@ package() {
         kubernetes-server) echo "kubernetes-server=1.34.3" ;;
         etcd) echo "etcd=3.4.16" ;;
         helm) echo "kubernetes-helm=4.2.0" ;;
+        crane) echo "crane=0.21.6" ;;
         oras) echo "oras=1.2.3" ;;
         syft) echo "syft=1.44.0" ;;
         cosign) echo "cosign=3.0.4" ;;

@@ -1,5 +1,5 @@
 #!/bin/sh
-# go_programs.sh containerd|crane|oras …: builds programs for the tests that Debian 12 does not package, or only in an old version, and
+# go_programs.sh containerd …: builds programs for the tests that Debian 12 does not package, or only in an old version, and
 # prints their folders. They are built once and cached. If that is impossible, the script prints no folder, ends its
 # messages with a line that says what to do, and still succeeds.
 set -eu
@@ -13,8 +13,6 @@ packages() {
             module=github.com/containerd/containerd/v2/cmd
             echo "$module/containerd@$version $module/ctr@$version $module/containerd-shim-runc-v2@$version"
             ;;
-        crane) echo "github.com/google/go-containerregistry/cmd/crane@v0.22.1" ;;
-        oras) echo "oras.land/oras/cmd/oras@v1.3.6" ;;
         *)
             echo "$0: unknown program $1" >&2
             return 1
@@ -39,7 +37,7 @@ for name in "$@"; do
     wanted=$(packages "$name")
     folder=$cache/$name-${wanted##*@}
     if [ ! -d "$folder" ] && ! command -v go >/dev/null; then
-        echo "A current containerd, crane and oras are built with Go: install Go" >&2
+        echo "A current containerd is built with Go: install Go" >&2
     elif [ -d "$folder" ] || install "$folder" "$wanted"; then
         echo "$folder"
     else

@@ -11,7 +11,7 @@ ROOT = Path(__file__).parent.parent
 TESTS = """
 import pytest
 from tests.support.conda_programs import conda_folder
-from tests.support.go_programs import built
+from tests.support.go_programs import folder_of
 from tests.support.needs import installed, need_root
 
 @pytest.mark.parametrize("number", [1, 2])
@@ -23,7 +23,7 @@ def test_package():
     installed("no-such-program", "its-package")
 
 def test_go():
-    built("crane")
+    folder_of("containerd")
 
 def test_conda():
     conda_folder("etcd")

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.support.go_programs import built
+from tests.support.conda_programs import conda_folder
 from tests.support.needs import installed, need_root
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import Image, blobs_of, make_image
@@ -115,7 +115,8 @@ def test_image_name_starts_with_node(client: Client, node: Node, image: Image, c
     program, *arguments = command.split()
     copy, served = client.folder / "copy", node.metric("peerd_served_bytes_total")
     client.run(
-        built(program), *(one.format(image=f"{node.netloc}/quay.test/org/app:v1", copy=copy) for one in arguments)
+        str(conda_folder(program) / program),
+        *(one.format(image=f"{node.netloc}/quay.test/org/app:v1", copy=copy) for one in arguments),
     )
     assert image.index in {one["digest"] for one in json.loads((copy / "index.json").read_text())["manifests"]}
     assert blobs_of(copy) == image.blobs

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 
-from tests.support.go_programs import built
+from tests.support.conda_programs import conda_folder
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
@@ -26,7 +26,7 @@ BASIC = 'Basic realm="tests"'
 
 
 def oras(*arguments: str | Path, folder: Path | None = None) -> subprocess.CompletedProcess[str]:
-    command = [built("oras"), *arguments]
+    command = [conda_folder("oras") / "oras", *arguments]
     return subprocess.run(command, check=False, capture_output=True, text=True, timeout=120, cwd=folder)
 
 

@@ -8,8 +8,3 @@ from tests.support.needs import installed_by
 def folder_of(name: str) -> Path:
     """The folder with the programs of `name`."""
     return installed_by("go_programs.sh", name)
-
-
-def built(name: str) -> str:
-    """The path of the program with this name."""
-    return str(folder_of(name) / name)
