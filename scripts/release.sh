@@ -61,8 +61,8 @@ step "wheel"
 buildah manifest create "$list" >/dev/null
 for platform in $PLATFORMS; do
     step "image for $platform"
-    # Docker's format, because OCI's has no HEALTHCHECK.
-    buildah build --platform "$platform" --manifest "$list" --format docker --layers --pull-always \
+    # Docker's format, because OCI's has no HEALTHCHECK. Cached layers would lack Debian's latest fixes.
+    buildah build --platform "$platform" --manifest "$list" --format docker --no-cache --pull-always \
         --tls-verify=$tls_verify --build-arg BASE="$BASE" --build-arg VERSION="$version" --build-arg REVISION="$revision" \
         --build-arg CREATED="$created" --build-arg SOURCE="${SOURCE_URL:-unknown}" "$source" ||
         fail "the image for $platform cannot be built. 'exec format error' means that qemu-user-static is not set up"
@@ -73,7 +73,8 @@ digest=$(cat "$work/digest")
 for platform in $PLATFORMS; do
     step "SBOM for $platform"
     SYFT_CHECK_FOR_APP_UPDATE=false SYFT_REGISTRY_INSECURE_USE_HTTP=$PLAIN_HTTP syft scan --quiet --platform "$platform" \
-        --output "spdx-json=$dist/peerd-$version-$(echo "$platform" | tr / -).spdx.json" "registry:$image@$digest"
+        --output "spdx-json=$dist/peerd-$version-$(echo "$platform" | tr / -).spdx.json" "registry:$image@$digest" ||
+        fail "syft cannot read $image@$digest for $platform"
 done
 
 step "chart"
