@@ -27,4 +27,5 @@ PYTHONPATH='$PWD:$folder/packages' exec qemu-aarch64-static -L '$folder/root' '$
     -c 'import peerd, platform; assert platform.machine() == "aarch64"; peerd.main()' "\$@"
 END
 chmod +x "$folder/peerd"
-scripts/check_sharing.sh .venv/bin/peerd "$folder/peerd"
+# On a busy machine, the emulated node can be too slow for the other node's time-outs.
+ATTEMPTS=10 scripts/check_sharing.sh .venv/bin/peerd "$folder/peerd"

@@ -1,6 +1,7 @@
 #!/bin/sh
 # check_sharing.sh PEERD PEERD: starts a node with each of two `peerd` commands, and sends a random blob from each to the
 # other over mutual TLS. The nodes listen on loopback, and may ask no upstream but the test's own.
+# The first command also runs the test, up to ATTEMPTS times in each direction.
 set -eu
 
 folder=$(mktemp --directory)
@@ -23,7 +24,7 @@ export PEERD_REGISTRY=selftest.test=http://127.0.0.1:$((5100 + $$ % 200))
 n=0
 for peerd in "$1" "$2"; do
     n=$((n + 1))
-    "$peerd" certs issue --name node-$n --ip "$network.$n" --out "$folder" >/dev/null
+    "$1" certs issue --name node-$n --ip "$network.$n" --out "$folder" >/dev/null
     "$peerd" serve --node-name node-$n --membership static --join "$network.1:5002" --join "$network.2:5002" \
         --http-addr "$network.$n:5000" --peer-addr "$network.$n:5001" --gossip-addr "$network.$n:5002" \
         --tls-ca "$folder/ca.crt" --tls-cert "$folder/node-$n.crt" --tls-key "$folder/node-$n.key" \
@@ -42,7 +43,11 @@ for n in 1 2; do
     done
 done
 
-# It also loads some modules at their first use, and may then exceed the other node's time-outs.
-selftest() { "$1" selftest --node "$2" || { echo "$0: trying once more" >&2 && "$1" selftest --node "$2"; }; }
-selftest "$1" "http://$network.1:5000"
-selftest "$2" "http://$network.2:5000"
+for n in 1 2; do
+    attempt=1
+    until "$1" selftest --node "http://$network.$n:5000"; do
+        [ $attempt -lt "${ATTEMPTS:-1}" ] || exit 1
+        attempt=$((attempt + 1))
+        sleep 5
+    done
+done

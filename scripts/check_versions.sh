@@ -26,7 +26,7 @@ check() {
             >"$folder/versions.txt" &&
         "$uv" pip install --quiet --python "$folder" --requirement "$folder/versions.txt" --editable . \
             hypothesis kubernetes-validate pytest pytest-asyncio pytest-timeout pytest-xdist &&
-        scripts/check_sharing.sh .venv/bin/peerd "$folder/bin/peerd" || return 1
+        scripts/check_sharing.sh "$folder/bin/peerd" .venv/bin/peerd || return 1
     # Libraries of different ages deprecate each other's names, and hypothesis miscounts references on Python 3.14.
     # shellcheck disable=SC2086 # a list of arguments
     "$folder/bin/python" -m pytest --quiet -m "not system and not slow" \
