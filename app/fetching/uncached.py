@@ -12,7 +12,7 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
 
-from app.cache.open_file import MemoryFile, Slice, nameless
+from app.cache.open_file import MemoryFile, OpenFile, Slice, nameless
 from app.content.byte_range import ByteRange
 from app.content.source import Abandoned, SourceKind
 from app.errors import PeerdError, SourceLied, SourceUnavailable, Unobtainable, anew, without_frames
@@ -56,12 +56,17 @@ class UncachedResponse:
         self._loop = asyncio.get_running_loop()
         self._changed: asyncio.Future[None] = self._loop.create_future()
         self._may_go_on = threading.Condition()
+        # Each file has the bytes from its position on. A thread adds one in memory when the disk refuses them.
+        self._files: list[tuple[int, OpenFile]] = []
         try:
-            self._file = nameless(folder)
+            self._files.append((self._start, nameless(folder)))
         except OSError as error:
-            log.warning("an uncacheable response passes through memory: %s", error)
-            self._file = MemoryFile("passing")
-            self._room = min(room, MEMORY_BYTES_MAX)
+            self._go_on_in_memory(error)
+
+    def _go_on_in_memory(self, error: OSError) -> None:
+        log.warning("an uncacheable response passes through memory: %s", error)
+        self._files.append((self._position, MemoryFile("passing")))
+        self._room = min(self._room, self._position - self._start + MEMORY_BYTES_MAX)
 
     async def drive(self, fetch: Callable[["UncachedResponse"], Awaitable[None]]) -> None:
         """Run `fetch`, which writes the response to this object."""
@@ -110,7 +115,9 @@ class UncachedResponse:
             available = self._position
             if available > position:
                 stop = min(available, position + SLICE_BYTES, available if wanted is None else wanted.stop)
-                yield Slice(self._file, position - self._start, stop - position, SourceKind.UPSTREAM)
+                file = [file for start, file in self._files if start <= position][-1]
+                stop = min([stop, *(start for start, _ in self._files if start > position)])
+                yield Slice(file, position - self._start, stop - position, SourceKind.UPSTREAM)
                 position = stop
                 self._was_read(position)
             elif self._error is not None:
@@ -124,8 +131,9 @@ class UncachedResponse:
         if self._in_order:
             start, stop = self._given_back, (position - self._start) // SLICE_BYTES * SLICE_BYTES
             if start < stop:
-                with contextlib.suppress(OSError):  # At the latest, the space is freed with the file.
-                    self._file.punch(start, stop - start)
+                for _, file in self._files:
+                    with contextlib.suppress(OSError):  # At the latest, the space is freed with the file.
+                        file.punch(start, stop - start)
                 self._given_back = stop
         with self._may_go_on:
             self._read_up_to = max(self._read_up_to, position)
@@ -162,8 +170,18 @@ class UncachedResponse:
                 raise Abandoned
         if stop > self._kept_from:
             try:
-                self._file.write(data, self._position - self._start)
+                self._store(data)
             except OSError as error:
-                raise SourceUnavailable(f"the response could not be written to disk: {error}") from error
+                raise SourceUnavailable(f"the response could not be stored: {error}") from error
         self._position = stop
         self._loop.call_soon_threadsafe(self._notify)
+
+    def _store(self, data: bytes | memoryview) -> None:
+        _, file = self._files[-1]
+        try:
+            file.write(data, self._position - self._start)
+        except OSError as error:
+            if isinstance(file, MemoryFile):
+                raise
+            self._go_on_in_memory(error)
+            self._store(data)

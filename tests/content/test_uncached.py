@@ -1,14 +1,17 @@
 """Uncacheable files, which pass from upstream to a single client."""
 
 import asyncio
+import errno
 from contextlib import aclosing, closing
 from pathlib import Path
 
 import pytest
 
+from app.cache.open_file import MemoryFile, OpenFile
 from app.content.byte_range import ByteRange
 from app.fetching import uncached
 from app.fetching.uncached import UncachedResponse
+from tests.content.core import pattern
 
 MIB = 1 << 20
 WINDOW_BYTES = 8 * MIB
@@ -43,3 +46,23 @@ async def test_upstream_continues_after_each_megabyte_that_a_slow_client_takes(
                 await received(WINDOW_BYTES + taken * MIB)
             assert sum([part.count async for part in slices]) == size - 4 * MIB
     await driving
+
+
+async def test_response_continues_in_memory_when_the_disk_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, write = pattern(3 * MIB), OpenFile.write
+
+    def no_space(file: OpenFile, piece: bytes, offset: int) -> None:
+        if offset > MIB and not isinstance(file, MemoryFile):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        write(file, piece, offset)
+
+    async def fetch(response: UncachedResponse) -> None:
+        for start in range(0, len(data), 700_000):
+            response.write(data[start : start + 700_000])
+
+    monkeypatch.setattr(OpenFile, "write", no_space)
+    response = UncachedResponse(ByteRange(0, len(data)), folder=tmp_path, room=len(data))
+    await response.drive(fetch)
+    assert b"".join([part.read() async for part in response.slices(None)]) == data
