@@ -6,7 +6,7 @@ httpcore speaks HTTP/1.1 on a connection for one request; the dialler has set up
 
 import asyncio
 from collections.abc import AsyncIterator, Hashable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
@@ -54,19 +54,32 @@ class GuardedTransport(httpx.AsyncBaseTransport):
                     await stack.enter_async_context(places)
             except TimeoutError:
                 raise UpstreamUnavailable("all connections of this node to upstreams are in use") from None
-            connection = self._pool.take(route) or await self._dialler.dial(route, tunnel_seconds=self._seconds)
-            stack.enter_context(self._pool.using(route, lambda: connection, asker=request))
-            protocol = httpcore.AsyncHTTP11Connection(url.origin, _Stream(connection))
-            stack.callback(lambda: setattr(connection, "is_reusable", protocol.is_idle()))
-            if on_connected := request.extensions[ON_CONNECTED]:
-                on_connected()
-            with _converting_errors():
-                response = await protocol.handle_async_request(sent)
-            stack.push_async_callback(response.aclose)
+            response = None
+            if (idle := self._pool.take(route)) is not None:
+                # Upstream may close an idle connection at any time, and then probably has closed all of them.
+                with suppress(OSError):
+                    response = await self._send(sent, idle, stack)
+            if response is None:
+                connection = await self._dialler.dial(route, tunnel_seconds=self._seconds)
+                response = await self._send(sent, connection, stack)
             headers = Headers(response.headers)
             return httpx.Response(
                 response.status, stream=_Body(response, stack.pop_all()), extensions={HEADERS: headers}
             )
+
+    async def _send(self, request: httpcore.Request, connection: Connection, held: AsyncExitStack) -> httpcore.Response:
+        """Use the connection until `held` is closed."""
+        async with AsyncExitStack() as stack:
+            stack.enter_context(self._pool.using(request.extensions[ROUTE], lambda: connection, asker=request))
+            protocol = httpcore.AsyncHTTP11Connection(request.url.origin, _Stream(connection))
+            stack.callback(lambda: setattr(connection, "is_reusable", protocol.is_idle()))
+            if on_connected := request.extensions[ON_CONNECTED]:
+                on_connected()
+            with _converting_errors():
+                response = await protocol.handle_async_request(request)
+            stack.push_async_callback(response.aclose)
+            held.push_async_exit(stack.pop_all())
+            return response
 
 
 @contextmanager
