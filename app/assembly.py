@@ -23,14 +23,12 @@ from app.containerd.store.inventory import Change
 from app.content.source import Asker, Catalogue, NoDelegate
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
-from app.fetching.in_order import InOrder
+from app.fetching.in_order import InOrder, InRuns
 from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
 from app.fetching.paced import PacedUpstream
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
-from app.fetching.replaced import Replaced
-from app.fetching.runs import InRuns
 from app.fetching.scattered import Scattered
 from app.hub.hub import Hub, open_hubs
 from app.observability.copies import NAMES, Copies
@@ -51,6 +49,7 @@ from app.reading.known_sizes import KnownSizes
 from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.reading.reader import Reader
+from app.reading.replaced import Replaced
 from app.reading.resolver import Resolver
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
@@ -325,15 +324,8 @@ def _core(
     )
     proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
     pause = Pause()
-    scattered = Scattered(
-        flights,
-        asker,
-        find_guide=None if peers is None else partial(find_guide, peers),
-        tasks=tasks,
-        tally=metrics,
-        limits=limits,
-        pause=pause,
-    )
+    guide = None if peers is None else partial(find_guide, peers)
+    scattered = Scattered(flights, find_guide=guide, tasks=tasks, pause=pause)
     prefetcher = Prefetcher(
         cache, flights, asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
     )

@@ -4,6 +4,7 @@ PeerdError
 ├── SourceError                 another source may still have the bytes
 │   ├── SourceUnavailable           refused, timed out, busy, or does not have the bytes after all
 │   ├── NotNow                      the sources are busy, and no client is waiting: fetch something else first
+│   ├── TooManyConnections          upstream is busy with other transfers of this node
 │   ├── SourceLied                  wrong checksum, digest, length or position; counts against the source
 │   └── RangesUnsupported           the source can only be read from the beginning
 ├── ContentError                no source can help
@@ -25,6 +26,10 @@ PeerdError
 numbers, and what happens next. It never contains a credential, a signature or a URL's query.
 """
 
+from typing import TypeVar
+
+_Error = TypeVar("_Error", bound=BaseException)
+
 
 class PeerdError(Exception):
     """Base of all errors that peerd raises."""
@@ -43,6 +48,10 @@ class NotNow(SourceError):
 
     No client is waiting for the bytes, so fetch something else first.
     """
+
+
+class TooManyConnections(SourceError):
+    """Upstream answered 429 or 503 without a reason, while it was sending other responses to this node."""
 
 
 class SourceLied(SourceError):
@@ -162,7 +171,11 @@ def anew(error: PeerdError) -> PeerdError:
     return copy
 
 
-def without_frames(error: PeerdError) -> PeerdError:
+def without_frames(error: _Error) -> _Error:
     """Remove the traceback from an error that is stored: it would keep frames alive, and with them open files."""
-    error.__cause__ = error.__context__ = None
-    return error.with_traceback(None)
+    cause: BaseException | None = error
+    while cause is not None:  # Each may be in a reference cycle with its own frames.
+        cause.__traceback__, earlier = None, cause.__cause__ or cause.__context__
+        cause.__cause__ = cause.__context__ = None
+        cause = earlier
+    return error

@@ -27,6 +27,7 @@ class Parts:
         self._sources: dict[int, SourceKind] = {}
         self._coming: dict[int, asyncio.Future[None]] = {}
         self._superseded: set[int] = set()
+        self._from_peers: set[int] = set()
         self._added = 0
 
     def __len__(self) -> int:
@@ -35,7 +36,7 @@ class Parts:
 
     def progress(self) -> int:
         """A number that grows whenever a part arrives, or a fetch waits for a limit."""
-        return self._added * PART_BYTES + sum(want.ticks for want in self.wants)
+        return self._added * PART_BYTES + sum(want.waited for want in self.wants)
 
     def __contains__(self, part: int) -> bool:
         return part in self._sources or part in self._coming
@@ -57,6 +58,8 @@ class Parts:
             self._file.write(data, part * PART_BYTES)
             self._sources[part] = source
             self._added += 1
+            if source is SourceKind.PEER:
+                self._from_peers.add(part)
 
     def supersede(self, chunk: Slice, span: ByteRange) -> bool:
         """Stop using the parts of `span`, whose `chunk` has arrived. Returns whether they had the same bytes.
@@ -97,9 +100,9 @@ class Parts:
             self._sources.update(dict.fromkeys(span.chunks(PART_BYTES), SourceKind.CACHE))
         return found
 
-    def within(self, span: ByteRange) -> Iterator[Slice]:
-        """What is here of `span`, in order."""
+    def within(self, span: ByteRange, *, from_peers: bool = True) -> Iterator[Slice]:
+        """What is here of `span`, in order; without `from_peers`, only what upstream has sent."""
         for part in span.chunks(PART_BYTES):
             inside = ByteRange(max(span.start, part * PART_BYTES), min(span.stop, (part + 1) * PART_BYTES))
-            if (found := self.slice(inside)) is not None:
+            if (from_peers or part not in self._from_peers) and (found := self.slice(inside)) is not None:
                 yield found

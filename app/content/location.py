@@ -9,7 +9,7 @@ from typing import Literal
 from urllib.parse import urlsplit
 
 from app.content.digest import Digest
-from app.content.signatures import canonical_url
+from app.content.signatures import canonical_url, is_signed
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +118,11 @@ class FileAtUrl:
         """Whether the request has nothing that could be a credential, so that every client may know the name."""
         parts = urlsplit(self.url)
         return self.authorization is None and not parts.query and ";" not in parts.path
+
+    @cached_property
+    def is_signed(self) -> bool:
+        """Whether the URL has a signature of a known scheme."""
+        return is_signed(self.url)
 
     def __str__(self) -> str:
         parts = urlsplit(self.url)

@@ -68,6 +68,11 @@ class Content:
     stat: Stat
     location: Location | None
 
+    @property
+    def may_expire(self) -> bool:
+        """Whether its URL has a signature, so that upstream may refuse a later request."""
+        return isinstance(self.location, FileAtUrl) and self.location.is_signed
+
 
 class Sink(Protocol):
     """Receives the bytes of an offer. Threads may call it, but only one offer at a time."""
@@ -91,18 +96,14 @@ class RunSink(Sink, ABC):
     after the first, and sets a checksum for each chunk that it sends, in order.
     """
 
-    @abstractmethod
-    def extend(self) -> range:
-        """Add the following chunks that are needed and not being fetched, and return their numbers."""
-
-    @abstractmethod
-    def shorten(self, added: int) -> None:
-        """Keep only this many of the added chunks."""
-
     @property
     @abstractmethod
-    def span(self) -> ByteRange:
-        """The bytes that were missing at the start, to the end of the last chunk."""
+    def planned(self) -> range:
+        """The following chunks that are needed, and that no other request will bring."""
+
+    @abstractmethod
+    def extend(self, stop: int) -> ByteRange:
+        """Add the planned chunks before chunk `stop`, give the others back, and return the range to request."""
 
 
 class Abandoned(Exception):
@@ -174,17 +175,19 @@ class Want:
         elsewhere: if this node waits while another node fetches the chunk: how many bytes of the content that node has
             received.
         asked_for: whether another node has asked for the chunk, and relies on this fetch.
-        ticks: grows while the fetch waits for a limit, which counts as progress.
+        waited: grows while the fetch waits for a limit, as if bytes were received.
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
         block: if only this range of the chunk is wanted.
+        begun: the number of its file in the order in which the prefetcher started them.
     """
 
     awaited: bool
     elsewhere: int = 0
     asked_for: bool = False
-    ticks: int = 0
+    waited: int = 0
     until: int = 0
     block: ByteRange | None = None
+    begun: int = 0
 
     @property
     def is_urgent(self) -> bool:
@@ -210,6 +213,9 @@ class Asker(Protocol):
 
         `wanted` has bit i set for each such chunk i, and is not 0. `first` is the chunk that the client is reading.
         """
+
+    def others(self, content: Content) -> int:
+        """How many other nodes are known to be fetching the blob."""
 
 
 class Guide(Protocol):

@@ -22,7 +22,7 @@ from app.cache.hashing import ChunkHash
 from app.cache.open_file import MemoryFile, OpenFile, Slice
 from app.content.byte_range import ByteRange
 from app.content.location import Location
-from app.content.source import Abandoned, Offer, SourceKind, Want
+from app.content.source import Abandoned, Offer, SourceKind
 from app.errors import PeerdError, SourceLied, SourceUnavailable
 
 log = logging.getLogger(__name__)
@@ -37,20 +37,18 @@ not wait for more bytes.
 
 
 class Fill:
-    """The fetch of one chunk. Created and finished on the event loop; threads write to it."""
+    """One chunk in flight. Created and finished on the event loop; threads write to it."""
 
     def __init__(
         self,
         entry: Entry,
         index: int,
-        want: Want,
         *,
         location: Location | None,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         self.entry = entry
         self.index = index
-        self.want = want
         self.location = location
         self.span = entry.span(index)
         self.kind: SourceKind = SourceKind.UPSTREAM
@@ -187,11 +185,9 @@ class Fill:
         Frees the disk space that was reserved for it, because the cache does not count it, unless another fetch has
         cached the chunk meanwhile.
         """
-        if self.done:  # Its run has failed at a later chunk.
-            return
         self.error = error
         if self._has_reserved and not self.entry.has(self.index):
-            # A thread may still be writing (`sequential`), and its bytes must not be erased. If the disk fails here,
+            # A thread may still be writing, and its bytes must not be erased. If the disk fails here,
             # the space is freed with the entry.
             with self.lock, contextlib.suppress(OSError):
                 file, base = self.where

@@ -7,6 +7,7 @@ then *releases* its hold: a refused request costs nothing, and a repeated one co
 
 import asyncio
 import math
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -14,8 +15,11 @@ from typing import Protocol
 from app.concurrency.tasks import Tasks
 from app.content.source import Want
 
-TICK_SECONDS = 0.1
-"""How often fetches that wait report progress (`Want.ticks`)."""
+TICK_SECONDS, TICK_BYTES = 0.1, 4 << 10
+"""Fetches that wait report progress, as if they received this many bytes in this time (`Want.waited`)."""
+
+STEP_SECONDS, STEP_BYTES_MIN = 2.0, 16 << 10
+"""A fetch waits for the bytes of at most this time at once, because its client gets nothing meanwhile."""
 
 BATCH_SECONDS = 0.05
 """Time for several fetches is booked together up to this length, because a booking may take a round trip."""
@@ -188,7 +192,7 @@ class Limit:
         if self._is_ticking:
             self._waited(TICK_SECONDS)
             for want in self._waiting:
-                want.ticks += 1
+                want.waited += TICK_BYTES
             asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
 
 
@@ -199,12 +203,18 @@ class Limits:
     download: Limit
     upstream: Limit
 
-    def overdraft(self) -> float:
+    @property
+    def rate(self) -> int:
+        """The lower of the two; huge if there is no limit."""
+        return min(one.rate or sys.maxsize for one in (self.download, self.upstream))
+
+    def overdraft(self) -> int:
         """How many bytes a run may receive in addition to those that it holds."""
-        return (
-            min(math.inf if one.rate is None else one.rate for one in (self.download, self.upstream))
-            * OVERDRAFT_SECONDS
-        )
+        return int(self.rate * OVERDRAFT_SECONDS)
+
+    def step(self) -> int:
+        """For how many bytes a fetch waits at once."""
+        return max(int(self.rate * STEP_SECONDS), STEP_BYTES_MIN)
 
     def charge_upstream(self, count: int) -> None:
         """`count` bytes were received from upstream."""

@@ -1,6 +1,6 @@
-"""Applies the limits to responses of upstream that are longer than a chunk (`sequential`, `uncached`).
+"""Applies the limits to responses of upstream that are too long to wait for in advance (`fetch`, `uncached`).
 
-They cannot wait before their request, so their thread waits before it passes each piece on, and TCP slows the sender
+Their thread waits before it passes each piece on, and TCP slows the sender
 down. They are always urgent, because upstream closes a connection that is not read.
 """
 
@@ -14,6 +14,9 @@ from app.content.byte_range import ByteRange
 from app.content.location import Location, ManifestInRegistry
 from app.content.source import Abandoned, Content, ManifestStat, Offer, Sink, Stat, Upstream, Want, WrappedOffer
 from app.fetching.limit import TICK_SECONDS, Limits
+
+_AT_ONCE = 4
+"""This many responses can take turns within one step of the limits."""
 
 
 class _PacedSink:
@@ -34,6 +37,11 @@ class _PacedSink:
         return self._has_ended or (self._task is not None and self._task.cancelling() > 0)
 
     def write(self, data: bytes | memoryview) -> None:
+        size = self._limits.step() // _AT_ONCE
+        for start in range(0, len(data), size):
+            self._write(memoryview(data)[start : start + size])
+
+    def _write(self, data: memoryview) -> None:
         if self._is_closed:
             raise Abandoned
         paid = asyncio.run_coroutine_threadsafe(self._pay(len(data)), self._loop)

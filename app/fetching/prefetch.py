@@ -1,19 +1,20 @@
 """Fetches the rest of a file that is being read, with lower priority than chunks that clients wait for.
 
-Each file is prefetched only once at a time, and all files share a limit of a few chunks. If a client reads a whole
-file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues for a
-while after the last reader has left. It stops when the file is complete, when the cache has no room for it, when a
-chunk cannot be obtained, or when nobody has read the file for a while.
+Each file is prefetched only once at a time, and the files of a host share a few turns (`hosts`). If a client reads a
+whole file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues
+for a while after the last reader has left. It stops when the file is complete, when the cache has no room for it, when
+a chunk cannot be obtained, or when nobody has read the file for a while.
 
 If no other node fetches the file, prefetching goes on from the client's latest read. Otherwise the `Asker` chooses the
-chunks, because nodes need different ones to exchange. Only a file that is read whole is fetched in runs: a client that
-reads here and there must not wait for the end of one.
+chunks, because nodes need different ones to exchange. Only a file that is read whole or in sequence is fetched in runs:
+a client that reads here and there must not wait for the end of one.
 
 Scattered reads own the link: after each of their misses, prefetching pauses for all files (`Pause`).
 """
 
 import asyncio
 import logging
+import time
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
@@ -22,19 +23,16 @@ from dataclasses import dataclass
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
-from app.content.source import Asker, Content
+from app.content.source import Asker, Content, Want
 from app.errors import NotNow
+from app.fetching.fetch import Unwatched
 from app.fetching.fill import Fill
-from app.fetching.flights import Flights, Unwatched
-from app.fetching.in_order import next_in_order
+from app.fetching.flights import Flights
+from app.fetching.hosts import PREFETCHES_MIN, Host
 from app.fetching.pause import Pause
-from app.fetching.slots import Slots
+from app.fetching.window import MOST
 
 log = logging.getLogger(__name__)
-
-CHUNKS_AT_ONCE = 7
-"""Limit for all files together. With the chunk that a client waits for, these are eight: as many as a node may request
-from upstream at once (docs/swarm.md)."""
 
 IDLE_SECONDS = 60.0
 """Prefetching stops if nobody has read the file for this time."""
@@ -48,16 +46,22 @@ RETRY_SECONDS = 30.0
 LOOK_SECONDS = 0.05
 """How often paused prefetching checks whether it may go on."""
 
-BUSY_SECONDS = 0.01
-BUSY_SECONDS_MAX = 0.16
+BUSY_SECONDS, BUSY_SECONDS_MAX = 0.01, 0.16
 """Pause after a chunk was postponed because all nodes that have it are busy or still fetching it; doubled each time up
 to the maximum. Without it, all nodes that wait for a slow upstream would ask each other hundreds of times per
 second."""
 
+BUSY_SHARE, SLOW_BUSY_SECONDS_MAX = 0.25, 1.0
+"""Where runs take long, because links or processors are slow, the maximum is this share of their time."""
 
-def busy_seconds(put_back: int) -> float:
-    """The pause after a chunk was postponed, if `put_back` chunks were postponed directly before it."""
-    return min(BUSY_SECONDS * (1 << min(put_back, 10)), BUSY_SECONDS_MAX)
+
+def busy_seconds(put_back: int, run_seconds: float) -> float:
+    """The pause after a chunk was postponed, if `put_back` were postponed directly before it.
+
+    `run_seconds` is how long the latest successful run took.
+    """
+    longest = min(max(BUSY_SHARE * run_seconds, BUSY_SECONDS_MAX), SLOW_BUSY_SECONDS_MAX)
+    return longest * min(BUSY_SECONDS / BUSY_SECONDS_MAX * (1 << min(put_back, 10)), 1.0)
 
 
 @dataclass(slots=True)
@@ -68,14 +72,14 @@ class _Plan:
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
         scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
-        in_runs: a bit set of the chunks that runs in flight are meant to have. A run takes them only when it has a
-            source.
+        begun: its number in the order in which files were started.
     """
 
     first: int
     whole: bool
     scanned: int
-    in_runs: int = 0
+    begun: int
+    has_failed: bool = False
 
 
 class Prefetcher:
@@ -99,7 +103,7 @@ class Prefetcher:
         self._asker = asker
         self._tasks = tasks
         self._enabled = enabled
-        self._slots = Slots(CHUNKS_AT_ONCE)
+        self._run_seconds = 0.0
         self._begun = 0
         self._plans: dict[Entry, _Plan] = {}
         self._stopped_at: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
@@ -125,16 +129,20 @@ class Prefetcher:
         stopped_at = self._stopped_at.get(entry)
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
             return False
-        self._plans[entry] = _Plan(first, whole, scanned)
+        self._begun += 1
+        self._plans[entry] = _Plan(first, whole, scanned, self._begun)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
     async def _fill(self, content: Content, entry: Entry) -> None:
-        self._begun += 1
+        host = self._flights.supply.hosts.of(content)
         try:
-            async with asyncio.TaskGroup() as workers:
-                for worker in range(CHUNKS_AT_ONCE):
-                    workers.create_task(self._work(content, entry, self._begun, worker))
+            async with asyncio.TaskGroup() as group:
+                count = min(MOST - 1, entry.meta.chunks)
+                workers = [group.create_task(self._work(content, entry, host, worker)) for worker in range(count)]
+                await asyncio.wait(workers[:PREFETCHES_MIN])
+                for worker in workers:  # The others get a turn only if the host's window grows.
+                    worker.cancel()
         finally:
             del self._plans[entry]
             self._on_end(entry)
@@ -148,41 +156,38 @@ class Prefetcher:
             await asyncio.sleep(LOOK_SECONDS)
         return nullcontext()
 
-    async def _work(self, content: Content, entry: Entry, begun: int, worker: int) -> None:
-        every = (1 << entry.meta.chunks) - 1
+    async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
+        every, plan = (1 << entry.meta.chunks) - 1, self._plans[entry]
         put_back, dropped = 0, entry.dropped_bytes
         while True:
             with await self._turn(entry, worker):
-                async with self._slots.one(begun):
-                    wanted = every & ~(entry.bits | self._flights.pending(entry))
-                    if not wanted or not self._is_wanted(entry):
+                async with host.prefetch(Want(awaited=False, begun=plan.begun), worker):
+                    if entry.whole or plan.has_failed or not self._is_wanted(entry):
                         return
                     if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.
                         self._stopped_at[entry] = self._cache.clock()
                         return
-                    fill = await self._fetch_next(content, entry, wanted)
+                    wanted = every & ~(entry.bits | self._flights.pending(entry))
+                    fill = await self._fetch_next(content, entry, wanted) if wanted else None
+            fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
             if isinstance(fill.error, NotNow) and not isinstance(fill.error, Unwatched):
-                await asyncio.sleep(busy_seconds(put_back))
+                await asyncio.sleep(busy_seconds(put_back, self._run_seconds))
                 put_back += 1
-                continue
-            put_back = 0
-            if fill.error is not None or not fill.kept:
+            elif fill.error is not None or not fill.kept:
                 log.info("stopped prefetching %s at chunk %d: %s", content.key, fill.index, fill.error or "not cached")
-                self._stopped_at[entry] = self._cache.clock()
+                self._stopped_at[entry], plan.has_failed = self._cache.clock(), True
                 return
+            else:
+                put_back = 0
 
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
-        plan, length = self._plans[entry], self._flights.run_length(entry)
-        if length:
-            index = next_in_order((wanted & ~plan.in_runs) or wanted, plan.first)
-            length = length if plan.whole else 1
-        else:
-            index, length = self._asker.choose(content, wanted, plan.first), 1
-        fill = self._flights.join(content, entry, index, awaited=False, until=index + length)
-        run = (((1 << length) - 1) << index) & ~plan.in_runs
-        plan.in_runs |= run
+        plan, began = self._plans[entry], time.monotonic()
+        index = self._asker.choose(content, wanted, plan.first)
+        until = entry.meta.chunks if plan.whole else index + plan.scanned
+        fill = self._flights.join(content, entry, index, Want(awaited=False, until=until, begun=plan.begun))
         await self._flights.run_ended(fill)
-        plan.in_runs &= ~run
+        if fill.done:
+            self._run_seconds = time.monotonic() - began
         return fill
 
     def _fits(self, entry: Entry) -> bool:

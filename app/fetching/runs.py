@@ -1,199 +1,315 @@
-"""Runs: one request for a chunk and those that follow it.
+"""Runs: consecutive chunks that are fetched with one request.
 
-On a fast link, choosing a source and sending a request cost more than the bytes of a chunk. So a source may add the
-next chunks to its request. Each still has its own fill, checksum and record, and is passed on as soon as it is
-complete.
+Each chunk still has its own fill, checksum and record, and is passed on as soon as it is complete. A run plans its
+chunks when it starts, so that no other fetch takes them, and begins each fill when it gets there. It succeeds with its
+first chunk, and gives back what its source did not send.
 
-A run is as long as its source sends in RUN_SECONDS. So slow links keep single chunks, and a client that needs the last
-chunk of a run does not wait long.
+An upstream that ignores `Range` would send the whole file again for each run. A run that meets one becomes a *stream*:
+it receives the file from its beginning, for all clients, and skips the chunks that are cached.
+
+A run with a `lead` stays at most that many chunks ahead of its clients, so that a file that is larger than the cache
+does not evict chunks that are still to be read. TCP holds the sender back meanwhile.
 """
 
 import asyncio
-import contextlib
-import math
 import threading
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from contextlib import closing, suppress
+from itertools import pairwise
+from typing import Protocol
 
+from app.cache.entry import Entry
+from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
-from app.content.source import Abandoned, Content, Offer, RunSink, Sink, Source, WrappedOffer
-from app.errors import SourceLied, SourceUnavailable
+from app.content.source import Abandoned, Content, Offer, RunSink, SourceKind, Want
+from app.errors import NotNow, RangesUnsupported, SourceLied, SourceUnavailable
+from app.fetching.fetch import CHECK_SECONDS, Fetch, Supply, Transfer
 from app.fetching.fill import Fill, FillSink
 
-CHUNKS_MAX = 16
-BYTES_MAX = 16 << 20
-RUN_SECONDS = 0.25
+NEAR_SECONDS = 0.5
+"""A client waits for a run that will reach its chunk in this time. Otherwise the run ends before that chunk."""
 
-AT_ONCE = 8
-"""How many runs a node has in flight: those of the prefetcher, and one for the client. Together they must fit into the
-cache."""
-
-GROWTH = 4
-"""A run is at most this many times as long as the one before it. The first requests for a blob are for single chunks,
-and show whether other nodes fetch it too."""
+GAPS_MAX = 3
+"""With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each
+gap."""
 
 
-SHORT_SECONDS = 1.0
-"""Runs do not grow for this time after a source sent only some of one: it is busy, or of an older version."""
+class Chunks(Protocol):
+    """What a run needs from `Flights`."""
+
+    def claim(self, run: "Run", index: int) -> Fill | None:
+        """The fill of the chunk that a run has reached; None if it must skip that chunk. Raises OSError."""
+
+    def land(self, content: Content, fill: Fill, sink: FillSink) -> None:
+        """Cache a chunk after its last byte. Raises SourceLied or SourceUnavailable if it is wrong or incomplete."""
+
+    def to_stream(self, run: "Run") -> bool:
+        """Make a run a stream. False if another stream will reach its first chunk."""
+
+    def shorten(self, run: "Run", stop: int) -> None:
+        """Let a run end before chunk `stop`."""
+
+    def shorten_for_clients(self, run: "Run") -> None:
+        """Let a run end before the first chunk that a client would wait for too long."""
 
 
-@dataclass(slots=True)
-class Length:
-    """How many `chunks` the next run of a blob may have."""
-
-    chunks: int = 1
-    _grows_at: float = -math.inf
-
-    def adjust(self, requested: int, completed: int, *, began: float, now: float, most: int = CHUNKS_MAX) -> None:
-        """A run has ended."""
-        if completed < requested:
-            self._grows_at = now + SHORT_SECONDS
-        growth = GROWTH if now >= self._grows_at else 1
-        in_time = int(completed * RUN_SECONDS / max(now - began, 1e-6))
-        self.chunks = max(1, min(in_time, completed * growth, CHUNKS_MAX, most))
-
-
-class Run(RunSink):
-    """Divides the bytes of one offer among the fills of consecutive chunks, and checks each chunk at its last byte.
-
-    `span` is what is wanted of the first chunk. `claim` begins the fills after `first` that may be added. `land` caches
-    a chunk that was checked. `give_back` ends an added fill that was not completed. All three are called on the event
-    loop.
+class Run(Fetch):
+    """The fetch of the chunks from `fill` up to `stop`.
 
     Attributes:
-        received: the number of bytes from the offer, also of chunks that turned out to be wrong.
-        completed: the number of chunks that were complete and correct.
-        is_corrupt: whether a chunk had the wrong checksum.
-        extended_at: when the offer last set the length, by `time.monotonic`; None if it does not allow runs.
+        next: the chunk that it is receiving or about to receive. It has planned those from there up to `stop`.
+        wanted: the furthest chunk that a client or the prefetcher has asked for.
     """
 
-    def __init__(
-        self,
-        first: Fill,
-        offer: Offer,
-        span: ByteRange,
-        *,
-        claim: Callable[[], list[Fill]],
-        land: Callable[[Fill, FillSink], None],
-        give_back: Callable[[Fill], None],
-    ) -> None:
-        self.received = self.completed = 0
-        self.is_corrupt = False
-        self.extended_at: float | None = None
-        self._offer = offer
-        self._claim = claim
-        self._land = land
-        self._give_back = give_back
-        self._loop = asyncio.get_running_loop()
-        self._span = span
-        self._fills = [(first, first.sink(offer))]
-        self._checksums = self._landed = 0
-        self._lock = threading.Lock()
-        self._is_closed = False
+    def __init__(self, supply: Supply, chunks: Chunks, content: Content, fill: Fill, want: Want) -> None:
+        super().__init__(supply, content, fill.entry, fill.index, want)
+        self.fill = fill
+        self.next = self.wanted = fill.index
+        self.stop = want.until
+        self.lead: int | None = None
+        self.is_stream = False
+        self.chunks = chunks
+        self._began = time.monotonic()
 
-    def __len__(self) -> int:
-        return len(self._fills)
+    def __repr__(self) -> str:
+        return f"<Run {self.content.key} chunks {self.next} to {self.stop}{' stream' * self.is_stream}>"
+
+    @property
+    def missing_bytes(self) -> int:
+        """See `Fetch`."""
+        return self.fill.missing_bytes
+
+    @property
+    def _is_done(self) -> bool:
+        return self.fill.has_ended
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a source has begun to send chunk `next` into its fill."""
+        return isinstance(self.transfer, _RunTransfer) and self.transfer.is_writing
+
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether its chunks depend on no other node's fetch: upstream has the request, or a peer is sending."""
+        return self.is_writing or (self.transfer is not None and self.transfer.offer.kind is SourceKind.UPSTREAM)
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether it waits until a client needs more."""
+        return self.lead is not None and self.next >= self.wanted + self.lead
+
+    def is_near(self, index: int) -> bool:
+        """Whether waiting for this run is the quickest way to get chunk `index`."""
+        seconds, chunks = time.monotonic() - self._began, self.next - self.first + 1
+        return self.is_stream or (index - self.next) * seconds <= NEAR_SECONDS * chunks
+
+    def need(self, index: int) -> None:
+        """A client, a peer or the prefetcher needs the chunks up to `index`."""
+        self.wanted, self.idle_seconds = max(self.wanted, index), 0.0
+        if isinstance(self.transfer, _RunTransfer):
+            self.transfer.resume()
+
+    def passed(self, transfer: Transfer, index: int) -> None:
+        """The transfer has received all of chunk `index`."""
+        self.next = index + 1
+        self._count(transfer)
+
+    def _check(self) -> None:
+        super()._check()
+        self.chunks.shorten_for_clients(self)
+
+    async def _receive(self, offer: Offer) -> None:
+        is_upstream = offer.kind is SourceKind.UPSTREAM
+        if not is_upstream or (self.content.stat.ranged and not self.is_stream):
+            try:
+                await self._receive_ranges(offer, self._parts() if is_upstream else [])
+            except RangesUnsupported:
+                if not is_upstream:
+                    raise
+            else:
+                return
+        if self.fill.has_ended:
+            return
+        if not self.chunks.to_stream(self):
+            raise NotNow(f"a stream will reach chunk {self.first}")
+        await self._receive_span(offer, ByteRange(0, self.entry.meta.size))
+
+    async def _receive_ranges(self, offer: Offer, parts: list[Slice]) -> None:
+        """Fetch the first chunk except for the `parts` of it that are here, and as many more as the offer sends."""
+        fill = self.fill
+        for part in parts:
+            if fill.position < part.offset:
+                await self._receive_span(offer, ByteRange(fill.position, part.offset))
+            with closing(fill.sink(offer)) as sink:
+                await asyncio.to_thread(sink.write, part.read())
+        if fill.missing_bytes:
+            await self._receive_span(offer, fill.remaining())
+        else:  # Also if the source before has failed after the last byte.
+            self.chunks.land(self.content, fill, fill.sink(offer))
+
+    def _parts(self) -> list[Slice]:
+        """The parts of the first chunk that upstream need not send again.
+
+        A peer's part is only as good as that peer's disk. It becomes part of a chunk only if a digest will check that.
+        """
+        parts = self.entry.parts
+        if parts is None or not self.fill.missing_bytes or self.content.key in self._supply.suspects:
+            return []
+        held = list(parts.within(self.fill.remaining(), from_peers=self.content.digest is not None))
+        gaps = sum(before.offset + before.count < after.offset for before, after in pairwise(held))
+        return held if gaps <= GAPS_MAX else []
+
+    async def _receive_span(self, offer: Offer, span: ByteRange) -> None:
+        transfer = _RunTransfer(self, offer, span)
+        transfer.is_replaceable = offer.kind is SourceKind.UPSTREAM and not (self.lead or self.content.may_expire)
+        try:
+            transfer.open()
+            await self._transfer(transfer)
+        finally:
+            transfer.settle()
+        if transfer.position < span.stop:
+            raise SourceUnavailable(f"ended {span.stop - transfer.position} bytes early")
+
+
+class _RunTransfer(Transfer, RunSink):
+    """Divides the bytes of one response among the fills of its chunks, and checks each chunk at its last byte.
+
+    Between two chunks, the thread waits until the event loop has cached the one and begun the other.
+    """
+
+    def __init__(self, run: Run, offer: Offer, span: ByteRange) -> None:
+        super().__init__(offer, span)
+        self._run = run
+        self._entry: Entry = run.entry
+        self._first = self._index = span.start // run.entry.meta.chunk_size
+        self._loop = asyncio.get_running_loop()
+        self._checksums: list[bytes] = []
+        self._current: tuple[Fill, FillSink] | None = None
+        self._is_complete = self._is_paused = self._is_stopped = False
+        self._lock = threading.Lock()
+        self._may_go_on = threading.Event()
+
+    @property
+    def is_writing(self) -> bool:
+        return self._current is not None and (bool(self._checksums) or self.position > self.span.start)
 
     # On the event loop
 
-    def extend(self) -> range:
-        """See `RunSink`."""
-        self.extended_at = time.monotonic()
-        if self._span.stop == self._fills[0][0].span.stop:
-            self._fills += [(fill, fill.sink(self._offer)) for fill in self._claim()]
-        return range(self._fills[0][0].index + 1, self._fills[-1][0].index + 1)
-
-    def shorten(self, added: int) -> None:
-        """See `RunSink`."""
-        self.extended_at = time.monotonic()
-        self._fills, surplus = self._fills[: 1 + added], self._fills[1 + added :]
-        for fill, _ in surplus:
-            self._give_back(fill)
-
     @property
-    def span(self) -> ByteRange:
+    def planned(self) -> range:
         """See `RunSink`."""
-        return ByteRange(self._span.start, self._fills[-1][0].span.stop) if len(self._fills) > 1 else self._span
+        run = self._run
+        return range(run.first + 1, run.stop if self.span.stop == run.fill.span.stop and not run.is_stream else 0)
+
+    def extend(self, stop: int) -> ByteRange:
+        """See `RunSink`."""
+        if planned := self.planned:
+            stop = max(planned.start, min(stop, planned.stop))
+            self._run.chunks.shorten(self._run, stop)
+            self.span = ByteRange(self.span.start, self._entry.span(stop - 1).stop)
+        return self.span
+
+    def open(self) -> None:
+        """Begin the current chunk."""
+        self._run.next = self._index
+        fill = self._run.chunks.claim(self._run, self._index)
+        self._current = None if fill is None else (fill, fill.sink(self.offer))
+
+    def resume(self) -> None:
+        """Let the thread continue with the next chunk, if it waits for that and the chunk is needed."""
+        run = self._run
+        is_needed = run.next < run.stop
+        if not self._is_paused or self._is_stopped:
+            return
+        if is_needed and run.is_ahead and self.offer.kind is SourceKind.UPSTREAM:  # A peer would keep a place for it.
+            return
+        self._is_paused = False
+        if is_needed and not run.is_ahead:
+            with suppress(OSError):  # No file can be opened. A client that needs the chunk gets that error.
+                self.open()
+                self._may_go_on.set()
+                return
+        run.end()
+
+    def _turn(self) -> None:
+        if self._is_stopped:
+            return
+        try:
+            self._land()
+        except BaseException:
+            self._run.end()
+            raise
+        self._run.passed(self, self._index)
+        self._index += 1
+        self._is_paused = True
+        self.resume()
+
+    def _land(self) -> None:
+        current, self._current = self._current, None
+        is_complete, self._is_complete = self._is_complete, False
+        if current is not None:
+            # SourceLied: the blob was verified since the check, with another chunk here.
+            with closing(current[1]), suppress(SourceLied):
+                if is_complete:
+                    self._run.chunks.land(self._run.content, *current)
 
     def stop(self) -> None:
-        """Accept no more bytes."""
+        """See `Transfer`."""
         with self._lock:
-            self._is_closed = True
+            self._is_stopped = True
+        self._may_go_on.set()
+        if self._current is not None and not self._is_complete:
+            self._current[1].close()
 
     def settle(self) -> None:
-        """After `stop`: cache the complete chunks, and give the others back, except the first."""
-        self._land_completed()
-        for place, (fill, sink) in enumerate(self._fills):
-            sink.close()
-            if place and not fill.done:
-                self._give_back(fill)
-
-    def _land_completed(self) -> None:
-        while self._landed < self.completed:
-            self._landed += 1
-            with contextlib.suppress(SourceLied):  # The blob was verified since the check, with another chunk here.
-                self._land(*self._fills[self._landed - 1])
+        """After the response: cache its last chunk, if that is complete."""
+        self.stop()
+        self._land()
 
     # Called by the thread of the offer
 
     def expect_checksum(self, checksum: bytes) -> None:
-        """Set the checksum of the next chunk that has none. Raises SourceLied if all have one."""
-        if self._checksums == len(self._fills):
-            raise SourceLied("named more checksums than chunks were requested")
-        self._fills[self._checksums][1].expect_checksum(checksum)
-        self._checksums += 1
+        """Set the checksum of the next chunk that has none."""
+        self._checksums.append(checksum)
 
     def write(self, data: bytes | memoryview) -> None:
         """Take the next bytes, which may span several chunks. Raises Abandoned, SourceLied, SourceUnavailable."""
         rest = memoryview(data)
-        with self._lock:
-            if self._is_closed:
+        if self.position + len(rest) > self.span.stop:
+            raise SourceLied(f"sent more than the {len(self.span)} requested bytes")
+        while rest:
+            with self._lock:
+                if self._is_stopped:
+                    raise Abandoned
+                chunk_stop = self._entry.span(self._index).stop
+                piece, rest = rest[: chunk_stop - self.position], rest[chunk_stop - self.position :]
+                self._put(piece)
+            if self.position == chunk_stop < self.span.stop:
+                self._wait_for_turn()
+
+    def _put(self, piece: memoryview) -> None:
+        """Write to the current fill, without the bytes that it already has from another source."""
+        if self._current is None:
+            self.position += len(piece)
+            return
+        fill, sink = self._current
+        if (place := self._index - self._first) < len(self._checksums) and self._checksums[place] not in sink.expected:
+            sink.expect_checksum(self._checksums[place])
+        if missing := piece[max(0, fill.position - self.position) :]:
+            sink.write(missing)
+        self.position += len(piece)
+        if self.position == fill.span.stop:
+            try:
+                fill.complete(sink)
+            except SourceLied:
+                self.is_corrupt = self._is_stopped = True
+                raise
+            self._is_complete = True
+
+    def _wait_for_turn(self) -> None:
+        self._may_go_on.clear()
+        self._loop.call_soon_threadsafe(self._turn)
+        # A cancelled transfer from upstream waits for this thread before it is stopped.
+        while not (self._is_stopped or self._may_go_on.wait(CHECK_SECONDS)):
+            if (task := self._run.task) is None or task.cancelling():
                 raise Abandoned
-            if self.is_corrupt:
-                raise SourceUnavailable("an earlier chunk of the run was wrong")
-            while rest:
-                rest = self._write_chunk(rest)
-
-    def _write_chunk(self, data: memoryview) -> memoryview:
-        """Write to the current chunk, and return the bytes that belong to later ones."""
-        if self.completed == len(self._fills):
-            raise SourceLied("sent more than the requested bytes")
-        fill, sink = self._fills[self.completed]
-        is_last = self.completed == len(self._fills) - 1
-        count = len(data) if is_last else min(len(data), fill.missing_bytes)  # The last fill refuses too many.
-        sink.write(data[:count])
-        self.received += count
-        if not fill.missing_bytes:
-            self._check(fill, sink)
-            if not is_last:  # The end of the request wakes the event loop for the last one.
-                self._loop.call_soon_threadsafe(self._land_completed)
-        return data[count:]
-
-    def _check(self, fill: Fill, sink: FillSink) -> None:
-        try:
-            fill.complete(sink)
-        except SourceLied:
-            self.is_corrupt = True
-            raise
-        self.completed += 1
-
-
-@dataclass(frozen=True, slots=True)
-class InRuns:
-    """A source whose offers take any range, and which no other node asks."""
-
-    source: Source
-
-    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
-        """The source's offers, each for as long a run as possible."""
-        return map(_Extending, self.source.offers(content, chunk))
-
-
-@dataclass(frozen=True, slots=True)
-class _Extending(WrappedOffer):
-    async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        if isinstance(sink, RunSink):
-            sink.extend()
-            span = sink.span
-        await self.offer.fetch(span, sink)

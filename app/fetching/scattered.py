@@ -13,6 +13,7 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from app.cache.entry import Entry
@@ -21,11 +22,11 @@ from app.cache.open_file import Slice
 from app.cache.parts import PART_BYTES, Parts
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_range
-from app.content.source import Asker, Content, Guide, Offer, SourceKind, Want
+from app.content.source import Content, Guide, Offer, SourceKind, Want
 from app.errors import PeerdError, SourceError, SourceLied, SourceUnavailable
+from app.fetching.fetch import Fetch, Supply, Transfer
 from app.fetching.fill import Fill
-from app.fetching.flights import Flights, Tally
-from app.fetching.limit import Limits
+from app.fetching.flights import Flights
 from app.fetching.pause import Pause
 
 log = logging.getLogger(__name__)
@@ -125,20 +126,16 @@ class Scattered:
     def __init__(
         self,
         flights: Flights,
-        asker: Asker,
         *,
         find_guide: Callable[[Content], Awaitable[Guide | None]] | None,
         tasks: Tasks,
-        tally: Tally,
-        limits: Limits,
         pause: Pause,
     ) -> None:
         self._flights = flights
-        self._asker = asker
         self._find_guide = find_guide
         self._tasks = tasks
-        self._tally = tally
-        self._limits = limits
+        self._tally = flights.supply.tally
+        self._limits = flights.supply.limits
         self._pause = pause
         self._blobs: dict[Entry, _Blob] = {}
 
@@ -212,48 +209,9 @@ class Scattered:
         for number in span.chunks(BLOCK_BYTES):
             block = chunk_range(number, content.size, BLOCK_BYTES)
             if not blob.parts.is_coming(ByteRange(max(block.start, span.start), min(block.stop, span.stop))):
-                fetch = self._tasks.create_task(self._fetch_block(blob, content, block), name=f"block of {content.key}")
-                blob.parts.expect(block.chunks(PART_BYTES), fetch)
-
-    async def _fetch_block(self, blob: _Blob, content: Content, block: ByteRange) -> None:
-        want = Want(awaited=True, block=block)
-        blob.parts.wants.add(want)
-        try:
-            await self._limits.download.hold(len(block), want)
-            for offer in self._asker.offers(content, blob.chunk_of(block.start), want):
-                try:
-                    if offer.kind is not SourceKind.CONTAINERD:  # From there, a chunk is as quick.
-                        await self._attempt(offer, blob, content, block, want)
-                except (PeerdError, OSError) as error:
-                    log.debug("a block of %s from %s: %s", content.key, offer.name, error)
-                    if offer.kind is SourceKind.PEER:
-                        continue
-                    blob.has_failed = True
-                return
-        finally:
-            blob.parts.wants.discard(want)
-            self._limits.release(want)
-
-    async def _attempt(self, offer: Offer, blob: _Blob, content: Content, block: ByteRange, want: Want) -> None:
-        is_upstream = offer.kind is SourceKind.UPSTREAM
-        if is_upstream:
-            await self._limits.upstream.hold(len(block), want)
-        sink, began = _BlockSink(len(block), trusted=offer.trusted), time.monotonic()
-        try:
-            await offer.fetch(block, sink)
-        finally:
-            self._flights.count_received(content, offer.kind, block.start, len(sink.data))
-            if is_upstream:
-                self._limits.charge_upstream(len(sink.data))
-            if sink.is_corrupt:
-                self._tally.was_corrupt(offer.kind)
-        if len(sink.data) < len(block):
-            raise SourceUnavailable("ended early")
-        blob.source = offer.kind
-        if is_upstream and len(block) == BLOCK_BYTES:
-            blob.distance.sent_block(time.monotonic() - began)
-        for place, part in enumerate(block.chunks(PART_BYTES)):
-            blob.parts.add(part, memoryview(sink.data)[place * PART_BYTES :][:PART_BYTES], offer.kind)
+                fetch = _BlockFetch(self._flights.supply, blob, content, block)
+                fetch.task = self._tasks.create_task(fetch.run_quietly(), name=f"block of {content.key}")
+                blob.parts.expect(block.chunks(PART_BYTES), fetch.task)
 
     # The order of another node
 
@@ -288,23 +246,72 @@ class Scattered:
                 count = min(2 * count, BATCH_PARTS_MAX)
 
 
-class _BlockSink:
+class _BlockFetch(Fetch):
+    """The fetch of one block into the blob's parts."""
+
+    def __init__(self, supply: Supply, blob: _Blob, content: Content, block: ByteRange) -> None:
+        super().__init__(supply, content, blob.entry, blob.chunk_of(block.start), Want(awaited=True, block=block))
+        self._blob = blob
+        self._block = block
+        self._has_arrived = False
+
+    @property
+    def missing_bytes(self) -> int:
+        return len(self._block)
+
+    @property
+    def _is_done(self) -> bool:
+        return self._has_arrived
+
+    async def run_quietly(self) -> None:
+        self._blob.parts.wants.add(self.want)
+        try:
+            with suppress(PeerdError, OSError):
+                await self.run()
+        finally:
+            self._blob.parts.wants.discard(self.want)
+            self.task = None
+
+    def _offers(self) -> Iterator[Offer]:
+        """Upstream gets one attempt, because the chunk is fetched next. From containerd, a chunk is as quick."""
+        for offer in super()._offers():
+            if offer.kind is not SourceKind.CONTAINERD:
+                yield offer
+                self._blob.has_failed |= offer.kind is SourceKind.UPSTREAM
+            if offer.kind is not SourceKind.PEER:
+                return
+
+    async def _receive(self, offer: Offer) -> None:
+        blob, block, transfer, began = self._blob, self._block, _BlockTransfer(offer, self._block), time.monotonic()
+        await self._transfer(transfer)
+        if transfer.position < block.stop:
+            raise SourceUnavailable("ended early")
+        blob.source, self._has_arrived = offer.kind, True
+        if offer.kind is SourceKind.UPSTREAM and len(block) == BLOCK_BYTES:
+            blob.distance.sent_block(time.monotonic() - began)
+        for place, part in enumerate(block.chunks(PART_BYTES)):
+            blob.parts.add(part, memoryview(transfer.data)[place * PART_BYTES :][:PART_BYTES], offer.kind)
+
+
+class _BlockTransfer(Transfer):
     """Collects a block, and checks it at its last byte."""
 
-    def __init__(self, size: int, *, trusted: bool) -> None:
+    def __init__(self, offer: Offer, block: ByteRange) -> None:
+        super().__init__(offer, block)
         self.data = bytearray()
-        self.is_corrupt = False
-        self._size = size
-        self._trusted = trusted
         self._checksum: bytes | None = None
+
+    def stop(self) -> None:
+        """Later bytes do no harm, because nothing reads them."""
 
     def expect_checksum(self, checksum: bytes) -> None:
         self._checksum = checksum
 
     def write(self, data: bytes | memoryview) -> None:
-        if len(self.data) + len(data) > self._size:
-            raise SourceLied(f"sent more than the {self._size} bytes of a block")
+        if self.position + len(data) > self.span.stop:
+            raise SourceLied(f"sent more than the {len(self.span)} bytes of a block")
         self.data += data
-        if len(self.data) == self._size and not self._trusted and checksum_of(self.data) != self._checksum:
+        self.position += len(data)
+        if self.position == self.span.stop and not self.offer.trusted and checksum_of(self.data) != self._checksum:
             self.is_corrupt = True
             raise SourceLied("sent a block with a wrong checksum")

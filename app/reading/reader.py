@@ -18,22 +18,18 @@ from app.cache.entry import Entry
 from app.cache.layout import PRESENT, Meta
 from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
-from app.content.source import Content
+from app.content.source import Content, Want
 from app.errors import DigestMismatch
 from app.fetching.flights import Flights
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
-from app.fetching.replaced import Replaced
 from app.fetching.scattered import CHUNKS_WITHOUT_PARTS, Scattered
+from app.reading.replaced import Replaced
 
 log = logging.getLogger(__name__)
 
-AHEAD_CHUNKS = 4
-"""How many chunks or runs are fetched at once for a client that reads in order, unless the prefetcher fetches the
-rest."""
-
-CLIENTS = 32
-"""Runs ahead of a client are only so long that those of this many clients fit into the cache."""
+FOOTER_CHUNKS = 4
+"""A client that reads up to this many chunks at the end of a blob may need no others."""
 
 SAVE_SECONDS = 5.0
 """How long after it has changed the order of a blob's reads is stored."""
@@ -56,6 +52,11 @@ class Reading:
 
     def __exit__(self, *_: object) -> None:
         self._reader.was_left(self.entry)
+
+    @property
+    def is_streamed(self) -> bool:
+        """Whether the bytes come from an upstream that can only send them from the beginning."""
+        return self._reader.flights.is_streamed(self.entry)
 
     def progress(self) -> int:
         """A number that grows whenever any of this content is received, for this or another client."""
@@ -81,7 +82,6 @@ class Reading:
             content, entry, wanted.start // chunk_size, whole=_wants_the_rest(wanted, entry.meta), streak=streak
         )
         is_scattered = not streak and held_back is None
-        ahead = 1 if filling else reader.cache.chunks_ahead(AHEAD_CHUNKS)
         position = wanted.start
         while position < wanted.stop:
             index = position // chunk_size
@@ -92,7 +92,7 @@ class Reading:
                 yield part
                 position += part.count
                 continue
-            self._look_ahead(index, ahead, stop_chunk)
+            reader.flights.look_ahead(content, entry, index, stop_chunk, is_prefetched=filling)
             if await reader.cache.check(entry, index):
                 # At least the chunk that was just checked, even if its check expires before `slice_stop` looks at it.
                 slice_stop = max(
@@ -106,7 +106,7 @@ class Reading:
                 continue
             if entry.has(index) and reader.cache.is_fresh(entry, index):
                 continue  # Another fetch has replaced a corrupt chunk meanwhile.
-            fill = reader.flights.join(content, entry, index)
+            fill = reader.flights.join(content, entry, index, Want(awaited=True, until=stop_chunk))
             with entry.pinned(index, index + 1):
                 stop = min(wanted.stop, fill.span.stop)
                 while position < stop:
@@ -119,7 +119,7 @@ class Reading:
                     elif entry.has(index):
                         break  # Another fetch has completed the chunk.
                     else:
-                        fill = reader.flights.again(content, fill)
+                        fill = reader.flights.again(content, fill, stop_chunk)
                 entry.touch(index, index + 1, reader.cache.clock())
 
     async def _prove(self, disagreements: int) -> None:
@@ -150,19 +150,6 @@ class Reading:
         if wanted.start and not all(map(entry.has, range(wanted.start // entry.meta.chunk_size))):
             return None
         return entry.meta.chunks - 1
-
-    def _look_ahead(self, index: int, requests: int, stop_chunk: int) -> None:
-        """Fetch chunk `index`, and the first chunks of the next runs, with at most this many requests."""
-        flights = self._reader.flights
-        length = flights.run_length(self.entry) or 1
-        if requests > 1:  # Nothing else bounds what many clients have ahead of them, which would evict each other's.
-            length = min(
-                length, self._reader.cache.chunks_ahead(CLIENTS * requests * length) // (CLIENTS * requests) or 1
-            )
-        start = index - index % length
-        for first in (index, *range(start + length, min(start + requests * length, stop_chunk), length)):
-            if not self.entry.has(first):
-                flights.join(self.content, self.entry, first, until=min(stop_chunk, first - first % length + length))
 
 
 class Reader:
@@ -277,4 +264,4 @@ def _save_order(reference: "weakref.ref[Entry]") -> None:
 
 def _wants_the_rest(wanted: ByteRange, meta: Meta) -> bool:
     """Whether a client that reads `wanted` probably needs the whole: it reads to the end, and not only a footer."""
-    return wanted.stop == meta.size and (wanted.start == 0 or len(wanted.chunks(meta.chunk_size)) > AHEAD_CHUNKS)
+    return wanted.stop == meta.size and (wanted.start == 0 or len(wanted.chunks(meta.chunk_size)) > FOOTER_CHUNKS)

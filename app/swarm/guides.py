@@ -40,6 +40,18 @@ log = logging.getLogger(__name__)
 _PARTS = -1
 """Stands for a chunk in `Admission`."""
 
+FRESH_SECONDS = 2.0
+
+
+async def check_anew(cache: ChunkCache, entry: Entry, index: int) -> bool:
+    """`ChunkCache.check` for a chunk of which a part is sent to another node.
+
+    That node cannot compare the part with the chunk's record, so an earlier check counts only for FRESH_SECONDS.
+    """
+    if cache.clock() - entry.checked_at[index] > FRESH_SECONDS:
+        entry.distrust(index, index + 1)
+    return await cache.check(entry, index)
+
 
 async def find_guide(peers: Peers, content: Content) -> Guide | None:
     """Return a node on which the blob was read, with its order."""
@@ -139,7 +151,7 @@ class GuideRoutes:
                     entry.pin(chunks.start, chunks.stop)
                     stack.callback(entry.unpin, chunks.start, chunks.stop)
                     for index in chunks:
-                        if not await self.cache.check(entry, index):
+                        if not await check_anew(self.cache, entry, index):
                             raise FileNotFoundError(f"chunk {index} is not cached")
                     found = Slice(entry.file(), span.start, len(span), SourceKind.CACHE)
                 slices.append(found)

@@ -2,7 +2,8 @@
 
     GET  /contents/<key>         with `Range: bytes=a-b`: a chunk that the node has, or a block of one
     POST /contents/<key>/lease   the same, from the chunk's home; JSON: `without`, the nodes that failed for the asker,
-                                 and, if the range is only a block of the chunk, `chunk`: where that begins
+                                 and, if the range is only a block of the chunk, `chunk`: where that begins. With
+                                 `until`, it asks for the leases of the following chunks up to that position too
     GET  /contents/<key>/stat    JSON: size in bytes, and media type
     GET  /contents/<key>/order   JSON: the parts of the blob in the order in which clients have read them (`guides`)
     POST /contents/<key>/parts   for a JSON list of such parts: one checksum for all, and their bytes
@@ -19,8 +20,9 @@
 
 The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in
 `X-MS-Peerd-Checksum`. If the request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks
-up to there; the header then lists the checksums of all, separated by commas. Older nodes ignore `X-MS-Peerd-Run`. Other
-responses:
+up to there; the header then lists the checksums of all, separated by commas. `X-MS-Peerd-Wait` says that a client
+waits, and for how many milliseconds the node may hold the request while it receives the chunk; in a response, for how
+many it did. Older nodes may ignore both headers, and `until`. Other responses:
 
     404   the node does not have the chunk
     503   it has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that recently received it.
@@ -29,7 +31,8 @@ responses:
     202   it is fetching the chunk; ask again. `X-MS-Peerd-Received`, which grows with the bytes that it receives of the
           blob and while it waits for a limit, shows its progress
     409   from a home: the asker has the lease for the next step, which is the home over all zones or upstream. An
-          alternate, if given, has a lease in another zone and must be asked before upstream
+          alternate, if given, has a lease in another zone and must be asked before upstream. `X-MS-Peerd-Run` says up
+          to where it has the following leases
     423   from a home: another node has the lease; it is the alternate
 
 All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`write_bits`), if any, and
@@ -65,6 +68,10 @@ UPLOADS_HEADER = "X-MS-Peerd-Uploads"
 RECEIVED_HEADER = "X-MS-Peerd-Received"
 CHECKSUM_HEADER = "X-MS-Peerd-Checksum"
 RUN_HEADER = "X-MS-Peerd-Run"
+WAIT_HEADER = "X-MS-Peerd-Wait"
+
+WAIT_SECONDS_MAX = 1.0
+"""A held request is answered after this time at the latest, or the node would seem frozen."""
 
 CHUNK_SIZE_MAX = 64 << 20
 """Maximum size of a requested range in bytes."""
@@ -111,6 +118,7 @@ class LeaseRequest(Document):
 
     without: list[str]
     chunk: int | None = None
+    until: int | None = None
 
 
 async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_MAX) -> bytes:

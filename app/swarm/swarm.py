@@ -5,7 +5,6 @@ its decisions to offers.
 """
 
 import asyncio
-import contextlib
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -16,17 +15,20 @@ from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.key import ContentKey, common_name
 from app.content.source import Content, Offer, RunSink, Sink, Source, Want, WrappedOffer
 from app.errors import NotNow
+from app.fetching.in_order import next_in_order
+from app.fetching.lengths import piece_of
 from app.observability.metrics import Metrics
+from app.swarm import protocol
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
-from app.swarm.policy import Ask, HeldBy, Leases, Postpone, Role, Roster, SourceSelector, chunk_hash
-from app.swarm.upstream_queue import UpstreamQueue
+from app.swarm.policy import Answer, Ask, HeldBy, Leases, Postpone, Role, Roster, SourceSelector, chunk_hash
 from peerd_gossip import MemberState, key_hash
 
 ROSTER_SECONDS = 0.5
 """Maximum age of the member list from which homes are computed."""
 
-LEASES_SECONDS = 0.1
-"""A run from upstream has only the chunks whose homes grant their leases within this time."""
+LEASES_SECONDS, LEASES_AT_ONCE = 0.5, 8
+"""A run from upstream has only the chunks whose homes grant their leases within this time. This many are asked at
+once."""
 
 RETRY_SECONDS = (0.1, 0.5, 1.0)
 """If upstream fails, other nodes are asked again in this many rounds, with this pause in seconds before each
@@ -59,7 +61,6 @@ class Swarm:
         self._discovery_duration = metrics.discovery_duration.labels(peers.gossip.me.name)
         self._roster: Roster | None = None
         self._roster_until = 0.0
-        self._queues: dict[str, UpstreamQueue] = {}
 
     def offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:
         """Yield the sources for a chunk. Each is chosen when the one before has failed. Raises NotNow."""
@@ -69,11 +70,13 @@ class Swarm:
         selector = SourceSelector(
             view,
             chunk,
-            chunk_hash(view.name, chunk),
+            view.hash_of(chunk),
             self._rng,
             awaited=lambda: want.awaited,
             upstream_allowed=content.location is not None,
             is_thorough=want.block is None,
+            timeout_min=self._peers.delays.timeout,
+            chunk_seconds=self._peers.ranking.usual_seconds(len(want.block or range(self._chunk_size))) or 0.0,
         )
         while True:
             began = time.perf_counter()
@@ -88,54 +91,61 @@ class Swarm:
                 selector.failed(step.member)
                 continue
             yield offer
-            want.elsewhere = max(want.elsewhere, offer.received)
-            selector.answered(step.member, offer.answer, offer.alternates, offer.received)
-        yield from self._upstream_offers(content, chunk, want, view)
+            # A busy node has the chunk and is alive, which is better for the client than falling back to upstream.
+            want.elsewhere = max(want.elsewhere, offer.status.received) + (offer.answer is Answer.BUSY)
+            status = offer.status
+            selector.answered(step.member, offer.answer, offer.alternates, status.received, status.held_seconds)
+        roster = self.roster()
+
+        async def lease(planned: range) -> int:
+            if not want.awaited and self._nodes_joined_since(roster):
+                raise NotNow("nodes joined while this request waited for upstream; asking them first")
+            return await self._lease(view, range(planned.start, min(planned.stop, view.run_stop(chunk))), selector)
+
+        for attempt in self._upstream.offers(content, chunk) if content.location is not None else ():
+            yield _Leasing(attempt, lease)
         yield from self._ask_again(content, chunk, view)
 
-    def _upstream_offers(self, content: Content, chunk: int, want: Want, view: "_ClusterView") -> Iterator[Offer]:
-        """Yield upstream's offers, each of which waits for its turn; none if the upstream location is unknown."""
-        if content.location is None:
-            return
-        host = content.location.host
-        self._queues = {name: queue for name, queue in self._queues.items() if name == host or not queue.is_idle}
-        queue = self._queues.setdefault(host, UpstreamQueue())
-        roster = self.roster()
-        for offer in self._upstream.offers(content, chunk):
-            yield _InTurn(
-                offer,
-                queue,
-                want,
-                view.others_fetching,
-                lambda: self._nodes_joined_since(roster),
-                lambda chunks: self._lease(content, chunks, view),
-                self._chunk_size,
-            )
+    def others(self, content: Content) -> int:
+        """See `Asker`."""
+        every = (1 << chunk_count(content.size, self._chunk_size)) - 1
+        return self._peers.bitfields.fetching(common_name(content.key.text), every)
 
-    async def _lease(self, content: Content, chunks: range, view: "_ClusterView") -> int:
-        """Get the leases for the further chunks of a run, up to the first that is refused. Returns their number.
+    async def _lease(self, view: "_ClusterView", chunks: range, selector: SourceSelector) -> int:
+        """Get the leases for the further chunks of a run, and return the first chunk that is refused.
 
         Without them, a node that starts a moment later would get these leases, and fetch the same chunks from upstream.
         """
-        granted = 0
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LEASES_SECONDS):
-                while granted < len(chunks) and await self._has_lease(content, chunks[granted], view):
-                    granted += 1
-        return granted
+        stop, without = chunks.start, selector.without()
+        while stop < chunks.stop:
+            pieces: list[range] = []
+            while (start := pieces[-1].stop if pieces else stop) < chunks.stop and len(pieces) < LEASES_AT_ONCE:
+                pieces.append(range(start, min(view.piece_of(start).stop, chunks.stop)))
+            asking = [asyncio.create_task(self._lease_piece(view, piece, without)) for piece in pieces]
+            try:
+                await asyncio.wait(asking, timeout=max(LEASES_SECONDS, self._peers.delays.timeout()))
+            finally:
+                for task in asking:
+                    task.cancel()
+            for piece, task in zip(pieces, asking, strict=True):
+                stop = task.result() if task.done() else piece.start
+                if stop < piece.stop:
+                    return stop
+        return stop
 
-    async def _has_lease(self, content: Content, chunk: int, view: "_ClusterView") -> bool:
-        name, start = view.name, chunk * self._chunk_size
-        roster, failing = self.roster(), view.failing()
-        for home in roster.homes(chunk_hash(name, chunk), without=failing):
+    async def _lease_piece(self, view: "_ClusterView", chunks: range, without: frozenset[str]) -> int:
+        size, roster, stop = self._chunk_size, self.roster(), chunks.stop
+        for home in roster.homes(view.hash_of(chunks.start), without=view.failing()):
             if home.name == roster.me.name:
-                is_granted = view.lease_holder(chunk) is None
-            else:  # For one byte, because a home that has the chunk sends it instead of a lease.
-                request = ChunkRequest(home, content.key, name, ByteRange(start, start + 1), failing)
-                is_granted = await self._peers.has_granted(request)
-            if not is_granted:
-                return False
-        return True
+                taken = (
+                    chunk for chunk in range(chunks.start, stop) if view.lease_holder(chunk) not in {None, *without}
+                )
+                stop = next(taken, stop)
+            elif stop > chunks.start:  # For one byte, because a home that has the chunk sends it instead of a lease.
+                first = ByteRange(chunks.start * size, chunks.start * size + 1)
+                request = ChunkRequest(home, view.content.key, view.name, first, without, lease_until=stop * size)
+                stop = min(stop, chunk_count(await self._peers.leased_until(request), size))
+        return stop
 
     def _nodes_joined_since(self, before: Roster) -> bool:
         roster = self.roster()
@@ -154,7 +164,7 @@ class Swarm:
 
     def _offer(self, content: Content, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
         without = selector.without() if step.role is Role.HOME else None
-        request = self._request(content, selector.chunk, step.member, view, without)
+        request = self._request(content, selector.chunk, step.member, view, without, is_awaited=selector.awaited())
 
         def another() -> ChunkRequest | None:
             member = selector.hedge()
@@ -164,30 +174,39 @@ class Swarm:
             return None
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
         is_near = request.member.zone == self._peers.gossip.me.zone
-        has_chunk = self._peers.bitfields.has(view.name, step.member, selector.chunk)
-        allows_run = is_near and has_chunk and not view.others_fetching()
-        return PeerOffer(self._peers, request, another, step.delay, allows_run)
+        return PeerOffer(self._peers, request, another, step.delay, view.run_stop(selector.chunk) if is_near else 0)
 
     def _request(
-        self, content: Content, chunk: int, name: str, view: "_ClusterView", without: frozenset[str] | None = None
+        self,
+        content: Content,
+        chunk: int,
+        name: str,
+        view: "_ClusterView",
+        without: frozenset[str] | None = None,
+        *,
+        is_awaited: bool = False,
     ) -> ChunkRequest | None:
         member = self._peers.gossip.member(name)
         if member is None:
             return None
-        span = chunk_range(chunk, content.size, self._chunk_size)
+        span, seconds = chunk_range(chunk, content.size, self._chunk_size), self._peers.ranking.answer_seconds()
         return ChunkRequest(
             member,
             view.key_of(name),
             view.name,
             view.block or span,
             without,
-            answer_seconds=self._peers.ranking.answer_seconds(),
+            answer_seconds=seconds,
+            wait_seconds=min(seconds / 2, protocol.WAIT_SECONDS_MAX) if is_awaited else 0.0,
             block_of=None if view.block is None else span.start,
         )
 
-    def choose(self, content: Content, wanted: int, first: int) -> int:  # noqa: ARG002 -- random, as nodes must differ
-        """Choose which of the `wanted` chunks to prefetch next."""
-        return self._peers.bitfields.choose(common_name(content.key.text), wanted)
+    def choose(self, content: Content, wanted: int, first: int) -> int:
+        """See `Asker`. Nodes that fetch the same blob begin with random pieces, so that they have some to trade."""
+        if not self.others(content):
+            return next_in_order(wanted, first)
+        chunk = self._peers.bitfields.choose(common_name(content.key.text), wanted)
+        return next_in_order(wanted, piece_of(chunk, content.size, self._chunk_size).start)
 
     def lease_holder(self, content: str, start: int) -> str | None:
         """Return the live node to which this node granted the lease for a chunk, or None."""
@@ -225,33 +244,15 @@ class Swarm:
 
 
 @dataclass(frozen=True, slots=True)
-class _InTurn(WrappedOffer):
-    """An offer of upstream that waits for its turn.
+class _Leasing(WrappedOffer):
+    """An offer of upstream. `lease` returns the first of some further chunks that this node must not fetch."""
 
-    `others` returns how many other nodes are known to fetch the same blob.
-    `nodes_joined` returns whether nodes have joined since the decision to ask upstream; they may have the chunk.
-    `lease` returns how many of some chunks this node may fetch too.
-    """
-
-    queue: UpstreamQueue
-    want: Want
-    others: Callable[[], int]
-    nodes_joined: Callable[[], bool]
     lease: Callable[[range], Awaitable[int]]
-    chunk_size: int
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        # A transfer of the whole blob lasts as long as its clients read, so other requests must not wait for it.
-        if len(span) > self.chunk_size:
-            await self.offer.fetch(span, sink)
-            return
-        async with self.queue.turn(self.want, self.others):
-            if not self.want.awaited and self.nodes_joined():
-                raise NotNow("nodes joined while this request waited for upstream; asking them first")
-            if isinstance(sink, RunSink) and not self.others():
-                sink.shorten(await self.lease(sink.extend()))
-                span = sink.span
-            await self.offer.fetch(span, sink)
+        if isinstance(sink, RunSink):
+            span = sink.extend(await self.lease(sink.planned))
+        await self.offer.fetch(span, sink)
 
 
 class _ClusterView:
@@ -263,7 +264,7 @@ class _ClusterView:
         self.block = block
         self._swarm = swarm
         self._peers = peers
-        self._content = content
+        self.content = content
         self.name = common_name(content.key.text)
         self._chunk_size = chunk_size
         self._keys: dict[str, ContentKey] = {}
@@ -278,11 +279,11 @@ class _ClusterView:
         return self._peers.bitfields.holders(self.name, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
-        return self._holders(chunk, [(key, advertised.whole(key)) for key in keys_of(self._content)])
+        return self._holders(chunk, [(key, advertised.whole(key)) for key in keys_of(self.content)])
 
     def near_holders(self, chunk: int) -> Iterator[str]:
         offset = chunk * self._chunk_size
-        return self._holders(chunk, [(key, advertised.stretch(key, offset)) for key in keys_of(self._content)])
+        return self._holders(chunk, [(key, advertised.stretch(key, offset)) for key in keys_of(self.content)])
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:
@@ -295,14 +296,21 @@ class _ClusterView:
         order = self._peers.ranking.order(found, self.name, zone=gossip.me.zone, across=across)
         return [member.name for member in order]
 
-    def others_fetching(self) -> int:
-        """Return how many other nodes are known to be fetching the blob."""
-        every = (1 << chunk_count(self._content.size, self._chunk_size)) - 1
-        return self._peers.bitfields.fetching(self.name, every)
+    def piece_of(self, chunk: int) -> range:
+        return piece_of(chunk, self.content.size, self._chunk_size)
+
+    def hash_of(self, chunk: int) -> int:
+        """Return the hash that selects the homes of a chunk, which are those of its piece."""
+        return chunk_hash(self.name, self.piece_of(chunk).start)
+
+    def run_stop(self, chunk: int) -> int:
+        """Return where a run from this chunk must end. It may have been planned before other nodes were known."""
+        is_alone = not self._swarm.others(self.content)
+        return chunk_count(self.content.size, self._chunk_size) if is_alone else self.piece_of(chunk).stop
 
     def key_of(self, member: str) -> ContentKey:
         """Return the key under which a node has the blob."""
-        return self._keys.get(member, self._content.key)
+        return self._keys.get(member, self.content.key)
 
     def _holders(self, chunk: int, texts: Sequence[tuple[ContentKey, str]]) -> Iterator[str]:
         lacking = self._peers.bitfields.lacking(self.name, chunk)  # More recent than a node's filter.

@@ -6,8 +6,9 @@ URL that the client named.
 
 import asyncio
 import itertools
+import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import replace
@@ -15,6 +16,7 @@ from functools import partial
 from typing import Self
 
 import httpx
+from cachetools import FIFOCache
 
 from app.concurrency.followed import Followed
 from app.content.byte_range import ByteRange
@@ -38,7 +40,6 @@ from app.upstream.policy import Guard, Resolve, Trust, UpstreamUrl, resolve
 from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations, request_hash
 from app.upstream.registry import Registry
-from app.upstream.replicas import Replicas
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport import (
     REFUSES_RANGES,
@@ -54,6 +55,13 @@ from app.upstream.transport import (
 )
 
 _IDLE_CONNECTIONS_MAX = 64
+
+_VERSION_RETRIES, _REPLICA_RETRIES = 3, 64
+"""How often a request is repeated that returned another version. Servers behind one URL may have different ETags for
+the same file, because of Apache's inodes or S3's part counts. Nothing proves that their bytes are equal, so they are
+never combined. The larger number is for files that seem to have such replicas."""
+
+_FILES_MAX = 1000
 
 
 class UpstreamSource:
@@ -80,7 +88,7 @@ class UpstreamSource:
         self._retries = retries
         self._gates = retries.gates
         self._locations = Locations(retries.clock)
-        self._replicas = Replicas(time.monotonic)
+        self._doubts: FIFOCache[Hashable, threading.Event] = FIFOCache(_FILES_MAX)
 
     @classmethod
     @asynccontextmanager
@@ -156,11 +164,7 @@ class UpstreamSource:
             send = sending(self._client.peek, headers)
             return await self._ask(location, send, self._retries.begin(), client_only=client_only)
 
-        asked_at = self._replicas.clock()
-        stat = await probe_file(ask_for, str(location))
-        if isinstance(location, FileAtUrl) and stat.validator is not None:
-            return replace(stat, validator=self._replicas.canonical_validator(location.canonical_url, stat, asked_at))
-        return stat
+        return await probe_file(ask_for, str(location))
 
     async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
         """The current manifest of `location`; `client_only` and errors as in `stat`."""
@@ -219,14 +223,26 @@ class UpstreamSource:
         if content.digest is not None or not isinstance(location, FileAtUrl):
             await self._fetch(content, location, span, sink, None)
             return
-        file = location.canonical_url
+        expected = received = content.stat
+        key = location.canonical_url, expected.validator
+        has_returned: threading.Event | None = None  # Set if this version is sent again after another one.
+
+        def accepts(version: Stat) -> bool:
+            nonlocal received
+            received = version
+            if has_returned is not None and version.validator == expected.validator:
+                has_returned.set()
+            return version.validator == expected.validator
+
         for repeats in itertools.count():
-            accepts = partial(self._replicas.accepts, file, content.stat, asked_at=self._replicas.clock())
+            has_returned = self._doubts.get(key)
             try:
                 await self._fetch(content, location, span, sink, accepts)
             except ContentChanged:  # Or another replica answered. None of its bytes were used.
-                alternate = self._replicas.alternate(file, content.stat)
-                if repeats >= self._retries.version_retries(replicas_alternate=alternate):
+                is_alike = received is not expected and received.last_modified is not None
+                is_alike &= (received.size, received.last_modified) == (expected.size, expected.last_modified)
+                has_replicas = self._doubts.setdefault(key, threading.Event()).is_set() or is_alike
+                if repeats >= (_REPLICA_RETRIES if has_replicas else _VERSION_RETRIES):
                     raise
             else:
                 return
@@ -281,13 +297,13 @@ class UpstreamSource:
             if first_answer is not None and hop == remembered:
                 answer, first_answer = first_answer, None
                 return answer
-            return await self._gates.transfer(hop, exchange)
+            return await exchange(hop)
 
         try:
             # Most chunks are at the same location as the previous one. Follow the redirects again only if this one is
             # not.
             if remembered is not None and remembered.quota not in self._gates.pauses:
-                first_answer = await self._gates.transfer(remembered, exchange)
+                first_answer = await exchange(remembered)
                 if first_answer.status in (200, 206):  # `check` has accepted it already.
                     return
             answer = await self._ask(location, send, self._retries.begin(quick_retries=0))

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from app.content.source import Want
 from app.swarm.policy.hedging import Watch
 from app.swarm.policy.source_selection import Answer, Role, SourceSelector
 from bench.simulation.network import SimulatedContent, Transfer
@@ -28,18 +29,28 @@ class Holding:
 
 @dataclass(slots=True, eq=False)
 class Flight:
-    """A fetch of one chunk for everything that waits for it: the request `main`, and others if it is slow."""
+    """A run from `chunk` up to `stop`: the request `main`, and others if it is slow.
+
+    `readers` are called after each chunk, `waiters` at the end.
+    """
 
     holding: Holding
     chunk: int
-    awaited: bool
+    stop: int
+    want: Want
+    readers: list[Callable[[], None]] = field(default_factory=list)
     selector: SourceSelector | None = None
     waiters: list[Callable[[bool], None]] = field(default_factory=list)
     main: "Request | None" = None
     requests: "list[Request]" = field(default_factory=list)
     hedges: int = 0
-    outcome: tuple[str, Answer, Sequence[str], int] | None = None
+    outcome: tuple[str, Answer, Sequence[str], int, float] | None = None
     from_upstream: Transfer | None = None
+
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether upstream has the request, or a peer is sending."""
+        return self.from_upstream is not None or (self.main is not None and self.main.transfer is not None)
 
     def received(self, now: float) -> int:
         """Return the number of bytes received so far."""
@@ -61,6 +72,8 @@ class Request:
     watch: Watch
     transfer: Transfer | None = None
     done: bool = False
+    is_awaited: bool = False
+    held_seconds: float = 0.0
 
     def received(self, now: float) -> int:
         """Return the number of bytes received so far."""

@@ -8,9 +8,10 @@ from app.server.for_peers import TAKE_SECONDS
 from app.swarm.policy.admission import SENDING_AT_ONCE, Admission
 from app.swarm.policy.leases import Granted, HeldBy, Leases
 from app.swarm.policy.source_selection import Answer, Role
+from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
-from bench.simulation.flight import Holding, NodeStatus, Request
+from bench.simulation.flight import Flight, Holding, NodeStatus, Request
 from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, SimulatedContent, Transfer, Uplink
 from peerd_gossip import Member
 
@@ -25,12 +26,14 @@ class Listener:
         events: Events,
         bytes_per_s: float,
         progress: Callable[[Holding], int],
+        promise: Callable[[Request], Flight | None],
         fetch: Callable[[SimulatedContent, int], None],
         choices: Choices,
     ) -> None:
         self._member = member
         self._holdings = holdings
         self._progress = progress
+        self._promise = promise
         self._fetch = fetch
         self._choices = choices
         self._events = events
@@ -39,7 +42,7 @@ class Listener:
             rate_max=None,
             clock=events.clock,
         )
-        at_once = self._admission.places if choices.busy else SENDING_AT_ONCE
+        at_once = None if choices.busy else SENDING_AT_ONCE
         self._up = Uplink(events, bytes_per_s, at_once=at_once, timeout_seconds=TAKE_SECONDS)
         self._leases = Leases()
         self._requests: dict[Request, None] = {}
@@ -54,12 +57,30 @@ class Listener:
         bits = None if holding is None else holding.bits
         if holding is not None and holding.bits >> chunk & 1:
             self._send(request, holding)
-        elif holding is not None and holding.pending >> chunk & 1:
-            self._answer(request, Answer.COMING, bits=bits, received=self._progress(holding))
+        elif holding is not None and (flight := self._promise(request)) is not None:
+            if request.is_awaited and flight.is_in_progress and not request.held_seconds:
+                self._hold(request, flight)
+            else:
+                self._answer(request, Answer.COMING, bits=bits, received=self._progress(holding))
         elif request.role is Role.HOLDER:
             self._answer(request, Answer.LACKS, bits=bits)
         else:
             self._lease(request, bits)
+
+    def _hold(self, request: Request, flight: Flight) -> None:
+        began = self._events.now
+
+        def release() -> None:
+            if not request.held_seconds and request.server.alive:
+                request.held_seconds = self._events.now - began + LATENCY_SECONDS
+                self.receive(request)
+
+        flight.readers.append(release)
+        self._events.after(WAIT_SECONDS_MAX, release)
+
+    def grants(self, content: str, chunk: int, asker: Member) -> bool:
+        """Return whether this node, as its home, grants the lease for a further chunk of a run."""
+        return self._leases.ask(content, chunk, asker.name, same_zone=asker.zone == self._member.zone) == Granted()
 
     def lease_holder(self, content: str, chunk: int) -> str | None:
         """Return the node to which this one granted the lease for a chunk."""
@@ -111,7 +132,7 @@ class Listener:
 
     def _send(self, request: Request, holding: Holding) -> None:
         name, chunk, asker = holding.content.name, request.flight.chunk, request.asker
-        if not self._admission.admit(name, chunk, CHUNK_SIZE_BYTES):
+        if not self._admission.admit(name, chunk, CHUNK_SIZE_BYTES, is_awaited=request.is_awaited):
             alternates = self._admission.alternates(name, chunk, asker.member.name)
             self._answer(request, Answer.BUSY, alternates, holding.bits)
             return

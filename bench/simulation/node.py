@@ -1,8 +1,8 @@
 """A simulated node: the decision code of a real node, with events and simulated links instead of threads and sockets.
 
-`SourceSelector`, `Bitfields`, `Ranking`, `Watch` and `home` are the real code. This module replaces the parts of
-`fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions. `listener` is the
-answering side.
+`SourceSelector`, `Bitfields`, `Ranking`, `Watch`, `Window` and `home` are the real code. This module replaces the
+parts of `fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions.
+`listener` is the answering side.
 """
 
 import random
@@ -11,14 +11,18 @@ from dataclasses import dataclass
 from functools import partial
 
 from app.cache.advertised import STRETCH_SIZE_BYTES
-from app.fetching.prefetch import CHUNKS_AT_ONCE, busy_seconds
-from app.fetching.slots import SlotQueue
+from app.content.source import Want
+from app.fetching.hosts import PREFETCHES_MIN, Queue
+from app.fetching.in_order import next_in_order
+from app.fetching.lengths import alone, piece_of
+from app.fetching.prefetch import busy_seconds
+from app.fetching.window import Window
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.hedging import CHECK_SECONDS, HEDGES_MAX, Verdict, Watch
 from app.swarm.policy.home import Rendezvous, Roster
 from app.swarm.policy.ranking import Ranking
 from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
-from app.swarm.policy.window import Window
+from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
 from bench.simulation.interface import ClusterInterface
@@ -53,7 +57,14 @@ class Node:
         self.roster = Roster(member, members)
         self.knows_change = 0
         self.listener = Listener(
-            member, self.holdings, cluster.events, bytes_per_s, self._progress, self._fetch_for_others, choices
+            member,
+            self.holdings,
+            cluster.events,
+            bytes_per_s,
+            self._progress,
+            self._promise,
+            self._fetch_for_others,
+            choices,
         )
         self._choices = choices
         self._cluster = cluster
@@ -61,11 +72,12 @@ class Node:
         self._rng = rng
         self._flights: dict[tuple[str, int], Flight] = {}
         self._is_checking = False
-        self._slots = CHUNKS_AT_ONCE
-        self._queue: SlotQueue[tuple[Holding, int]] = SlotQueue()
+        self._slots = PREFETCHES_MIN
+        self._queue: Queue[tuple[Holding, int]] = Queue()
+        self._run_seconds = 0.0
         self._pulls = 0
         self._window = Window()
-        self._for_upstream: list[Flight] = []
+        self._for_upstream: Queue[Flight] = Queue()
 
     def __repr__(self) -> str:
         held = {name: holding.bits.bit_count() for name, holding in self.holdings.items()}
@@ -81,10 +93,10 @@ class Node:
         self._pulls += 1
         holding.begun = self._pulls
         self._read(holding)
-        for _ in range(CHUNKS_AT_ONCE):
+        for _ in range(PREFETCHES_MIN):
             self._work(holding)
 
-    def _read(self, holding: Holding, _landed: bool = True) -> None:
+    def _read(self, holding: Holding) -> None:
         if not self.alive:
             return
         lack = holding.content.every & ~holding.bits
@@ -92,7 +104,7 @@ class Node:
             self._cluster.pulled(self, holding.content)
             return
         first = (lack & -lack).bit_length() - 1
-        self._join(holding, first, awaited=True).waiters.append(partial(self._read, holding))
+        self._join(holding, first, awaited=True).readers.append(partial(self._read, holding))
 
     def _work(self, holding: Holding, put_back: int = 0) -> None:
         """Fetch the next chunk. `put_back` is the number of consecutive chunks that were postponed."""
@@ -102,29 +114,36 @@ class Node:
             self._slots -= 1
             self._take(holding, put_back)
         else:
-            self._queue.put(holding.begun if self._choices.eldest else 0, (holding, put_back))
+            self._queue.put((holding, put_back), Want(False, begun=holding.begun * self._choices.eldest), lambda: True)
 
     def _take(self, holding: Holding, put_back: int) -> None:
         wanted = holding.content.every & ~(holding.bits | holding.pending)
         if not wanted:
             self._release()
+            if (running := next((one for one in self._flights.values() if one.holding is holding), None)) is not None:
+                running.waiters.append(lambda _landed: self._work(holding))
             return
-        first = (wanted & -wanted).bit_length() - 1
-        chunk = self.bitfields.choose(holding.content.name, wanted) if self._choices.by_chance else first
-        flight = self._join(holding, chunk, awaited=False)
-        flight.waiters.append(partial(self._worked, holding, put_back))
+        chunk = 0
+        if self._choices.by_chance and self._others(holding):
+            chunk = _piece_of(holding, self.bitfields.choose(holding.content.name, wanted)).start
+        flight = self._join(holding, next_in_order(wanted, chunk), awaited=False)
+        flight.waiters.append(partial(self._worked, holding, put_back, self._events.now))
 
-    def _worked(self, holding: Holding, put_back: int, landed: bool) -> None:
+    def _worked(self, holding: Holding, put_back: int, began: float, landed: bool) -> None:
         self._release()
         if landed:
+            self._run_seconds = self._events.now - began
             self._work(holding)
         else:
-            self._events.after(busy_seconds(put_back), self._work, holding, put_back + 1)
+            self._events.after(busy_seconds(put_back, self._run_seconds), self._work, holding, put_back + 1)
 
     def _release(self) -> None:
         self._slots += 1
-        if self._queue:
-            self._work(*self._queue.take())
+        if (waiting := self._queue.take()) is not None:
+            self._work(*waiting)
+
+    def _others(self, holding: Holding) -> int:
+        return self.bitfields.fetching(holding.content.name, holding.content.every)
 
     def _fetch_for_others(self, content: SimulatedContent, chunk: int) -> None:
         """Fetch a chunk as its home, if leases are disabled.
@@ -139,21 +158,52 @@ class Node:
         name = holding.content.name
         flight = self._flights.get((name, chunk))
         if flight is not None:
-            flight.awaited |= awaited
+            self._urge(flight, awaited=awaited)
             return flight
-        flight = Flight(holding, chunk, awaited)
+        length, stop = alone(holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES, may_expire=False), chunk + 1
+        while stop < min(chunk + length, holding.content.chunks) and not (holding.bits | holding.pending) >> stop & 1:
+            stop += 1
+        flight = Flight(holding, chunk, stop, Want(awaited))
         flight.selector = SourceSelector(
             _ClusterView(self, self._cluster, name),
             chunk,
-            self._cluster.hash_of(name, chunk),
+            self._cluster.hash_of(name, _piece_of(holding, chunk).start),
             self._rng,
-            awaited=lambda: flight.awaited,
+            awaited=lambda: flight.want.awaited,
+            chunk_seconds=self.ranking.usual_seconds(CHUNK_SIZE_BYTES) or 0.0,
         )
-        self._flights[name, chunk] = flight
-        holding.pending |= 1 << chunk
+        for planned in range(chunk, stop):
+            self._flights[name, planned] = flight
+            holding.pending |= 1 << planned
+        self._keep_to_piece(flight)
         # Start it later, so that the caller can add its waiter first.
         self._events.after(0.0, self._take_step, flight)
         return flight
+
+    def _urge(self, flight: Flight, *, awaited: bool) -> None:
+        if awaited and not flight.want.awaited:
+            flight.want.awaited = True
+            self._call()
+
+    def _promise(self, request: Request) -> Flight | None:
+        """Return the run that another node may wait for."""
+        chunk = request.flight.chunk
+        flight = self._flights.get((request.flight.holding.content.name, chunk))
+        if flight is None or not (chunk == flight.chunk or flight.is_in_progress):
+            return None
+        flight.want.asked_for = True
+        self._urge(flight, awaited=request.is_awaited)
+        return flight
+
+    def _keep_to_piece(self, flight: Flight) -> None:
+        if self._others(flight.holding):
+            self._shorten(flight, _piece_of(flight.holding, flight.chunk).stop)
+
+    def _shorten(self, flight: Flight, stop: int) -> None:
+        while flight.stop > stop:
+            flight.stop -= 1
+            del self._flights[flight.holding.content.name, flight.stop]
+            flight.holding.pending &= ~(1 << flight.stop)
 
     def _take_step(self, flight: Flight) -> None:
         if not self.alive or flight.selector is None:
@@ -163,18 +213,39 @@ class Node:
             self._end(flight, False)
         elif isinstance(step, Ask):
             self._events.after(step.delay, self._ask, flight, step)
-        elif flight.awaited or self._upstream_has_room(flight):
-            self._ask_upstream(flight)
         else:
-            self._for_upstream.append(flight)
+            self._for_upstream.put(flight, flight.want, partial(self._upstream_has_room, flight))
+            self._call()
 
     def _upstream_has_room(self, flight: Flight) -> bool:
-        content = flight.holding.content
-        others = self.bitfields.fetching(content.name, content.every)
-        return not self._choices.window or (not self._for_upstream and self._window.has_room(others))
+        return flight.want.awaited or not self._choices.window or self._window.has_room(self._others(flight.holding))
+
+    def _call(self) -> None:
+        while (flight := self._for_upstream.take()) is not None:
+            self._window.begin(self._events.now)
+            self._keep_to_piece(flight)
+            refused = (chunk for chunk in range(flight.chunk + 1, flight.stop) if not self._has_lease(flight, chunk))
+            self._shorten(flight, next(refused, flight.stop))
+            self._ask_upstream(flight)
+
+    def _has_lease(self, flight: Flight, chunk: int) -> bool:
+        """Ask the homes for a further chunk of a run. This takes no time here."""
+        name, piece = flight.holding.content.name, _piece_of(flight.holding, chunk)
+        homes = self.roster.homes(self._cluster.hash_of(name, piece.start), without=self.ranking.failing())
+        for home in (self._cluster.node(home.name) for home in homes):
+            if chunk in (flight.chunk + 1, piece.start):
+                self._cluster.asked()
+            holding, other = home.holdings.get(name), home._flights.get((name, chunk), flight)
+            is_coming = other is not flight and (other.chunk == chunk or other.is_in_progress)
+            if (
+                is_coming
+                or (holding and holding.bits >> chunk & 1)
+                or not home.listener.grants(name, chunk, self.member)
+            ):
+                return False
+        return True
 
     def _ask_upstream(self, flight: Flight) -> None:
-        self._window.begin(self._events.now)
         flight.from_upstream = self._cluster.upstream.send(
             flight.holding.content.name, flight.chunk, self.member.name, self.down, partial(self._from_upstream, flight)
         )
@@ -184,16 +255,15 @@ class Node:
             return
         self._cluster.upstream.ended(flight.holding.content.name, flight.chunk, self.member.name)
         self._cluster.carried(None, self.member)
-        self._window.end(self._events.now, received=True)
-        waiting, self._for_upstream = sorted(self._for_upstream, key=lambda one: not one.awaited), []
-        for one in waiting:
-            if one.awaited or self._upstream_has_room(one):
-                self._ask_upstream(one)
-            else:
-                self._for_upstream.append(one)
-        self._land(flight)
+        self._window.received(CHUNK_SIZE_BYTES, self._events.now)
+        if self._land(flight, goes_on=True):
+            self._ask_upstream(flight)
+        else:
+            self._window.end(self._events.now)
+        self._call()
 
-    def _land(self, flight: Flight) -> None:
+    def _land(self, flight: Flight, *, goes_on: bool) -> bool:
+        """Cache the current chunk. Returns whether the run continues, which needs a source that `goes_on`."""
         holding, content = flight.holding, flight.holding.content
         stretch = flight.chunk // CHUNKS_PER_STRETCH
         if not holding.bits >> stretch * CHUNKS_PER_STRETCH & ((1 << CHUNKS_PER_STRETCH) - 1):
@@ -202,39 +272,55 @@ class Node:
         self._cluster.landed(content.name, flight.chunk)
         if holding.bits == content.every:
             self._cluster.advertise(self, content.name)
+        del self._flights[content.name, flight.chunk]
+        holding.pending &= ~(1 << flight.chunk)
+        flight.chunk += 1
+        if goes_on and flight.chunk < flight.stop:
+            self._wake(flight)
+            return True
         self._end(flight, True)
+        return False
 
     def _end(self, flight: Flight, landed: bool) -> None:
-        if not self.alive:
-            return
-        del self._flights[flight.holding.content.name, flight.chunk]
-        flight.holding.pending &= ~(1 << flight.chunk)
+        self._shorten(flight, flight.chunk)
         flight.selector = None
+        self._wake(flight)
         for waiter in flight.waiters:
             waiter(landed)
 
+    def _wake(self, flight: Flight) -> None:
+        readers, flight.readers = flight.readers, []
+        for reader in readers:
+            self._events.after(0.0, reader)
+
     def _progress(self, holding: Holding) -> int:
         """Return a number of bytes that grows while any chunk of the blob is arriving."""
-        in_flight = sum(
-            flight.received(self._events.now) for flight in self._flights.values() if flight.holding is holding
-        )
+        in_flight = sum(flight.received(self._events.now) for flight in self._runs() if flight.holding is holding)
         return holding.bits.bit_count() * CHUNK_SIZE_BYTES + in_flight
+
+    def _runs(self) -> list[Flight]:
+        return list(dict.fromkeys(self._flights.values()))
 
     # Requests to other nodes
 
     def _ask(self, flight: Flight, step: Ask) -> None:
         if self.alive and flight.selector is not None:
             without = flight.selector.without() if step.role is Role.HOME else frozenset()
+            self._keep_to_piece(flight)
             flight.main = self._request(flight, step.member, step.role, without)
+            flight.main.is_awaited = flight.want.awaited
 
     def _request(self, flight: Flight, member: str, role: Role, without: frozenset[str] = frozenset()) -> Request:
         self._cluster.asked()
-        server = self._cluster.node(member)
+        request = self._begin(flight, self._cluster.node(member), role, without)
+        self._events.after(LATENCY_SECONDS, request.server.reached, request)
+        return request
+
+    def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
         watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
         request = Request(self, server, flight, role, self._events.now, without, watch)
         flight.requests.append(request)
         self.ranking.begin(server.member)
-        self._events.after(LATENCY_SECONDS, server.reached, request)
         if not self._is_checking:
             self._is_checking = True
             self._events.after(CHECK_SECONDS, self._check_requests)
@@ -244,7 +330,7 @@ class Node:
         """Check all running requests in one event; see `race.Race`, which checks each request separately."""
         self._is_checking = self.alive and bool(self._flights)
         if self._is_checking:
-            for flight in tuple(self._flights.values()):
+            for flight in self._runs():
                 for request in tuple(flight.requests):
                     if not request.done:
                         self._judge(request)
@@ -253,7 +339,8 @@ class Node:
     def _judge(self, request: Request) -> None:
         flight = request.flight
         received = request.received(self._events.now) or None  # The headers of a response arrive with its first piece.
-        match request.watch.check(received, self._events.now):
+        timeout_min = WAIT_SECONDS_MAX if request.is_awaited and received is None else 0.0
+        match request.watch.check(received, self._events.now, timeout_min):
             case Verdict.STALLED:
                 self.hear(request, Answer.FAILED)
             case Verdict.SLOW:
@@ -267,7 +354,10 @@ class Node:
         if flight.selector is None or flight.hedges >= HEDGES_MAX or not self._choices.hedging:
             return
         other = flight.selector.hedge()
-        if other is not None:
+        if other is not None and flight.chunk > flight.selector.chunk and flight.main is not None:
+            self._is_over(flight.main)
+            self._end(flight, True)
+        elif other is not None:
             flight.hedges += 1
             self._cluster.hedged()
             self._request(flight, other, Role.HOLDER)
@@ -298,11 +388,14 @@ class Node:
             elif answer is Answer.LACKS:
                 self.ranking.denied(member, name)
         if request is flight.main:
-            flight.outcome = member.name, answer, alternates, received
+            flight.outcome = member.name, answer, alternates, received, request.held_seconds
         elif flight.main is not None and not flight.main.done:
             self._judge(flight.main)
         if not flight.requests and flight.outcome is not None and flight.selector is not None:
             outcome, flight.outcome = flight.outcome, None
+            if flight.chunk > flight.selector.chunk:  # The run has succeeded with its first chunk.
+                self._end(flight, True)
+                return
             flight.selector.answered(*outcome)
             flight.hedges = 0
             self._take_step(flight)
@@ -320,15 +413,20 @@ class Node:
         self._is_over(request)
         server, flight = request.server, request.flight
         self.ranking.served(server.member)
-        if request.role is Role.HOLDER:
-            self.ranking.sent(server.member, CHUNK_SIZE_BYTES, self._events.now - request.sent_at)
+        self.ranking.sent(server.member, CHUNK_SIZE_BYTES, self._events.now - request.sent_at - request.held_seconds)
         bits, uploads = status
         self.ranking.reported_load(server.member, uploads)
         self.bitfields.learn(flight.holding.content.name, server.member.name, bits or 0)
         self._cluster.carried(server.member, self.member)
         for slower in tuple(flight.requests):
             self._is_over(slower)
-        self._land(flight)
+        # Like a node that has declined requests, the sender ends a run with its piece.
+        has_more = (bits or 0) >> flight.chunk + 1 & 1 and flight.chunk + 1 in _piece_of(flight.holding, flight.chunk)
+        is_near = request is flight.main and server.member.zone == self.member.zone
+        if self._land(flight, goes_on=bool(has_more and is_near)):
+            flight.main = self._begin(flight, server, Role.HOLDER)
+            flight.main.is_awaited = request.is_awaited
+            server.reached(flight.main)
 
     def reached(self, request: Request) -> None:
         """A request of another node has arrived."""
@@ -352,6 +450,10 @@ class Node:
         self.listener.close(without_power=without_power)
         for holding in self.holdings.values():
             holding.pending = 0
+
+
+def _piece_of(holding: Holding, chunk: int) -> range:
+    return piece_of(chunk, holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES)
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,13 +27,13 @@ from app.errors import RangesUnsupported, SourceUnavailable
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder
-from app.fetching.limit import Limits, no_limits
+from app.fetching.limit import Limits
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
-from app.fetching.replaced import Replaced
 from app.fetching.scattered import Scattered
 from app.reading.reader import Reader, Reading
+from app.reading.replaced import Replaced
 from app.settings.values import Reserve
 
 CHUNK = 1024
@@ -120,9 +120,7 @@ class RunningCore:
     async def assert_nothing_is_left_behind(self) -> None:
         await self.settled()
         assert len(self.flights) == 0
-        assert not self.flights._pending
-        assert not self.flights._streams
-        assert not self.flights._drives
+        assert not self.flights._runs
         for entry in self.cache:
             assert entry.readers == 0
             assert entry.parts is None
@@ -173,15 +171,7 @@ async def running_core(
         )
         proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
         pause = Pause()
-        scattered = Scattered(
-            flights,
-            asker,
-            find_guide=find_guide,
-            tasks=tasks,
-            tally=counts,
-            limits=limits or no_limits(tasks),
-            pause=pause,
-        )
+        scattered = Scattered(flights, find_guide=find_guide, tasks=tasks, pause=pause)
         prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch, pause=pause, on_end=scattered.end)
         reader = Reader(cache, flights, proofs, prefetcher, scattered, Replaced(clock, ignore))
         yield RunningCore(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)

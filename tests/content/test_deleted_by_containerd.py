@@ -1,6 +1,7 @@
 """containerd deletes a blob before this node has hashed it for its first client, which may take seconds."""
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
@@ -55,12 +56,12 @@ async def test_deleted_blob_is_not_replaced_by_unverified_chunks_of_peers(tmp_pa
     data = pattern(5 * CHUNK)
     async with shared(tmp_path, data, verified=False) as (core, _, entry, file):
         liar = FakeSource(data, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
-        core.flights._asker = InOrder([liar])
+        core.flights.supply = replace(core.flights.supply, asker=InOrder([liar]))
         content = Content(entry.meta.key, Digest.of(data), len(data), Stat(len(data), None), UPSTREAM)
         file.unlink()
         with pytest.raises(Unobtainable):
             await core.read(content, entry)
-        core.flights._asker = InOrder([liar, FakeSource(data)])
+        core.flights.supply = replace(core.flights.supply, asker=InOrder([liar, FakeSource(data)]))
         assert await core.read(content, entry) == data
 
 

@@ -14,7 +14,7 @@ from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
 from app.cache.open_file import OpenFile
 from app.content.key import ContentKey
-from app.content.source import SourceKind, Want
+from app.content.source import SourceKind
 from app.errors import SourceUnavailable
 from app.fetching.fill import NOTIFY_BYTES, NOTIFY_SECONDS, Fill, FillSink
 
@@ -25,7 +25,7 @@ DATA = random.Random(1).randbytes(SIZE)
 @pytest.fixture
 async def fill() -> Fill:
     meta = Meta(key=ContentKey("url:" + 64 * "a"), size=SIZE, chunk_size=SIZE)
-    return Fill(Entry(meta, None), 0, Want(awaited=True), location=None, loop=asyncio.get_running_loop())
+    return Fill(Entry(meta, None), 0, location=None, loop=asyncio.get_running_loop())
 
 
 def open_sink(fill: Fill, kind: SourceKind = SourceKind.UPSTREAM) -> FillSink:

@@ -16,11 +16,13 @@ from app.cache.hashing import checksum_of
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
-from app.content.source import Sink, SourceKind
+from app.content.source import Sink, SourceKind, Want
 from app.errors import NotNow, PeerdError, RangesUnsupported, SourceUnavailable, Unobtainable, UpstreamRefused
 from app.fetching import flights
+from app.fetching.fetch import UNWATCHED_ATTEMPTS_MAX
 from app.fetching.fill import Fill
-from app.fetching.flights import ASIDE_CHUNKS, UNWATCHED_ATTEMPTS_MAX
+from app.fetching.flights import ASIDE_CHUNKS
+from app.fetching.hosts import PREFETCHES_MIN
 from tests.content.core import CHUNK, Behaviour, FakeSource, dies, good, ignores_ranges, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest, says_no_checksum
 
@@ -69,7 +71,7 @@ async def test_postponed_chunk_is_not_requested_from_the_next_source(tmp_path: P
     upstream = FakeSource(DATA, [Behaviour(is_not_ready), Behaviour(good)])
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
-        fill = core.flights.join(content, entry, 0, awaited=False)
+        fill = core.flights.join(content, entry, 0, Want(awaited=False))
         await fill.ended()
         assert isinstance(fill.error, NotNow)
         assert len(upstream.fetched) == 1
@@ -158,7 +160,7 @@ async def test_prefetch_ends_after_too_many_interrupted_upstream_requests(tmp_pa
     upstream = FakeSource(DATA, [Behaviour(dies, right=1)] * CHUNK)
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
-        fill = core.flights.join(content, entry, 0, awaited=False)
+        fill = core.flights.join(content, entry, 0, Want(awaited=False))
         await fill.ended()
         assert isinstance(fill.error, NotNow)
         assert len(upstream.fetched) == UNWATCHED_ATTEMPTS_MAX
@@ -178,7 +180,7 @@ async def test_prefetch_may_ask_peers_repeatedly(tmp_path: Path) -> None:
     """A node with the lease for a chunk repeats its requests while other nodes wait for it."""
     peers = FakeSource(DATA, [Behaviour(dies, right=0)] * (UNWATCHED_ATTEMPTS_MAX + 1), kind=SourceKind.PEER)
     async with running_core(tmp_path, [peers, FakeSource(DATA)]) as core:
-        fill = core.flights.join(*core.content(DATA), 0, awaited=False)
+        fill = core.flights.join(*core.content(DATA), 0, Want(awaited=False))
         await fill.ended()
         assert fill.done
 
@@ -347,7 +349,8 @@ async def test_full_disk_causes_no_second_fetch_for_verification(tmp_path: Path)
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(data, digest=Digest.of(data))
         assert await core.read(content, entry) == data
-        assert len(upstream.fetched) == entry.meta.chunks
+        # The first chunks of the prefetcher's runs arrive before the node knows that the disk is full.
+        assert len(upstream.fetched) <= entry.meta.chunks + PREFETCHES_MIN
 
 
 @pytest.mark.usefixtures("full_disk")
@@ -382,7 +385,8 @@ async def test_chunk_fetched_again_is_held_for_its_full_time(tmp_path: Path, mon
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.fetching.sequential.IDLE_SECONDS", 0.1)
+    monkeypatch.setattr("app.fetching.fetch.IDLE_SECONDS", 0.1)
+    monkeypatch.setattr("app.fetching.fetch.CHECK_SECONDS", 0.05)
 
 
 @pytest.mark.usefixtures("impatient")

@@ -10,7 +10,17 @@ import pytest
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.source import SourceKind, Want
-from app.fetching.limit import BURST_SECONDS, RETRY_SECONDS_MAX, Booking, Keeper, Limit, Limits, OwnSchedule, Schedule
+from app.fetching.limit import (
+    BURST_SECONDS,
+    RETRY_SECONDS_MAX,
+    TICK_BYTES,
+    Booking,
+    Keeper,
+    Limit,
+    Limits,
+    OwnSchedule,
+    Schedule,
+)
 from tests.content.core import CHUNK, Behaviour, FakeSource, ignores_ranges, pattern, running_core
 from tests.support.virtual_time import in_virtual_time
 
@@ -80,7 +90,7 @@ async def test_waiting_counts_as_progress() -> None:
         waited: list[float] = []
         want = Want(awaited=True)
         await receive(Limit(MIB, OwnSchedule(), tasks, waited=waited.append), 5 * MIB, want)
-    assert want.ticks >= 45
+    assert want.waited >= 45 * TICK_BYTES
     assert sum(waited) == pytest.approx(5, abs=0.25)
 
 
@@ -116,10 +126,10 @@ async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
     upstream, gate = FakeSource(pattern(CHUNK)), Gate()
     async with limited(which, gate) as limits, running_core(tmp_path, [upstream], limits=limits) as core:
         content, entry = core.content(upstream.data)
-        fill = core.flights.join(content, entry, 0, awaited=False)
+        core.flights.join(content, entry, 0, Want(awaited=False))
         await gate.asked.wait()
         assert core.flights.promise(entry, 0) is is_promised
-        assert fill.want.is_urgent is is_promised
+        assert core.flights._runs[entry][0].want.is_urgent is is_promised
         while not core.flights.received(entry):
             await asyncio.sleep(0.01)
         assert upstream.fetched == []
@@ -147,7 +157,7 @@ async def test_run_takes_over_a_chunk_that_waits(tmp_path: Path, which: str) -> 
     upstream = FakeSource(pattern(3 * CHUNK + 1), [Behaviour(ignores_ranges)])
     async with limited(which, OnlyUrgent()) as limits, running_core(tmp_path, [upstream], limits=limits) as core:
         content, entry = core.content(upstream.data)
-        starved = core.flights.join(content, entry, 1, awaited=False)
+        starved = core.flights.join(content, entry, 1, Want(awaited=False))
         assert await core.read(content, entry, ByteRange(3 * CHUNK, 3 * CHUNK + 1)) == upstream.data[-1:]
         assert starved.done
         assert {chunk for chunk, _ in upstream.fetched} == {3}

@@ -13,8 +13,9 @@ from app.content.key import ContentKey
 from app.content.source import Content, Offer, Stat, Want
 from app.errors import NotNow
 from app.fetching.flights import Flights
+from app.fetching.hosts import PREFETCHES_MIN
 from app.fetching.pause import Pause
-from app.fetching.prefetch import CHUNKS_AT_ONCE, Prefetcher
+from app.fetching.prefetch import Prefetcher
 from tests.content.core import CHUNK, UPSTREAM, Counts, ignore
 from tests.support.virtual_time import in_virtual_time
 
@@ -34,6 +35,9 @@ class NeverReady:
     def choose(self, content: Content, wanted: int, first: int) -> int:
         return wanted.bit_length() - 1
 
+    def others(self, content: Content) -> int:
+        return 1
+
 
 @in_virtual_time
 async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: Path) -> None:
@@ -52,4 +56,4 @@ async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: P
             Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=True
         )
         await asyncio.sleep(SECONDS)
-    assert CHUNKS_AT_ONCE * SECONDS < source.requests < 10 * CHUNKS_AT_ONCE * SECONDS
+    assert PREFETCHES_MIN * SECONDS < source.requests < 10 * PREFETCHES_MIN * SECONDS

@@ -19,8 +19,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, Offer, Source, SourceKind, Want
 from app.errors import ContentChanged, NotNow, PeerdError
-from app.fetching.in_order import InOrder
-from app.fetching.runs import InRuns
+from app.fetching.in_order import InOrder, InRuns
 from tests.content.core import (
     CHUNK,
     Behaviour,
@@ -48,7 +47,8 @@ def executor() -> Iterator[ThreadPoolExecutor]:
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """End passes through a file soon after the last request for a chunk."""
-    monkeypatch.setattr("app.fetching.sequential.IDLE_SECONDS", 0.1)
+    monkeypatch.setattr("app.fetching.fetch.IDLE_SECONDS", 0.1)
+    monkeypatch.setattr("app.fetching.fetch.CHECK_SECONDS", 0.05)
 
 
 @pytest.fixture(autouse=True)

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -11,45 +12,44 @@ from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.source import Sink, SourceKind
+from app.content.location import FileAtUrl
+from app.content.source import Sink, SourceKind, Want
+from app.errors import TooManyConnections
 from app.fetching.fill import Fill
+from app.fetching.in_order import InRuns
+from app.fetching.lengths import RUNS, SIGNED_RUNS, piece_of
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
-from app.fetching.runs import CHUNKS_MAX, RUN_SECONDS, SHORT_SECONDS, InRuns, Length
-from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, running_core
+from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core
 from tests.content.faults import honest, honest_and_dies, rotten, short
 
 DATA = pattern(200 * CHUNK + 100)
 
 
+LENGTH = 13
+"""Of a run of DATA."""
+
+SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
+
+
 @pytest.fixture(autouse=True)
 def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every run arrives in time, however busy the machine is."""
-    monkeypatch.setattr("app.fetching.runs.RUN_SECONDS", 1e6)
+    """Every run reaches its chunks in time, however busy the machine is."""
+    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 1e6)
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.fetching.fetch.CHECK_SECONDS", 0.02)
 
 
 def lengths(source: FakeSource) -> list[int]:
     return [len(span.chunks(CHUNK)) for _, span in source.fetched]
 
 
-@pytest.mark.parametrize(
-    ("chunks", "seconds", "expected"),
-    [(1, 0.0, 4), (4, 0.01, 16), (16, 0.01, 16), (16, 2 * RUN_SECONDS, 8), (1, RUN_SECONDS / 1.9, 1), (16, 60.0, 1)],
-)
-def test_runs_grow_gradually_and_take_a_limited_time(
-    monkeypatch: pytest.MonkeyPatch, chunks: int, seconds: float, expected: int
-) -> None:
-    monkeypatch.undo()
-    length = Length()
-    length.adjust(chunks, chunks, began=0.0, now=seconds)
-    assert length.chunks == expected
-
-
-def test_runs_stay_short_for_a_while_after_a_source_sent_a_short_one() -> None:
-    length, lengths = Length(), []
-    for requested, now in ((4, 0.0), (1, SHORT_SECONDS / 2), (1, SHORT_SECONDS)):
-        length.adjust(requested, 1, began=now, now=now)
-        lengths.append(length.chunks)
-    assert lengths == [1, 1, 4]
+@pytest.mark.parametrize(("mib", "chunks"), [(1, 1), (127, 1), (128, 2), (256, 4), (1000, 8), (1 << 20, 16)])
+def test_pieces_grow_with_the_blob(mib: int, chunks: int) -> None:
+    assert piece_of(3 * chunks, mib << 20, 1 << 20) == piece_of(4 * chunks - 1, mib << 20, 1 << 20)
+    assert piece_of(3 * chunks, mib << 20, 1 << 20) == range(3 * chunks, 4 * chunks)
 
 
 async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> None:
@@ -60,11 +60,91 @@ async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> N
         await core.assert_nothing_is_left_behind()
         assert entry.verified
     assert core.counts.received[SourceKind.UPSTREAM] == len(DATA)
-    assert len(upstream.fetched) < 201 / 3
-    assert max(lengths(upstream)) <= CHUNKS_MAX
+    assert len(upstream.fetched) == RUNS
 
 
-@pytest.mark.parametrize(("quota", "longest"), [(10_000, CHUNKS_MAX), (1024, 2), (64, 1)])
+async def test_all_requests_for_a_signed_url_are_sent_at_the_start(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA, gate=asyncio.Event())
+    async with running_core(tmp_path, [InRuns(upstream)]) as core, asyncio.timeout(20):
+        reading = asyncio.create_task(core.read(*core.content(DATA, location=SIGNED)))
+        while sum(lengths(upstream)) < 201:
+            await asyncio.sleep(0.001)
+        upstream.gate.set()
+        assert await reading == DATA
+    assert len(upstream.fetched) == SIGNED_RUNS
+
+
+@pytest.mark.usefixtures("small_folios")
+async def test_signed_url_that_is_larger_than_the_cache_takes_one_response(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with running_core(tmp_path, [InRuns(upstream)], quota=32 * CHUNK) as core:
+        with core.reader.reading(*core.content(DATA, location=SIGNED)) as reading:
+            assert await read(reading, slowly=True) == DATA
+        await core.assert_nothing_is_left_behind()
+    assert lengths(upstream) == [201]
+
+
+def crawls(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+    for position in range(span.start, min(span.stop, span.start + 2000)):
+        sink.write(data[position : position + 1])
+        time.sleep(0.01)
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_rest_of_a_crawling_connection_moves_to_another(tmp_path: Path) -> None:
+    data = pattern(1 << 20)
+    upstream = FakeSource(data, [Behaviour(crawls)])
+    async with running_core(tmp_path, [upstream], chunk_size=len(data), quota=8 << 20) as core:
+        reading = asyncio.create_task(core.read(*core.content(data)))
+        while not upstream.fetched:
+            await asyncio.sleep(0)
+        upstream.behaviours = [Behaviour(good)]
+        assert await reading == data
+        await core.assert_nothing_is_left_behind()
+    assert core.counts.received[SourceKind.UPSTREAM] == len(data), "it continues at the same byte"
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_run_ends_when_its_clients_have_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.fetching.fetch.IDLE_SECONDS", 0.05)
+    async with running_core(tmp_path, [InRuns(FakeSource(DATA, [Behaviour(crawls)]))]) as core:
+        content, entry = core.content(DATA)
+        await core.flights.join(content, entry, 0, Want(awaited=True, until=100)).ended()
+        await core.assert_nothing_is_left_behind()
+        assert not entry.present
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_client_does_not_wait_for_a_distant_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 0.1)
+    upstream = FakeSource(DATA, [Behaviour(crawls)])
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
+        content, entry = core.content(DATA)
+        core.flights.join(content, entry, 0, Want(awaited=False, until=100))
+        await asyncio.sleep(0)
+        upstream.behaviours = [Behaviour(good)]
+        assert await core.read(content, entry, ByteRange(9 * CHUNK, 10 * CHUNK)) == DATA[9 * CHUNK : 10 * CHUNK]
+        assert entry.bits & 0xFF == 0
+
+
+async def test_server_that_allows_one_connection(tmp_path: Path) -> None:
+    connection = threading.Lock()
+
+    def one_at_a_time(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        if not connection.acquire(blocking=False):
+            raise TooManyConnections("503")
+        try:
+            good(behaviour, data, span, sink)
+        finally:
+            connection.release()
+
+    upstream = FakeSource(DATA, [Behaviour(one_at_a_time)])
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
+        assert await core.read(*core.content(DATA)) == DATA
+        await core.assert_nothing_is_left_behind()
+
+
+@pytest.mark.parametrize(("quota", "longest"), [(10_000, LENGTH), (1024, 2), (64, 1)])
 async def test_runs_for_a_range_end_with_it_and_leave_room_for_other_clients(
     tmp_path: Path, quota: int, longest: int
 ) -> None:
@@ -96,12 +176,10 @@ async def test_run_overdraws_a_limit_only_briefly(tmp_path: Path) -> None:
     assert max(lengths(upstream)) == 3
 
 
-async def after_two_runs(core: RunningCore):
-    """Return content whose next run has the full length, from chunk 5 on."""
+async def after_one_run(core: RunningCore):
+    """Return content of which the chunks before chunk 5 are cached."""
     content, entry = core.content(DATA)
-    for index in (0, 1):
-        await core.flights.run_ended(core.flights.join(content, entry, index, until=5))
-    assert core.flights.run_length(entry) == CHUNKS_MAX
+    await core.flights.run_ended(core.flights.join(content, entry, 0, Want(awaited=True, until=5)))
     return content, entry
 
 
@@ -114,12 +192,12 @@ async def test_chunks_can_be_read_before_their_run_ends(tmp_path: Path) -> None:
 
     peer = FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
     async with running_core(tmp_path, [InRuns(peer)]) as core:
-        content, entry = await after_two_runs(core)
+        content, entry = await after_one_run(core)
         peer.behaviours = [Behaviour(pauses)]
-        core.flights.join(content, entry, 5, until=100)
+        core.flights.join(content, entry, 5, Want(awaited=True, until=100))
         await asyncio.sleep(0)
         assert await core.read(content, entry, ByteRange(5 * CHUNK, 7 * CHUNK)) == DATA[5 * CHUNK : 7 * CHUNK]
-        assert core.flights.promise(entry, 20)
+        assert core.flights.promise(entry, 4 + LENGTH)
         may_end.set()
         await core.assert_nothing_is_left_behind()
 
@@ -128,9 +206,9 @@ async def test_chunks_can_be_read_before_their_run_ends(tmp_path: Path) -> None:
 async def test_run_that_fails_keeps_only_its_correct_chunks(tmp_path: Path, fault) -> None:
     peer = FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
     async with running_core(tmp_path, [InRuns(peer), FakeSource(DATA)]) as core:
-        content, entry = await after_two_runs(core)
+        content, entry = await after_one_run(core)
         peer.behaviours = [Behaviour(fault, right=3 * CHUNK + 10)]
-        await core.flights.run_ended(core.flights.join(content, entry, 5, until=100))
+        await core.flights.run_ended(core.flights.join(content, entry, 5, Want(awaited=True, until=100)))
         assert entry.bits == (1 << 8) - 1
         assert core.counts.corrupt[SourceKind.PEER] == (fault is rotten)
         assert core.counts.received[SourceKind.UPSTREAM] == 0
@@ -141,9 +219,9 @@ async def test_run_that_fails_keeps_only_its_correct_chunks(tmp_path: Path, faul
 async def test_client_that_waits_for_a_chunk_of_a_short_run_gets_it(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
     async with running_core(tmp_path, [InRuns(upstream)]) as core:
-        content, entry = await after_two_runs(core)
+        content, entry = await after_one_run(core)
         upstream.behaviours, upstream.gate = [Behaviour(short, right=CHUNK + 10), Behaviour(good)], asyncio.Event()
-        core.flights.join(content, entry, 5, until=100)
+        core.flights.join(content, entry, 5, Want(awaited=True, until=100))
         await asyncio.sleep(0)
         reading = asyncio.create_task(core.read(content, entry, ByteRange(6 * CHUNK, 10 * CHUNK)))
         await asyncio.sleep(0)
@@ -159,8 +237,8 @@ async def test_run_is_shorter_if_no_file_can_be_opened(tmp_path: Path, monkeypat
         return Fill(entry, index, *more, **named)
 
     async with running_core(tmp_path, [InRuns(FakeSource(DATA))]) as core:
-        content, entry = await after_two_runs(core)
+        content, entry = await after_one_run(core)
         monkeypatch.setattr("app.fetching.flights.Fill", fails_at_chunk_8)
-        await core.flights.run_ended(core.flights.join(content, entry, 5, until=100))
+        await core.flights.run_ended(core.flights.join(content, entry, 5, Want(awaited=True, until=100)))
         assert entry.bits == (1 << 8) - 1
         await core.assert_nothing_is_left_behind()

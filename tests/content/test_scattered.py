@@ -312,3 +312,13 @@ def test_prefetching_goes_on_slowly_if_misses_never_end(monkeypatch: pytest.Monk
             chunks += chunks_at_once(pause)
         clock.now += QUIET_SECONDS / 4
     assert chunks == 10
+
+
+async def test_block_of_a_peer_becomes_no_part_of_a_chunk_that_nothing_verifies(tmp_path: Path, link: Link) -> None:
+    peer = FakeSource(bytes(len(DATA)), [Behaviour(honest)], kind=SourceKind.PEER)
+    async with node(tmp_path, peer, FakeSource(DATA, [Behaviour(sends)])) as core:
+        content, entry = core.content(DATA)
+        assert await core.read(content, entry, ByteRange(5, 10)) == bytes(5)
+        peer.behaviours, link.is_quiet = [], True
+        await core.assert_nothing_is_left_behind()
+        assert await core.read(content, entry) == DATA

@@ -4,6 +4,7 @@ All sent bytes are correct, and the body never looks complete.
 """
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -58,8 +59,9 @@ def contradicting(data: bytes, how: str) -> Script:
 
     async def script(asked: Asked, wire: Wire) -> None:
         start, stop = span_of(asked)
-        if start < 2 * MIB and stop <= 2 * MIB:
-            await wire.send(part(data, asked, ETag='"1"'))
+        if start < 2 * MIB:
+            first = replace(asked, headers={"range": f"bytes={start}-{min(stop, 2 * MIB) - 1}"})
+            await wire.send(part(data, first, ETag='"1"'))
             return
         wanted, headers = data[start:stop], {"ETag": '"1"', "Content_Range": f"bytes {start}-{stop - 1}/{SIZE}"}
         if how == "sends a wrong position":

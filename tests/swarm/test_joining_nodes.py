@@ -1,6 +1,5 @@
 """A node notices others that join or leave while it fetches chunks, after their restart or its own."""
 
-import asyncio
 import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +10,7 @@ import pytest
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
-from app.content.source import Content, Offer, Sink, SourceKind, Stat, Want
+from app.content.source import Content, Offer, RunSink, Sink, SourceKind, Stat, Want
 from app.errors import NotNow
 from app.observability.metrics import Metrics
 from app.swarm import swarm as swarm_module
@@ -20,8 +19,7 @@ from app.swarm.client.peers import Peers
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.leases import Leases
 from app.swarm.policy.ranking import Ranking
-from app.swarm.policy.window import AT_ONCE_FIRST
-from app.swarm.swarm import Swarm, _ClusterView
+from app.swarm.swarm import Swarm
 from peerd_gossip import Member, MemberState
 from tests.swarm.members import Clock, members
 
@@ -50,20 +48,18 @@ class Gossip:
 
 
 class Upstream:
-    """Sends nothing until `sends` is set."""
+    """Counts its requests."""
 
     kind, name, trusted = SourceKind.UPSTREAM, "upstream", True
 
     def __init__(self) -> None:
         self.asked = 0
-        self.sends = asyncio.Event()
 
     def offers(self, _content: Content, _chunk: int) -> Iterator[Offer]:
         yield self
 
     async def fetch(self, _span: ByteRange, _sink: Sink) -> None:
         self.asked += 1
-        await self.sends.wait()
 
 
 class SwarmSetup:
@@ -98,30 +94,30 @@ def setup(monkeypatch: pytest.MonkeyPatch) -> Iterator[SwarmSetup]:
         yield SwarmSetup(executor)
 
 
+class OneChunk(RunSink):
+    planned = range(1, 1)
+
+    def extend(self, stop: int) -> ByteRange:
+        return ByteRange(0, CHUNK_SIZE)
+
+
 async def fetch(offer: Offer) -> None:
-    await offer.fetch(ByteRange(0, CHUNK_SIZE), None)  # type: ignore[arg-type]  # nothing is put into it
+    await offer.fetch(ByteRange(0, CHUNK_SIZE), OneChunk())
 
 
 async def test_nodes_that_join_while_a_chunk_waits_for_upstream_are_asked_first(setup: SwarmSetup) -> None:
     """A node that has just started knows no others, and would ask upstream for chunks that they have."""
-    in_flight = [asyncio.create_task(fetch(setup.offer(chunk))) for chunk in range(AT_ONCE_FIRST)]
-    waits = asyncio.create_task(fetch(setup.offer(AT_ONCE_FIRST)))
-    await asyncio.sleep(0)
+    waiting = setup.offer(0)
     setup.gossip.others = setup.nodes[1:]
-    setup.upstream.sends.set()
-    await asyncio.gather(*in_flight)
     with pytest.raises(NotNow):
-        await waits
-    assert setup.upstream.asked == AT_ONCE_FIRST
+        await fetch(waiting)
+    assert setup.upstream.asked == 0
 
 
 async def test_a_chunk_is_fetched_from_upstream_if_nodes_have_only_left(setup: SwarmSetup) -> None:
     setup.gossip.others = setup.nodes[1:]
-    setup.swarm.roster()
-    view = _ClusterView(setup.swarm, setup.swarm._peers, CONTENT, CHUNK_SIZE)
-    offer = next(setup.swarm._upstream_offers(CONTENT, 0, Want(awaited=False), view))
+    offer = next(one for one in setup.swarm.offers(CONTENT, 0, Want(awaited=False)) if one.name == "upstream")
     setup.gossip.others = setup.nodes[2:]
-    setup.upstream.sends.set()
     await fetch(offer)
     assert setup.upstream.asked == 1
 

@@ -1,10 +1,12 @@
 """A node receives exactly the bytes of the announced checksum, whatever is evicted meanwhile."""
 
 import asyncio
+import json
 import time
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from app.cache.hashing import checksum_of
@@ -194,3 +196,65 @@ async def test_a_range_larger_than_any_chunk_is_refused(tmp_path: Path, method: 
 
         await listener_of(it)(scope, receive, send)
     assert statuses[0] == 416
+
+
+async def ask(
+    listener: PeerListener, key: ContentKey, span: str, lease: object = None, **headers: str
+) -> httpx.Response:
+    """Send a request, and return the response without its body."""
+    named = {"Range": f"bytes={span}"} | {f"X-MS-Peerd-{name}": value for name, value in headers.items()}
+    scope = {
+        "type": "http",
+        "method": "GET" if lease is None else "POST",
+        "path": f"/contents/{key}{'' if lease is None else '/lease'}",
+        "headers": [(name.lower().encode(), value.encode()) for name, value in named.items()],
+    }
+    messages = []
+
+    async def receive() -> Any:
+        return {"type": "http.request", "body": json.dumps(lease).encode()}
+
+    async def send(message: Any) -> None:
+        messages.append(message)
+
+    await listener(scope, receive, send)
+    return httpx.Response(messages[0]["status"], headers=messages[0]["headers"])
+
+
+async def test_request_of_a_waiting_client_is_held_until_the_chunk_has_arrived(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(protocol, "WAIT_SECONDS_MAX", 20.0)
+    upstream = FakeSource(pattern(CHUNK), gate=asyncio.Event())
+    async with running_core(tmp_path, [upstream], chunk_size=CHUNK) as it:
+        (content, entry), listener, span = it.content(upstream.data), listener_of(it), f"0-{CHUNK - 1}"
+        it.flights.join(content, entry, 0)
+        await asyncio.sleep(0)
+        assert (await ask(listener, content.key, span)).status_code == 202
+        assert (await ask(listener, content.key, span, Wait="10")).status_code == 202
+        asyncio.get_running_loop().call_later(0.05, upstream.gate.set)
+        held = await ask(listener, content.key, span, Wait="20000")
+        assert held.status_code == 206
+        assert int(held.headers[protocol.WAIT_HEADER]) > 0
+        await it.assert_nothing_is_left_behind()
+
+
+async def test_one_request_gets_the_leases_up_to_one_of_another_node(tmp_path: Path) -> None:
+    async with running_core(tmp_path, [], chunk_size=CHUNK) as it:
+        listener, key, plain = listener_of(it), ContentKey("url:test"), {"without": []}
+        assert (await ask(listener, key, f"{3 * CHUNK}-{3 * CHUNK}", plain, Node="a")).status_code == 409
+        granted = await ask(listener, key, "0-0", plain | {"until": 8 * CHUNK}, Node="b")
+        assert (granted.status_code, granted.headers[protocol.RUN_HEADER]) == (409, str(3 * CHUNK))
+        taken = await ask(listener, key, f"{2 * CHUNK}-{2 * CHUNK}", plain, Node="c")
+        assert (taken.status_code, taken.headers[protocol.ALTERNATES_HEADER]) == (423, "b")
+
+
+async def test_block_of_a_rotten_chunk_is_not_sent(tmp_path: Path) -> None:
+    data, clock = pattern(CHUNK), Clock()
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
+        content, entry = it.content(data)
+        await it.read(content, entry)
+        await it.settled()
+        entry.file().write(b"rot", 5)
+        clock.now += 3
+        assert (await ask(listener_of(it), content.key, "0-99")).status_code == 404

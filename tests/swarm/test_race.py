@@ -18,6 +18,7 @@ from app.errors import SourceLied, SourceUnavailable
 from app.swarm.client.peer_client import Lane
 from app.swarm.client.peers import ChunkRequest, Peers
 from app.swarm.client.race import Race
+from app.swarm.policy import Delays
 from peerd_gossip import Member
 from tests.swarm.members import member
 
@@ -60,6 +61,7 @@ class Cluster:
     aborted: list[str] = field(default_factory=list)
     blamed: list[str] = field(default_factory=list)
     hedges: int = 0
+    delays: Delays = field(default_factory=lambda: Delays(lambda: 0.0))
 
     async def ask(self, asked: ChunkRequest, span: ByteRange, lane: Lane) -> None:
         self.spans[asked.member.name] = span
@@ -133,7 +135,7 @@ async def test_the_second_node_continues_at_the_same_byte() -> None:
     assert (cluster.hedges, cluster.lagging, cluster.aborted) == (1, {"a"}, [])
 
 
-async def test_a_slow_run_ends_once_another_node_has_sent_its_first_chunk() -> None:
+async def test_a_run_ends_at_a_slow_chunk_if_another_node_has_the_blob() -> None:
     async def into_the_second_chunk(lane: Lane) -> None:
         for _ in range(3):
             lane.expect_checksum(checksum_of(DATA))
@@ -144,7 +146,7 @@ async def test_a_slow_run_ends_once_another_node_has_sent_its_first_chunk() -> N
     cluster = Cluster({"a": into_the_second_chunk, "b": sends(DATA)})
     sink = await cluster.race(ByteRange(CHUNK.start, CHUNK.start + 3 * len(CHUNK)))
     assert sink.data == DATA + FIRST_HALF
-    assert cluster.spans["b"] == CHUNK
+    assert "b" not in cluster.spans
     assert (cluster.lagging, cluster.aborted) == ({"a"}, [])
 
 

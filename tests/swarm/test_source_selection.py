@@ -259,7 +259,7 @@ def coming(asking: SourceSelector, member: str, received: list[int]) -> bool:
 
 def test_a_fetch_with_progress_may_take_any_time() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
-    assert coming(asking, HOME.name, list(range(1, 500)))
+    assert coming(asking, HOME.name, list(range(1, 500 << 14, 1 << 14)))
 
 
 def referred_to(lease_holder: str) -> SourceSelector:
@@ -333,3 +333,32 @@ def test_a_home_that_names_no_useful_node_is_not_asked_for_ever(named: list[str]
             asking.answered(step.member, Answer.FAILED if step.member in named else Answer.LACKS)
     assert isinstance(step, AskUpstream)
     assert asked.count(HOME.name) <= 2
+
+
+def seconds_with(asking: SourceSelector, holder: str, bytes_per_s: int) -> int:
+    """Return for how long a node waits for a lease holder that holds each request for a second; at most a minute."""
+    asking.answered(HOME.name, Answer.TAKEN, [holder])
+    for seconds in range(60):
+        if asking.next().member != holder:
+            return seconds
+        asking.answered(holder, Answer.COMING, received=seconds * bytes_per_s, held=1.0)
+    return 60
+
+
+def test_only_the_first_crawling_lease_holder_is_replaced() -> None:
+    """If the second is as slow, upstream is the cause."""
+    first, second, _ = (one.name for one in FIVE if one not in (ME, HOME))
+    asking = selector(FakeView(seen_from(ME, FIVE)))
+    assert asking.next() == Ask(HOME.name, Role.HOME)
+    assert 5 < seconds_with(asking, first, 1000) < 15
+    assert seconds_with(asking, second, 1000) == 60
+
+
+@pytest.mark.parametrize(("timeout_min", "at_least", "at_most"), [(0.0, 3, 5), (10.0, 12, 15)])
+def test_stalled_lease_holder_gets_more_time_in_an_overloaded_cluster(
+    timeout_min: float, at_least: int, at_most: int
+) -> None:
+    asking = selector(FakeView(seen_from(ME, FIVE)))
+    asking.timeout_min = lambda: timeout_min
+    asking.next()
+    assert at_least <= seconds_with(asking, next(one.name for one in FIVE if one not in (ME, HOME)), 0) <= at_most

@@ -365,26 +365,6 @@ async def test_slow_upstream_gets_more_time_at_next_attempt(open_source) -> None
         assert await fetch(source, what, 0, SIZE) == DATA
 
 
-async def test_silent_upstream_leaves_threads_for_others() -> None:
-    async def silent(asked: Asked, wire: Wire) -> None:
-        await wire.gone()
-
-    async with upstream(silent) as store, upstream(honest) as other:
-        with ThreadPoolExecutor(10) as threads:
-            async with UpstreamSource.open(LOOPBACK, threads, read_timeout_seconds=0.5) as source:
-                slow, good = (content(file(f"{one.url}/x"), SIZE, etag('"e"')) for one in (store, other))
-                with pytest.raises(SourceUnavailable):
-                    await fetch(source, slow, 5, 9)
-                waiting = [asyncio.create_task(fetch(source, slow, 5, 9)) for _ in range(20)]
-                while len(store.asked) < 9:
-                    await asyncio.sleep(0.01)
-                async with asyncio.timeout(0.7):
-                    assert await fetch(source, good, 5, 9) == DATA[5:9]
-                for one in waiting:
-                    one.cancel()
-                await asyncio.wait(waiting)
-
-
 async def test_long_transfers_of_slow_upstream_leave_room_for_others() -> None:
     """Such as runs through files of servers without ranges, which last as long as their clients read."""
 

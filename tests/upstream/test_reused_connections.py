@@ -2,14 +2,16 @@
 
 import asyncio
 import contextlib
+import gc
 import random
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from app.errors import PeerdError
-from app.http1 import Connection
+from app.content.byte_range import ByteRange
+from app.errors import PeerdError, TooManyConnections
 from app.upstream.source import UpstreamSource
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import content, etag, fetch, file
@@ -104,14 +106,14 @@ async def test_connection_of_a_failed_transfer_is_not_reused(
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(part(files[asked.target], asked, ETag='"e"'))
 
-    def queue_and_fail(transfer: Callable, connection: Connection) -> None:
-        queued.append(connection)
+    def queue_and_fail(work: Callable) -> None:
+        queued.append(work)
         raise RuntimeError("can't start new thread")
 
-    def submit_after_queued(transfer: Callable, connection: Connection) -> Future:
-        """The queued transfer sends its request just before the next one."""
-        queued[0].send(b"GET /a HTTP/1.1\r\nHost: h\r\nRange: bytes=0-8\r\n\r\n")
-        return submit(transfer, connection)
+    def submit_after_queued(work: Callable) -> Future:
+        """The queued transfer runs just before the next one."""
+        queued.pop()()
+        return submit(work)
 
     async with upstream(script) as store:
         first, second = (content(file(f"{store.url}{path}"), SIZE, etag('"e"')) for path in files)
@@ -121,3 +123,73 @@ async def test_connection_of_a_failed_transfer_is_not_reused(
             await fetch(source, first, 0, 9)
         monkeypatch.setattr(executor, "submit", submit_after_queued)
         assert await fetch(source, second, 0, 9) == files["/b"][:9]
+
+
+async def test_dead_connections_are_no_outage(source: UpstreamSource) -> None:
+    """After a restart of a load balancer, all kept connections are dead, and each new one works."""
+    together, old = asyncio.Barrier(8), set[asyncio.StreamWriter]()
+
+    async def script(asked: Asked, wire: Wire) -> None:
+        if wire.writer in old:
+            wire.reset()
+            return
+        if asked.target.startswith("/early"):
+            old.add(wire.writer)
+            await together.wait()
+        await honest(asked, wire)
+
+    async with upstream(script) as store:
+        await asyncio.gather(*(source.stat(file(f"{store.url}/early-{number}")) for number in range(8)))
+        assert not await source.is_down(file(f"{store.url}/x"), 20)
+        assert (await source.stat(file(f"{store.url}/x"))).size == SIZE
+
+
+async def test_closed_connection_leaves_no_reference_to_the_sink(source: UpstreamSource) -> None:
+    """A sink holds a file of the cache open, which would keep its disk space after a purge."""
+
+    class Sink:
+        def write(self, data: memoryview) -> None:
+            """The bytes do not matter."""
+
+    async def script(asked: Asked, wire: Wire) -> None:
+        if len(store.asked) == 2:
+            wire.close()
+        else:
+            await honest(asked, wire)
+
+    async with upstream(script) as store:
+        what, sink = content(file(f"{store.url}/x"), SIZE, etag('"e"')), Sink()
+        await fetch(source, what, 0, 9)
+        held = weakref.ref(sink)
+        gc.disable()
+        try:
+            await source.fetch(what, what.location, ByteRange(9, 20), sink)
+            del sink
+            async with asyncio.timeout(10):
+                while held() is not None:
+                    await asyncio.sleep(0.001)
+        finally:
+            gc.enable()
+
+
+@pytest.mark.parametrize("status", [429, 503])
+async def test_refusal_during_another_response_is_about_connections(source: UpstreamSource, status: int) -> None:
+    may_end = asyncio.Event()
+
+    async def script(asked: Asked, wire: Wire) -> None:
+        if len(store.asked) > 1:
+            await wire.send(response(status))
+            return
+        await wire.send(part(DATA, asked, ETag='"e"')[:-1])
+        await may_end.wait()
+        await wire.send(DATA[8:9])
+
+    async with upstream(script) as store, asyncio.timeout(20):
+        what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
+        first = asyncio.create_task(fetch(source, what, 0, 9))
+        while not source._connections._receiving:
+            await asyncio.sleep(0.001)
+        with pytest.raises(TooManyConnections):
+            await source.fetch(what, what.location, ByteRange(9, 20), None)
+        may_end.set()
+        assert await first == DATA[:9]

@@ -22,6 +22,7 @@ from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
 from app.reading.library import Found, Readable
+from app.reading.reader import Reading
 from app.routes.responses.clients import falls_back
 from app.routes.responses.http_range import RequestedRange, resolve
 from app.routes.responses.multipart import ByteRanges
@@ -244,6 +245,10 @@ async def _answer(
         slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
         first = await first_slice(slices, readable.progress, timeout_seconds)
         parts = itertools.chain([slices], (readable.slices(part) for part in wanted[1:]))
+    if isinstance(readable, Reading) and readable.is_streamed:
+        # Like upstream. After a 206, containerd would request later parts in parallel, and give up waiting for them.
+        headers.pop("Accept-Ranges", None)
+        ranges = None if ranges == _whole(size) else ranges
     if first is not None:
         headers["Cache-Status"] = CACHE_STATUS[first.kind]
     if ranges is not None and len(ranges) > 1 and size is not None:

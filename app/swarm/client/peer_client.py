@@ -21,7 +21,7 @@ from app.errors import SourceLied, SourceUnavailable
 from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.policy import Answer
+from app.swarm.policy import Answer, Delays
 from peerd_gossip import Member
 
 CONNECT_SECONDS = 1.0
@@ -65,11 +65,15 @@ class NodeStatus:
         chunks: which chunks of the blob it has.
         uploads: how many chunks it is sending or about to send.
         received: how many bytes of the blob it has, if it is fetching the chunk.
+        held_seconds: how long it has held the request.
+        leased_until: up to which position it has granted leases.
     """
 
     chunks: int | None
     uploads: int | None
     received: int
+    held_seconds: float = 0.0
+    leased_until: int = 0
 
 
 class Unreachable(SourceUnavailable):
@@ -101,6 +105,7 @@ class Lane:
         received: number of bytes that the thread has read.
         checksum: of the first chunk.
         pending: returns the number of bytes that have arrived since. The thread is only woken for many bytes at a time.
+        lock: held while the sink has bytes. The sink may wait for the event loop, which must not take the lock.
     """
 
     def __init__(self, sink: Sink) -> None:
@@ -111,7 +116,7 @@ class Lane:
         self.pending: Callable[[], int] = int
         self._sink = sink
         self._closed = False
-        self._lock = threading.Lock()
+        self.lock = threading.Lock()
 
     def begin(self) -> None:
         """A thread has started the request."""
@@ -119,7 +124,7 @@ class Lane:
 
     def expect_checksum(self, checksum: bytes) -> None:
         """Pass on the checksum of the next chunk. Raises Abandoned."""
-        with self._lock:
+        with self.lock:
             if self._closed:
                 raise Abandoned
             self.checksum = self.checksum or checksum
@@ -133,16 +138,15 @@ class Lane:
 
     def write(self, data: bytes | memoryview) -> None:
         """Pass on the next bytes. Raises Abandoned."""
-        with self._lock:
+        with self.lock:
             if self._closed:
                 raise Abandoned
             self._sink.write(data)
             self.written += len(data)
 
     def close(self) -> None:
-        """Ignore all further bytes."""
-        with self._lock:
-            self._closed = True
+        """Ignore all bytes that the sink does not have yet."""
+        self._closed = True
 
 
 class PeerClient:
@@ -150,6 +154,7 @@ class PeerClient:
 
     def __init__(self, me: str, certificates: Certificates | None) -> None:
         self._headers = {protocol.FROM_PEER_HEADER: "true", protocol.NODE_HEADER: me}
+        self.delays = Delays(time.monotonic)
         self._certificates = certificates
         self._connections = Pool(idle_max=_IDLE_MAX)
 
@@ -163,7 +168,7 @@ class PeerClient:
 
     def get_document(self, member: Member, path: str) -> bytes:
         """Return a small document. Raises SourceError."""
-        with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS) as response:
+        with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS, is_timed=True) as response:
             return _document(response, path)
 
     def post_order(self, member: Member, path: str, order: bytes) -> bytes:
@@ -184,21 +189,27 @@ class PeerClient:
         span: ByteRange,
         sink: Lane,
         lease: Mapping[str, object] | None = None,
+        wait_seconds: float = 0.0,
     ) -> NodeStatus:
         """Write `span` to `sink`. With a `lease` document, ask the node as the chunk's home.
 
         `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its
         checksum covers the whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
+        If the node is receiving the chunk, it may hold the request for `wait_seconds`.
 
         Returns what the node reported about itself. Raises Declined, SourceError, and the exceptions of the sink.
         """
         headers = {"Range": f"bytes={chunk.start}-{chunk.stop - 1}"}
         if span.stop > chunk.stop:
             headers[protocol.RUN_HEADER] = str(span.stop)
+        if wait_seconds:
+            headers[protocol.WAIT_HEADER] = str(int(1000 * wait_seconds))
         path, body = protocol.content_path(key), None
         if lease is not None:
             path, body = protocol.lease_path(key), json.dumps(lease).encode()
-        with self._answer(member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink) as response:
+        with self._answer(
+            member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink, is_timed=True
+        ) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
             run = sent.span if response.status == 206 and sent is not None else None
             if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
@@ -224,11 +235,13 @@ class PeerClient:
         body: bytes | None = None,
         silence_seconds: float,
         asker: object = None,
+        is_timed: bool = False,
     ) -> Iterator[Response]:
         """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
 
         The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one.
         `asker` identifies a request for a chunk in `abort`; other responses must be complete within WHOLE_SECONDS.
+        `is_timed`: whether the node can answer from memory, so that its delay tells how loaded the cluster is.
 
         Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node
         cannot be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
@@ -241,6 +254,7 @@ class PeerClient:
             {"Host": member.peer_addr, **self._headers, **(headers or {})},
         )
         failure: type[SourceUnavailable] = Unreachable
+        began, silence_seconds = time.monotonic(), max(silence_seconds, self.delays.timeout())
         try:
             idle = pool.take(key)
             with pool.using(key, lambda: idle or _connect(member, tls), asker) as connection:
@@ -249,6 +263,8 @@ class PeerClient:
                 failure = SourceUnavailable
                 until = time.monotonic() + silence_seconds + WHOLE_SECONDS if asker is None else math.inf
                 response = ask(connection, method, path, headers, body, silence_seconds=silence_seconds, until=until)
+                if is_timed:
+                    self.delays.add(time.monotonic() - began - _held_seconds(response))
                 if response.status in (200, 206):
                     yield response
                     if response.read(1):
@@ -297,10 +313,17 @@ def _status_in(response: Response) -> NodeStatus:
         chunks = protocol.read_bits(response.headers.get(protocol.CHUNKS_HEADER, ""))
     except ValueError:
         chunks = None
-    uploads, received = (
-        protocol.parse_count(response.headers.get(name)) for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER)
+    uploads, received, leased = (
+        protocol.parse_count(response.headers.get(name))
+        for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER, protocol.RUN_HEADER)
     )
-    return NodeStatus(chunks, uploads, received or 0)
+    return NodeStatus(chunks, uploads, received or 0, _held_seconds(response), leased or 0)
+
+
+def _held_seconds(response: Response) -> float:
+    return min(
+        (protocol.parse_count(response.headers.get(protocol.WAIT_HEADER)) or 0) / 1000, protocol.WAIT_SECONDS_MAX
+    )
 
 
 def _document(response: Response, path: str, size_max: int = protocol.DOCUMENT_SIZE_MAX) -> bytes:

@@ -24,7 +24,7 @@ from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client.peer_client import Declined, Lane, NodeStatus, PeerClient
-from app.swarm.policy import Answer, Bitfields, Ranking, hedging
+from app.swarm.policy import Answer, Bitfields, Delays, Ranking, hedging
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -49,7 +49,8 @@ class ChunkRequest:
     Then `lease_without` has the failed nodes.
 
     `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where
-    its chunk begins.
+    its chunk begins. If a client waits, the node may hold the request for `wait_seconds`. `lease_until` asks for the
+    leases of the following chunks too.
     """
 
     member: Member
@@ -59,6 +60,8 @@ class ChunkRequest:
     lease_without: frozenset[str] | None = None
     answer_seconds: float = hedging.ANSWER_SECONDS
     block_of: int | None = None
+    wait_seconds: float = 0.0
+    lease_until: int | None = None
 
 
 class BufferSink:
@@ -143,8 +146,7 @@ class Peers:
                 raise
             finally:
                 self._count(member, lane.received)
-        if request.lease_without is None:  # The duration of a home's response may include the time of other nodes.
-            self.ranking.sent(member, lane.received, time.perf_counter() - lane.began)
+        self.ranking.sent(member, lane.received, time.perf_counter() - lane.began - status.held_seconds)
         self._learn(request, status)
 
     async def post(self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
@@ -161,15 +163,21 @@ class Peers:
         if member.zone != self.gossip.me.zone:
             self._metrics.cross_zone_bytes.labels("received").inc(received)
 
-    async def has_granted(self, request: ChunkRequest) -> bool:
-        """Ask a home for a lease; returns whether no other node has one for the chunk, in any zone."""
+    @property
+    def delays(self) -> Delays:
+        """How long responses have taken lately."""
+        return self._client.delays
+
+    async def leased_until(self, request: ChunkRequest) -> int:
+        """Ask a home for leases. Returns the position before which no other node has one, in any zone."""
         try:
             await self.ask(request, request.chunk, Lane(BufferSink()))
         except Declined as declined:
-            return declined.answer is Answer.LEASE and not declined.alternates
+            if declined.answer is Answer.LEASE and not declined.alternates:
+                return max(request.chunk.stop, declined.status.leased_until)
         except SourceError as error:
             log.debug("%s: %s", request.member.name, error)
-        return False
+        return request.chunk.start
 
     def _learn(self, request: ChunkRequest, status: NodeStatus) -> None:
         if status.chunks is not None:
@@ -183,9 +191,11 @@ class Peers:
         The duration is measured from here, because the wait for a free thread is not the node's fault.
         """
         lane.begin()
-        without = request.lease_without
-        lease = None if without is None else {"without": sorted(without), "chunk": request.block_of}
-        return self._client.get_chunk(request.member, request.key, request.chunk, span, lane, lease)
+        lease = None
+        if request.lease_without is not None:
+            lease = {"without": sorted(request.lease_without), "chunk": request.block_of, "until": request.lease_until}
+        member, key = request.member, request.key
+        return self._client.get_chunk(member, key, request.chunk, span, lane, lease, request.wait_seconds)
 
     def sent_false_data(self, request: ChunkRequest) -> None:
         """The node sent false data, and is avoided for a while."""

@@ -5,8 +5,8 @@ verified; then the rest of the chunk is taken from them, from the byte that the 
 request is aborted. If the first node finishes earlier, the second request is aborted. Upstream is never asked in
 addition to a node. `hedging` decides whether a node is slow.
 
-Only the first request may be for a run. If the second one wins, the run ends, and its missing chunks are requested
-anew.
+Only the first request may be for a run. If the second one wins, or a later chunk is slow, the run ends, and its missing
+chunks are requested anew.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from app.content.byte_range import ByteRange
 from app.content.source import RunSink, Sink, SourceKind
 from app.errors import SourceError, SourceLied, SourceUnavailable, anew, without_frames
-from app.swarm.client.peer_client import Declined, Lane
+from app.swarm.client.peer_client import Declined, Lane, NodeStatus
 from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
 from app.swarm.policy import Answer, hedging
 
@@ -28,20 +28,23 @@ class _Runner:
 
     request: ChunkRequest
     lane: Lane
-    size: int
     buffer: BufferSink | None = None
     watch: hedging.Watch | None = None
     task: "asyncio.Task[SourceError | None] | None" = None
+    chunks: int = 0
 
-    def check(self, usual: float | None) -> hedging.Verdict:
-        """Check the request. Time before a thread started it does not count."""
-        now = time.perf_counter()
-        if not self.lane.began:
+    def check(self, usual: float | None, timeout_min: float) -> hedging.Verdict:
+        """Check the current chunk of the request. Time in which this node does not read does not count."""
+        now, lane, request = time.perf_counter(), self.lane, self.request
+        if not lane.began or lane.lock.locked():
             return hedging.Verdict.ON_TIME
-        if self.watch is None:
-            self.watch = hedging.Watch(self.size, usual, self.lane.began, self.request.answer_seconds)
-        received = None if self.lane.checksum is None else self.lane.received + self.lane.pending()
-        return self.watch.check(received, now)
+        chunks = lane.received // len(request.chunk)
+        if self.watch is None or chunks > self.chunks:
+            began = now if chunks else lane.began
+            self.watch, self.chunks = hedging.Watch(len(request.chunk), usual, began, request.answer_seconds), chunks
+        if lane.checksum is None:
+            return self.watch.check(None, now, timeout_min + request.wait_seconds)
+        return self.watch.check(lane.received + lane.pending() - chunks * len(request.chunk), now, timeout_min)
 
 
 @dataclass(slots=True)
@@ -59,6 +62,7 @@ class Race:
     sink: Sink
     _problem: SourceError | None = None
     _hedges: int = 0
+    _is_cut_short: bool = False
     _runners: list[_Runner] = field(default_factory=list)
     _one_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _next_check: asyncio.TimerHandle | None = None
@@ -71,15 +75,13 @@ class Race:
         winner = None
         async with asyncio.TaskGroup() as tasks:
             try:
-                first = self._start(
-                    tasks, _Runner(self.request, Lane(self.sink), self.span.stop - self.request.chunk.start)
-                )
-                usual = self.peers.ranking.usual_seconds(first.size)
+                first = self._start(tasks, _Runner(self.request, Lane(self.sink)))
+                usual = self.peers.ranking.usual_seconds(len(self.request.chunk))
                 self._schedule_check(tasks, first, hedging.first_check_seconds(usual))
                 while self._runners and winner is None:
                     await self._one_ended.wait()
                     self._one_ended.clear()
-                    winner = self._winner(first)
+                    winner = first if self._is_cut_short else self._winner(first)
             finally:
                 if self._next_check is not None:
                     self._next_check.cancel()
@@ -102,9 +104,12 @@ class Race:
 
     def _schedule_check(self, tasks: asyncio.TaskGroup, first: _Runner, seconds: float) -> None:
         """Use a timer, because a task that wakes up for each check would cost as much as the request itself."""
-        self._next_check = asyncio.get_running_loop().call_later(seconds, self._check, tasks, first)
+        due_at = time.perf_counter() + seconds
+        self._next_check = asyncio.get_running_loop().call_later(seconds, self._check, tasks, first, due_at)
 
-    def _check(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
+    def _check(self, tasks: asyncio.TaskGroup, first: _Runner, due_at: float) -> None:
+        if (late := time.perf_counter() - due_at) > hedging.CHECK_SECONDS:
+            self.peers.delays.add(late)
         try:
             self._hedge_if_slow(tasks, first)
         finally:
@@ -114,11 +119,14 @@ class Race:
     def _hedge_if_slow(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
         if self._check_runners(first) and len(self._runners) == 1 and self._hedges < hedging.HEDGES_MAX:
             request = self.another()
-            if request is not None:
+            if request is not None and first.chunks:
+                self._is_cut_short = True
+                self._one_ended.set()
+            elif request is not None:
                 self._hedges += 1
                 self.peers.hedged()
                 buffer = BufferSink()
-                self._start(tasks, _Runner(request, Lane(buffer), len(request.chunk), buffer))
+                self._start(tasks, _Runner(request, Lane(buffer), buffer))
 
     async def _ask(self, runner: _Runner) -> SourceError | None:
         """Run a request; returns its error, if any."""
@@ -153,7 +161,7 @@ class Race:
             if runner.task is None or runner.task.done():
                 continue
             request = runner.request
-            match runner.check(self.peers.ranking.usual_seconds(runner.size)):
+            match runner.check(self.peers.ranking.usual_seconds(len(request.chunk)), self.peers.delays.timeout()):
                 case hedging.Verdict.STALLED:
                     self.peers.stalled(request)
                     self._abort(runner)
@@ -163,9 +171,8 @@ class Race:
                         self._problem = SourceUnavailable("sent no data")
                 case hedging.Verdict.SLOW:
                     if runner.watch is not None:
-                        self.peers.ranking.lags(
-                            request.member, runner.lane.received + runner.lane.pending(), runner.watch.waited
-                        )
+                        received = runner.lane.received % len(request.chunk) + runner.lane.pending()
+                        self.peers.ranking.lags(request.member, received, runner.watch.waited)
                     is_slow |= runner is first
                 case hedging.Verdict.ON_TIME:
                     pass
@@ -187,13 +194,15 @@ class Race:
         """Write the part of the second request's data that the first one has not sent."""
         if second.buffer is None or second.buffer.checksum is None:
             raise SourceUnavailable("the second request has no data")
-        if first.lane.checksum is None:
+        with first.lane.lock:  # Its thread may have been writing when the lane was closed.
+            checksum, written = first.lane.checksum, first.lane.written
+        if checksum is None:
             self.sink.expect_checksum(second.buffer.checksum)
-        elif first.lane.checksum != second.buffer.checksum:
+        elif checksum != second.buffer.checksum:
             raise SourceUnavailable(
                 f"{first.request.member.name} and {second.request.member.name} sent different checksums"
             )
-        skip = self.span.start - second.request.chunk.start + first.lane.written
+        skip = self.span.start - second.request.chunk.start + written
         self.sink.write(memoryview(second.buffer.data)[skip:])
 
 
@@ -201,18 +210,18 @@ class Race:
 class PeerOffer:
     """A node that may have the chunk, or the chunk's home, which may grant a lease.
 
-    `another` returns a node that can be asked in addition. `allows_run`: whether the following chunks may be requested
-    too. After a failed `fetch`, `answer`, `alternates` and `received` contain the node's answer.
+    `another` returns a node that can be asked in addition. The chunks before `run_stop` may be requested too. After a
+    failed `fetch`, `answer`, `alternates` and `status` contain the node's answer.
     """
 
     peers: Peers
     request: ChunkRequest
     another: Callable[[], ChunkRequest | None]
     delay: float = 0.0
-    allows_run: bool = False
+    run_stop: int = 0
     answer: Answer = Answer.FAILED
     alternates: Sequence[str] = ()
-    received: int = 0
+    status: NodeStatus = field(default_factory=lambda: NodeStatus(None, None, 0))
 
     kind = SourceKind.PEER
     trusted = False  # The chunk must have the right checksum first.
@@ -226,11 +235,10 @@ class PeerOffer:
         """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""
         if self.delay:
             await asyncio.sleep(self.delay)
-        if self.allows_run and isinstance(sink, RunSink):
-            sink.extend()
-            span = sink.span
+        if self.run_stop and isinstance(sink, RunSink):
+            span = sink.extend(self.run_stop)
         try:
             await Race(self.peers, self.request, self.another, span, sink).run()
         except Declined as declined:
-            self.answer, self.alternates, self.received = declined.answer, declined.alternates, declined.status.received
+            self.answer, self.alternates, self.status = declined.answer, declined.alternates, declined.status
             raise

@@ -3,17 +3,18 @@
 from app.swarm.policy import hedging
 from app.swarm.policy.admission import Admission
 from app.swarm.policy.bitfields import Bitfields
+from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.leases import Granted, HeldBy, Leases
 from app.swarm.policy.ranking import Ranking
 from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
-from app.swarm.policy.window import Window
 
 __all__ = [
     "Admission",
     "Answer",
     "Ask",
     "Bitfields",
+    "Delays",
     "Granted",
     "HeldBy",
     "Leases",
@@ -22,7 +23,6 @@ __all__ = [
     "Role",
     "Roster",
     "SourceSelector",
-    "Window",
     "chunk_hash",
     "hedging",
 ]

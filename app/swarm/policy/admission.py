@@ -15,7 +15,7 @@ SENDING_AT_ONCE = 8
 slow; with more, each chunk is complete later, and is passed on later."""
 
 CROWDED_SECONDS = 1.0
-"""For this time after it has declined a request, a node sends single chunks: a run would keep a place from others."""
+"""For this time after it has declined a request, a node sends single pieces: more would keep a place from others."""
 
 ALTERNATES_MAX = 4
 RECEIVERS_KEPT_MAX = 8
@@ -25,9 +25,9 @@ CHUNKS_KEPT_MAX = 1024
 class Admission:
     """The uploads of one node. Sizes are in bytes, times in seconds.
 
-    `places` is the number of concurrent uploads. If all are in use, half as many further requests may queue, but only
-    for chunks that no other node has received from here or is receiving: the first receiver can pass the chunk on.
-    Otherwise such a chunk would wait behind a hundred other requests.
+    `places` is the number of concurrent uploads. If all are in use, half as many more are admitted, but only for
+    chunks that a client waits for, and for those that no other node has received from here or is receiving: the first
+    receiver can pass the chunk on. Otherwise such a chunk would compete with a hundred other requests.
     """
 
     def __init__(self, *, uploads_max: int, rate_max: float | None, clock: Callable[[], float]) -> None:
@@ -42,14 +42,14 @@ class Admission:
         self._sending: Counter[tuple[str, int]] = Counter()
         self._receivers: FIFOCache[tuple[str, int], tuple[str, ...]] = FIFOCache(CHUNKS_KEPT_MAX)
 
-    def admit(self, content: str, chunk: int, size: int) -> bool:
-        """Return whether a chunk of `size` bytes may be uploaded now or queued.
+    def admit(self, content: str, chunk: int, size: int, *, is_awaited: bool = False) -> bool:
+        """Return whether a chunk of `size` bytes may be uploaded now.
 
         If so, it counts until `ended` is called.
         """
         key = content, chunk
-        is_first = key not in self._receivers and not self._sending[key]
-        is_full = self.in_flight >= min(self._uploads_max, self.places + (self.places // 2 if is_first else 0))
+        is_urgent = is_awaited or (key not in self._receivers and not self._sending[key])
+        is_full = self.in_flight >= min(self._uploads_max, self.places + (self.places // 2 if is_urgent else 0))
         if is_full or not self._allows(size):
             self._declined_at = self._clock()
             return False
@@ -57,9 +57,9 @@ class Admission:
         self._sending[key] += 1
         return True
 
-    def admit_more(self, size: int) -> bool:
+    def admit_more(self, size: int, *, is_same_piece: bool) -> bool:
         """Return whether an admitted upload may have a further chunk of `size` bytes."""
-        return self._clock() - self._declined_at >= CROWDED_SECONDS and self._allows(size)
+        return (is_same_piece or self._clock() - self._declined_at >= CROWDED_SECONDS) and self._allows(size)
 
     def ended(self, content: str, chunk: int) -> None:
         """The upload has ended, successfully or not."""

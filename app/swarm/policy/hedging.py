@@ -8,6 +8,7 @@ hedge takes time on this node's link and costs a TLS handshake.
 If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while.
 This limit is two seconds before the response begins, and one second after that. On slow links the second limit is up to
 four seconds: if many connections share a full link, one may lose several packets in a row and be silent for seconds.
+If all nodes respond late, both limits grow (`delays`).
 
 Time is measured in checks, which are rare while a request makes progress and cannot be slow yet. Little more than the
 planned interval counts between two checks, even if this process was delayed for longer because its machine is
@@ -37,8 +38,8 @@ considered dead."""
 
 TRICKLE_SECONDS = 10.0
 TRICKLE_BYTES_PER_S = 64 << 10
-"""A node whose average speed is below this after TRICKLE_SECONDS also counts as stalled. Even upstream is a better
-source then."""
+"""A node whose average speed is below this after TRICKLE_SECONDS also counts as stalled, unless that is usual. Even
+upstream is a better source then."""
 
 SLOW_SECONDS_MIN = 0.2
 SLOW_TIMES = 3
@@ -105,10 +106,10 @@ class Watch:
         self._silent = self._sending = 0.0
         self._received: int | None = None
 
-    def check(self, received: int | None, now: float) -> Verdict:
+    def check(self, received: int | None, now: float, timeout_min: float = 0.0) -> Verdict:
         """Check the request; must be called again after `interval`.
 
-        `received` is the total number of bytes, or None before the response begins.
+        `received` is the total number of bytes, or None before the response begins. `timeout_min`: `Delays.timeout`.
         """
         elapsed = min(now - self._checked_at, self.interval + CHECK_SECONDS)
         self._checked_at = now
@@ -121,9 +122,11 @@ class Watch:
         stall_after = (
             self._answer_seconds if received is None else min(max(STALL_SECONDS, self._slow_after), STALL_SECONDS_MAX)
         )
-        trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < TRICKLE_BYTES_PER_S * self._sending
-        if self._silent >= stall_after - CHECK_SECONDS / 2 or trickles:
+        least = min(TRICKLE_BYTES_PER_S, self._size / max(self._slow_after, TRICKLE_SECONDS * timeout_min))
+        trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < least * self._sending
+        if self._silent >= max(stall_after, timeout_min) - CHECK_SECONDS / 2 or trickles:
             return Verdict.STALLED
         rest = self.waited * (self._size - received) / received if received else math.inf
-        is_slow = self.waited >= self._slow_after and max(rest, self._silent) >= REST_SHARE * self._slow_after
-        return Verdict.SLOW if is_slow or self.waited >= 2 * self._slow_after else Verdict.ON_TIME
+        late = max(self._slow_after, timeout_min)
+        is_slow = self.waited >= late and max(rest, self._silent) >= REST_SHARE * late
+        return Verdict.SLOW if is_slow or self.waited >= 2 * late else Verdict.ON_TIME

@@ -17,7 +17,7 @@ The steps, in the order of their cost for the cluster:
 A busy node does not queue requests. It names *alternates*, nodes that recently received the chunk from it, and a few of
 them are asked. If no client waits for the chunk, it is postponed after that and another chunk is fetched. If a client
 waits, or this node has the lease and others wait for it, the steps are repeated after a pause. The answer `COMING`
-means that the node is fetching the chunk itself.
+means that the node is fetching the chunk itself; it first holds the request for a while if a client waits.
 
 If a lease holder fails, or turns out not to have the chunk, the asker reports it to the home, which grants the lease to
 the next node.
@@ -56,6 +56,13 @@ gets the lease."""
 HOME_STALL_SECONDS = 2 * LEASE_HOLDER_STALL_SECONDS
 """The same for a home that is fetching the chunk itself: it may first have to wait for a failed lease holder in the
 same way. If this were shorter, all nodes that wait for the home would ask upstream at the same time."""
+
+CRAWL_SECONDS, CRAWL_BYTES_PER_S = 10.0, 8 << 10
+"""A node that fetches more slowly than this counts as failed too, but only one for each chunk: if the next is as slow,
+upstream is the cause, and more copies would not help."""
+
+PAUSE_SHARE, PAUSE_SECONDS_MAX = 0.125, 1.0
+"""On slow links, the pause between two rounds may grow to this share of the usual time for a chunk."""
 
 
 class Role(Enum):
@@ -167,7 +174,7 @@ class SourceSelector:
 
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
     asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
-    than a second copy.
+    than a second copy. `timeout_min` returns `Delays.timeout`, and `chunk_seconds` is the usual time for a chunk.
     """
 
     view: ClusterView
@@ -177,6 +184,8 @@ class SourceSelector:
     awaited: Callable[[], bool]
     upstream_allowed: bool = True
     is_thorough: bool = True
+    timeout_min: Callable[[], float] = float
+    chunk_seconds: float = 0.0
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
@@ -188,6 +197,8 @@ class SourceSelector:
     _progressed_at: float = 0.0
     _most_received: int = 0
     _progress: dict[str, tuple[int, float]] = field(default_factory=dict)
+    _first_progress: dict[str, tuple[int, float]] = field(default_factory=dict)
+    _has_left_crawler: bool = False
     # State of the current round:
     _asked: dict[str, Role] = field(default_factory=dict)
     _stages: list[_Stage] = field(default_factory=list)
@@ -207,7 +218,8 @@ class SourceSelector:
             # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
             own_turn = self.upstream_allowed and self._turn() is None
             waited = self._paused - self._progressed_at
-            if not (self._is_held or (self._is_coming and not own_turn)) or waited >= NO_PROGRESS_SECONDS:
+            has_hope = self._is_held or (self._is_coming and not own_turn)
+            if not has_hope or waited >= NO_PROGRESS_SECONDS + 2 * self.timeout_min():
                 return AskUpstream()
             if not self.awaited() and not self._leases_of:
                 return Postpone()
@@ -230,11 +242,16 @@ class SourceSelector:
                 return member
         return None
 
-    def answered(self, member: str, answer: Answer, alternates: Sequence[str] = (), received: int = 0) -> None:
+    def answered(
+        self, member: str, answer: Answer, alternates: Sequence[str] = (), received: int = 0, held: float = 0.0
+    ) -> None:
         """Process the answer of a node that did not send the chunk.
 
-        `received` must grow while the node fetches (COMING) or hashes (BUSY) the blob.
+        `received` must grow while the node fetches (COMING) or hashes (BUSY) the blob. `held` is for how many seconds
+        it has held the request.
         """
+        if held:
+            self._paused, self._rounds = self._paused + held, 0
         match answer:
             case Answer.LEASE:
                 self._leases_of.add(member)
@@ -268,12 +285,17 @@ class SourceSelector:
     def _check_progress(self, member: str, received: int) -> None:
         self._note_progress(received)
         before, since = self._progress.get(member, (-1, 0.0))  # Each node has its own time limit.
+        stall_seconds = HOME_STALL_SECONDS if self._asked.get(member) is Role.HOME else LEASE_HOLDER_STALL_SECONDS
         if received > before:
             self._progress[member] = received, self._paused
-        elif self._paused - since >= (
-            HOME_STALL_SECONDS if self._asked.get(member) is Role.HOME else LEASE_HOLDER_STALL_SECONDS
-        ):
+        elif self._paused - since >= stall_seconds * (1 + self.timeout_min() / LEASE_HOLDER_STALL_SECONDS):
             self.failed(member)
+        first, since = self._first_progress.setdefault(member, (received, self._paused))
+        if (seconds := self._paused - since) >= CRAWL_SECONDS + 2 * self.timeout_min():
+            del self._first_progress[member]
+            if 0 < received - first < CRAWL_BYTES_PER_S * seconds and not self._has_left_crawler:
+                self._has_left_crawler = True
+                self.failed(member)
 
     def without(self) -> frozenset[str]:
         """Return the nodes that failed, for a home that may have granted one of them the lease."""
@@ -287,6 +309,7 @@ class SourceSelector:
 
     def _begin_round(self) -> None:
         pause_max = BUSY_ROUND_SECONDS_MAX if self._is_held else COMING_ROUND_SECONDS_MAX
+        pause_max = max(pause_max, min(PAUSE_SHARE * self.chunk_seconds, PAUSE_SECONDS_MAX))
         self._pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
         self._paused += self._pause
         self._rounds += 1

@@ -8,8 +8,10 @@ import asyncio
 import contextlib
 import json
 import logging
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from starlette.requests import Request
@@ -26,20 +28,28 @@ from app.content.byte_range import ByteRange, ContentRange
 from app.content.key import ContentKey, common_name
 from app.content.names import Name
 from app.content.source import SourceKind
-from app.fetching import runs
 from app.fetching.flights import Flights
+from app.fetching.lengths import PIECE_BYTES_MAX, piece_of
 from app.fetching.scattered import BLOCK_BYTES
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
 from app.server.messages import send_slice
 from app.swarm import protocol
-from app.swarm.guides import GuideRoutes
+from app.swarm.guides import GuideRoutes, check_anew
 from app.swarm.policy import Admission, Granted, HeldBy, Leases
 
 log = logging.getLogger(__name__)
 
 _CONTENTS = "/contents/"
-_HEADERS = (b"range", protocol.NODE_HEADER.lower().encode(), protocol.RUN_HEADER.lower().encode())
+_HEADERS = [
+    name.lower().encode() for name in ("Range", protocol.NODE_HEADER, protocol.RUN_HEADER, protocol.WAIT_HEADER)
+]
+
+RUN_CHUNKS_MAX = 16
+"""The head of a response has a checksum for each."""
+
+LEASES_MAX = 1024
+"""For one request."""
 
 COMING_SECONDS = 0.15
 """How long a node keeps a peer waiting for a blob that it is still hashing, before it answers that it is busy.
@@ -49,6 +59,18 @@ Less than the shortest time that any peer waits for the first byte of a response
 
 RUN_CHECK_SECONDS = 0.05
 """A run ends before the chunk that was not hashed within this time, so that the response does not begin late."""
+
+
+@dataclass(slots=True)
+class _Asked:
+    """A request for a chunk. `until` and `wait_seconds` are from its headers, or 0."""
+
+    key: str
+    span: ByteRange
+    asker: str
+    until: int
+    wait_seconds: float
+    held_seconds: float = 0.0
 
 
 class PeerListener:
@@ -84,7 +106,6 @@ class PeerListener:
         self._zone_of = zone_of
         self._me = me
         self._zone = zone
-        self._sending = asyncio.Semaphore(admission.places)
         self._routes = Router(
             routes=[
                 Route("/contents/{key}/stat", self._get_stat),
@@ -103,13 +124,16 @@ class PeerListener:
         if not scope["path"].startswith(_CONTENTS) or (scope["method"], what) not in (("GET", ""), ("POST", "lease")):
             await self._routes(scope, receive, send)
             return
-        asked = dict(reversed(scope["headers"]))  # The first header with a name counts, as everywhere.
-        span, asker, run = (asked.get(name, b"").decode("latin-1") for name in _HEADERS)
-        until = protocol.parse_count(run) or 0
-        if what:
-            answer = await self._lease(key, span, asker, until, Request(scope, receive).stream())
-        else:
-            answer = await self._get_chunk(key, span, asker, until)
+        headers = dict(reversed(scope["headers"]))  # The first header with a name counts, as everywhere.
+        range_, asker, run, wait = (headers.get(name, b"").decode("latin-1") for name in _HEADERS)
+        if (span := _one_range(range_)) is None:
+            await Response(status_code=416)(scope, receive, send)
+            return
+        wait_seconds = min((protocol.parse_count(wait) or 0) / 1000, protocol.WAIT_SECONDS_MAX)
+        asked = _Asked(key, span, asker, protocol.parse_count(run) or 0, wait_seconds)
+        answer = await self._answer(asked, Request(scope, receive).stream() if what else None)
+        if asked.held_seconds:
+            answer.raw_headers.append((protocol.WAIT_HEADER.encode(), b"%d" % (1000 * asked.held_seconds)))
         await answer(scope, receive, send)
 
     def _entry(self, key: str) -> Entry | None:
@@ -136,42 +160,54 @@ class PeerListener:
             known = self._store.remembered(name)
         return Response(status_code=404) if known is None else Response(known.to_json(), media_type="application/json")
 
-    async def _get_chunk(self, key: str, range_: str, asker: str, until: int) -> "Response | _ChunkAnswer":
-        span = _one_range(range_)
-        if span is None:
-            return Response(status_code=416)
+    async def _answer(self, asked: _Asked, lease: AsyncIterator[bytes] | None) -> "Response | _ChunkAnswer":
+        """`lease` is the body of a request to this node as the chunk's home."""
         try:
-            entry = await self._entry_with(key, span)
+            request = (
+                None if lease is None else protocol.LeaseRequest.model_validate_json(await protocol.read_body(lease))
+            )
+        except ValueError as error:
+            return Response(f"invalid lease request: {error}", 400)
+        try:
+            entry = await self._entry_with(asked.key, asked.span)
         except TimeoutError:
-            return self._decline(503, None, span.start, hashed=key)
+            return self._decline(503, None, asked.span.start, hashed=asked.key)
+        if request is not None:
+            return await self._lease(asked, entry, request)
         if entry is None:
             return Response(status_code=404)
-        if span.stop > entry.meta.size:
+        if asked.span.stop > entry.meta.size:
             return Response(status_code=416)
-        return await self._answer_if_here(asker, entry, span, until) or self._decline(404, entry, span.start)
+        return await self._answer_if_here(asked, entry) or self._decline(404, entry, asked.span.start)
 
-    async def _answer_if_here(
-        self, asker: str, entry: Entry | None, span: ByteRange, until: int
-    ) -> "Response | _ChunkAnswer | None":
+    async def _answer_if_here(self, asked: _Asked, entry: Entry | None) -> "Response | _ChunkAnswer | None":
         """Answer if this node has the bytes or is fetching them."""
+        span, began = asked.span, time.monotonic()
         if entry is None or span.stop > entry.meta.size:
             return None
         if _has(entry, span):
-            return await self._answer(asker, entry, span, until)
+            return await self._answer_from_cache(asked, entry)
         parts = entry.parts
         if parts is not None and len(span) <= BLOCK_BYTES and parts.is_coming(span):
-            # A block takes so little time that the other node would lose most of it in its pause before asking again.
-            await parts.arrival(span, COMING_SECONDS)
+            await parts.arrival(span, max(asked.wait_seconds, COMING_SECONDS))
+            asked.held_seconds = time.monotonic() - began
             if (block := parts.slice(span)) is not None:
-                return self._answer_with_block(asker, entry, block)
+                return self._answer_with_block(asked, entry, block)
             if parts.is_coming(span):
                 return self._decline(202, entry, span.start)
-        return self._decline(202, entry, span.start) if self._is_fetching(entry, span) else None
+        chunks, is_awaited = span.chunks(entry.meta.chunk_size), bool(asked.wait_seconds)
+        coming = next((index for index in chunks if self._flights.promise(entry, index, awaited=is_awaited)), None)
+        if coming is not None and is_awaited and not asked.held_seconds:
+            await self._flights.arrival(entry, coming, asked.wait_seconds)
+            asked.held_seconds = time.monotonic() - began
+        if _has(entry, span):
+            return await self._answer_from_cache(asked, entry)
+        return None if coming is None else self._decline(202, entry, span.start)
 
-    def _answer_with_block(self, asker: str, entry: Entry, block: Slice) -> "Response | _ChunkAnswer":
-        name, span = common_name(entry.meta.key.text), ByteRange(block.offset, block.offset + block.count)
+    def _answer_with_block(self, asked: _Asked, entry: Entry, block: Slice) -> "Response | _ChunkAnswer":
+        name, span, asker = common_name(entry.meta.key.text), asked.span, asked.asker
         chunks, checksum = span.chunks(entry.meta.chunk_size), checksum_of(block.read())
-        if not self._admission.admit(name, chunks.start, block.count):
+        if not self._admission.admit(name, chunks.start, block.count, is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         entry.pin(chunks.start, chunks.stop)
         return _ChunkAnswer(self, entry, chunks, block, self._headers(entry, span, [checksum]), asker)
@@ -189,83 +225,85 @@ class PeerListener:
         return await self._store.lend(key, span) or entry
 
     async def _lease(
-        self, key: str, range_: str, asker: str, until: int, body: AsyncIterator[bytes]
+        self, asked: _Asked, entry: Entry | None, request: protocol.LeaseRequest
     ) -> "Response | _ChunkAnswer":
-        """Handle a request to this node as the chunk's home: send the chunk, grant a lease, or name its holder."""
-        span = _one_range(range_)
-        try:
-            request = protocol.LeaseRequest.model_validate_json(await protocol.read_body(body))
-        except ValueError as error:
-            return Response(f"invalid lease request: {error}", 400)
-        if span is None:
-            return Response(status_code=416)
-        try:
-            entry = await self._entry_with(key, span)
-        except TimeoutError:
-            return self._decline(503, None, span.start, hashed=key)
-        name, failed = common_name(key), frozenset(filter(None, request.without))
+        """Send the chunk, grant a lease, or name its holder."""
+        name, start, failed = common_name(asked.key), asked.span.start, frozenset(filter(None, request.without))
         if request.chunk is not None:
-            return await self._lease_block(name, entry, span, request.chunk, asker, failed)
-        if (answer := await self._answer_if_here(asker, entry, span, until)) is not None:
+            return await self._lease_block(name, entry, asked, request.chunk, failed)
+        # If the lease holder asks again, its fetch has ended early, and this node's may be waiting for it.
+        is_again = self._leases.lease_holder(name, start) == asked.asker and not (entry and _has(entry, asked.span))
+        if not is_again and (answer := await self._answer_if_here(asked, entry)) is not None:
             return answer
-        is_near = self._zone_of(asker) == self._zone
-        return self._refer(
-            self._leases.ask(name, span.start, asker, same_zone=is_near, without=failed), entry, span.start
-        )
+        ask = partial(self._leases.ask, asker=asked.asker, same_zone=self._zone_of(asked.asker) == self._zone)
+        lease = ask(name, start, without=failed)
+        answer, size = self._refer(lease, entry, start), self._cache.chunk_size
+        if lease == Granted() and request.until is not None:
+            position, until = start + size, min(request.until, start + LEASES_MAX * size)
+            while position < until and not self._is_here(entry, position):
+                if ask(name, position, without=failed) != Granted():
+                    break
+                position += size
+            answer.headers[protocol.RUN_HEADER] = str(position)
+        return answer
+
+    def _is_here(self, entry: Entry | None, position: int) -> bool:
+        if entry is None or position >= entry.meta.size:
+            return False
+        index = position // entry.meta.chunk_size
+        return entry.has(index) or self._flights.is_coming(entry, index)
 
     async def _lease_block(
-        self, name: str, entry: Entry | None, span: ByteRange, chunk_start: int, asker: str, failed: frozenset[str]
+        self, name: str, entry: Entry | None, asked: _Asked, chunk_start: int, failed: frozenset[str]
     ) -> "Response | _ChunkAnswer":
         """Even if this node has the block, it sends it only to its own children in the tree, and to the root."""
-        lease = self._leases.ask_for_block(name, chunk_start, span.start, asker, without=failed)
+        ask = partial(self._leases.ask_for_block, name, chunk_start, asked.span.start, asked.asker)
+        lease = ask(without=failed)
         if isinstance(lease, Granted) or lease.lease_holder == self._me:
-            if (answer := await self._answer_if_here(asker, entry, span, 0)) is not None:
+            if (answer := await self._answer_if_here(asked, entry)) is not None:
                 return answer
-            lease = self._leases.ask_for_block(name, chunk_start, span.start, asker, without=failed | {self._me})
-        return self._refer(lease, entry, span.start)
+            lease = ask(without=failed | {self._me})
+        return self._refer(lease, entry, asked.span.start)
 
     def _refer(self, lease: Granted | HeldBy, entry: Entry | None, start: int) -> Response:
         if isinstance(lease, HeldBy):
             return self._decline(423, entry, start, [lease.lease_holder])
         return self._decline(409, entry, start, [lease.ahead] if lease.ahead else [])
 
-    def _is_fetching(self, entry: Entry, span: ByteRange) -> bool:
-        return any(self._flights.promise(entry, index) for index in span.chunks(entry.meta.chunk_size))
-
-    async def _answer(self, asker: str, entry: Entry, span: ByteRange, until: int) -> "Response | _ChunkAnswer":
-        """Send a chunk that should be here, and those after it that end at `until` or before.
+    async def _answer_from_cache(self, asked: _Asked, entry: Entry) -> "Response | _ChunkAnswer":
+        """Send a chunk that should be here, and those after it that end at `asked.until` or before.
 
         They are protected from eviction from now until they have been sent (`send`).
         """
-        pinned, answer = _run_in(entry, span, until), None
+        pinned, answer = _run_in(entry, asked.span, asked.until), None
         entry.pin(pinned.start, pinned.stop)
         try:
-            answer = await self._check_and_admit(asker, entry, span, pinned)
+            answer = await self._check_and_admit(asked, entry, pinned)
         finally:
             if not isinstance(answer, _ChunkAnswer):
                 entry.unpin(pinned.start, pinned.stop)
         return answer
 
-    async def _check_and_admit(
-        self, asker: str, entry: Entry, span: ByteRange, pinned: range
-    ) -> "Response | _ChunkAnswer":
+    async def _check_and_admit(self, asked: _Asked, entry: Entry, pinned: range) -> "Response | _ChunkAnswer":
+        span, asker = asked.span, asked.asker
         chunks = span.chunks(entry.meta.chunk_size)
         name = common_name(entry.meta.key.text)
+        check = self._cache.check if span == entry.span(chunks.start) else partial(check_anew, self._cache)
         try:
             async with asyncio.timeout(COMING_SECONDS):
                 for index in chunks:
-                    if not await self._cache.check(entry, index):
+                    if not await check(entry, index):
                         return self._decline(404, entry, span.start)
         except TimeoutError:  # A blob of containerd is read completely before its first chunk is sent.
             return self._decline(503, entry, span.start, hashed=name)
         except OSError as error:  # containerd has deleted the file.
             log.info("%s", error)
             return self._decline(404, None, span.start)
-        if not self._admission.admit(name, chunks.start, len(span)):
+        if not self._admission.admit(name, chunks.start, len(span), is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         try:
             file, checksum = entry.file(), entry.checksum(chunks.start)
-            if span != entry.span(chunks.start):  # The other node uses another chunk size.
+            if span != entry.span(chunks.start):  # A block, or the other node uses another chunk size.
                 checksum = await self._threads.disk(hash_of, file.fileno(), span)
             if checksum is None:
                 raise FileNotFoundError(f"chunk {chunks.start} of {entry.meta.key} was evicted")
@@ -295,11 +333,13 @@ class PeerListener:
     async def _admit_more(self, entry: Entry, chunks: range) -> list[bytes]:
         """Return the checksums of as many further chunks of a run as are correct and may be sent now."""
         checksums: list[bytes] = []
+        piece = piece_of(chunks.start - 1, entry.meta.size, entry.meta.chunk_size)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RUN_CHECK_SECONDS):
                 for index in chunks:
                     checksum = entry.checksum(index) if await self._cache.check(entry, index) else None
-                    if checksum is None or not self._admission.admit_more(len(entry.span(index))):
+                    size = len(entry.span(index))
+                    if checksum is None or not self._admission.admit_more(size, is_same_piece=index in piece):
                         break
                     checksums.append(checksum)
         return checksums
@@ -321,14 +361,13 @@ class PeerListener:
         return Response(status_code=status, headers=headers)
 
     async def send(self, answer: "_ChunkAnswer", send: Any) -> None:
-        """Send an admitted chunk once it is its turn."""
+        """Send an admitted chunk."""
         entry, chunks, part = answer.entry, answer.chunks, answer.part
         name = common_name(entry.meta.key.text)
         try:
-            async with self._sending:
-                await send({"type": "http.response.start", "status": 206, "headers": answer.headers})
-                await send_slice(part, send)
-                await send({"type": "http.response.body", "body": b"", "more_body": False})
+            await send({"type": "http.response.start", "status": 206, "headers": answer.raw_headers})
+            await send_slice(part, send)
+            await send({"type": "http.response.body", "body": b"", "more_body": False})
         finally:
             entry.unpin(chunks.start, chunks.stop)
             self._admission.ended(name, chunks.start)
@@ -351,7 +390,7 @@ class _ChunkAnswer:
     entry: Entry
     chunks: range
     part: Slice
-    headers: list[tuple[bytes, bytes]]
+    raw_headers: list[tuple[bytes, bytes]]
     asker: str
 
     async def __call__(self, _scope: Any, _receive: Any, send: Any) -> None:
@@ -359,7 +398,7 @@ class _ChunkAnswer:
 
 
 def _has(entry: Entry, span: ByteRange) -> bool:
-    return all(map(entry.has, span.chunks(entry.meta.chunk_size)))
+    return span.stop <= entry.meta.size and all(map(entry.has, span.chunks(entry.meta.chunk_size)))
 
 
 def _run_in(entry: Entry, span: ByteRange, until: int) -> range:
@@ -367,8 +406,8 @@ def _run_in(entry: Entry, span: ByteRange, until: int) -> range:
     chunks = span.chunks(entry.meta.chunk_size)
     if span != entry.span(chunks.start):
         return chunks
-    until, stop = min(until, span.start + runs.BYTES_MAX), chunks.stop
-    stop_max = min(entry.meta.chunks, chunks.start + runs.CHUNKS_MAX)
+    until, stop = min(until, span.start + PIECE_BYTES_MAX), chunks.stop
+    stop_max = min(entry.meta.chunks, chunks.start + RUN_CHUNKS_MAX)
     while stop < stop_max and entry.has(stop) and entry.span(stop).stop <= until:
         stop += 1
     return range(chunks.start, stop)

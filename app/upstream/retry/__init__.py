@@ -17,8 +17,8 @@ request has its own time-out, 30 s for a short one, and 5 s, 10 s and then 20 s 
 
 A chunk has 3 attempts from the same byte, with up to 1.5 s of pauses; chunks after the first have 6, with up to 15.5 s.
 An attempt that brought bytes adds one, progress starts the count again, and the third time-out or a host that stays
-busy ends all attempts. An attempt is one operation, or up to 17 while replicas answer with another version. A transfer
-is sent twice more, and waits up to 30 s for its turn each time, if the host refuses it while others are running.
+busy ends all attempts. An attempt is one operation, or up to 65 while replicas answer with another version. It is
+repeated up to five times if the host refuses it while other transfers are running (`app.fetching.hosts`).
 """
 
 from app.upstream.retry.backoff import RetryBudget, RetryPolicy

@@ -72,10 +72,6 @@ class RetryPolicy:
         """A random pause before attempt number `attempt`, counted from 0; none before the first."""
         return self.rng.uniform(0, _PAUSE_SECONDS * 2**attempt) if attempt else 0.0
 
-    def version_retries(self, *, replicas_alternate: bool) -> int:
-        """How often to repeat a request that returned another version, because a replica may have the expected one."""
-        return 16 if replicas_alternate else 3
-
     def attempts(self, host: str, fetch: Fetch, chunk: int) -> Iterator[Offer]:
         """Yield attempts for one chunk, as long as they make progress.
 

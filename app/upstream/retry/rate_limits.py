@@ -2,19 +2,14 @@
 
 import asyncio
 import logging
-import math
 import random
-from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
 from typing import TypeVar
-from weakref import WeakValueDictionary
 
 from cachetools import LRUCache, TTLCache
 
 from app.errors import PeerdError, UpstreamRefused, UpstreamUntrusted, anew, without_frames
-from app.upstream.messages import Answer, Hop, Send
-from app.upstream.policy import Origin
 
 log = logging.getLogger(__name__)
 
@@ -30,17 +25,6 @@ _UNTRUSTED_SECONDS = 10.0
 # Clients repeat requests that got a 404 or 401, and those of many nodes send the same ones. Newly pushed content must
 # still appear quickly.
 _FAILURE_SECONDS, _FAILURES_MAX = 2.0, 4096
-
-_BUSY = frozenset({429, 503})
-# With one of these, the host limits requests, not connections.
-_LIMIT_HEADERS = ("Retry-After", "RateLimit")
-# How long a transfer waits for others. They may take as long as a client reads.
-_TURN_SECONDS_MAX = 30.0
-# By how much each successful transfer raises the limit, because the refusal may have had another reason.
-_RAISE = 0.25
-# How often a transfer is repeated. One refusal may find out the limit, and another one whether it has risen. After
-# that, the file is the reason.
-_REPEATS_MAX = 2
 
 
 @dataclass(slots=True)
@@ -75,7 +59,6 @@ class Gates:
         self._clock = clock
         self._rng = rng
         self._failures: TTLCache[Hashable, PeerdError] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
-        self._transfers: WeakValueDictionary[Origin, _Transfers] = WeakValueDictionary()
 
     def limited(self, quota: Hashable, retry_after_seconds: float | None) -> None:
         """Pause after a 429."""
@@ -109,75 +92,3 @@ class Gates:
             if not isinstance(error, UpstreamRefused) or error.status == 401:  # A 403 may apply to a single image.
                 self._failures[key] = without_frames(error)
             raise
-
-    async def transfer(self, hop: Hop, send: Send) -> Answer:
-        """Call `send` when the host has room for a transfer, and again if it refuses only because of other ones."""
-        return await self._transfers.setdefault(hop.url.origin, _Transfers()).run(hop, send)
-
-
-class _Transfers:
-    """Learns how many transfers one host accepts at once.
-
-    Some download servers answer 503 or 429 while the same address has another connection. Chunks that retried after
-    random pauses would compete, and the one that a client waits for could fail. So they wait in order instead.
-    """
-
-    def __init__(self) -> None:
-        self._running = 0
-        self._limit = math.inf
-        self._is_busy = False  # Whether the host has just refused a transfer although there was no other.
-        self._waiting: deque[asyncio.Future[None]] = deque()
-
-    async def run(self, hop: Hop, send: Send) -> Answer:
-        answer, refusals = None, 0
-        while True:
-            is_in_turn = await self._enter(is_next=refusals > 1)
-            try:
-                if answer is not None and self._is_busy:
-                    return answer
-                answer = await send(hop)
-                self._is_busy = answer.status in _BUSY and self._running == 1
-                if answer.status not in _BUSY:
-                    self._limit += _RAISE
-                    return answer
-                has_reason = self._is_busy or any(name in answer.headers for name in _LIMIT_HEADERS)
-                if has_reason or not is_in_turn or refusals == _REPEATS_MAX:
-                    return answer
-                # Before `_leave`, which would let the next one try.
-                self._limit, refusals = self._running - 1, refusals + 1
-            finally:
-                self._leave()
-
-    async def _enter(self, *, is_next: bool) -> bool:
-        """Wait for a place, before all others if `is_next`.
-
-        Returns False if that took too long, and the transfer begins without one.
-        """
-        if not self._waiting and self._running + 1 <= self._limit:
-            self._running += 1
-            return True
-        turn = asyncio.get_running_loop().create_future()
-        (self._waiting.appendleft if is_next else self._waiting.append)(turn)
-        try:
-            async with asyncio.timeout(_TURN_SECONDS_MAX):
-                await turn
-        except TimeoutError:
-            if turn.cancelled():  # Otherwise it got a place at the last moment.
-                self._running += 1
-            return False
-        except asyncio.CancelledError:
-            if not turn.cancelled():
-                self._leave()
-            raise
-        return True
-
-    def _leave(self) -> None:
-        """Give the place to the next transfer."""
-        self._running -= 1
-        while self._waiting and (self._running == 0 or self._running + 1 <= self._limit):
-            turn = self._waiting.popleft()
-            if not turn.done():  # Otherwise it was cancelled.
-                self._running += 1
-                turn.set_result(None)
-        if self._running == 0:  # Nor does any transfer wait. The traceback of an error may keep this object alive.
-            self._limit = math.inf

@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Callable, Mapping
 from concurrent.futures import Executor
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 from cachetools import TTLCache
 
+from app.errors import TooManyConnections, without_frames
 from app.http1 import Connection, Pool, Response, ask
 from app.upstream.messages import Answer, Hop
 from app.upstream.policy import Origin
@@ -19,8 +20,8 @@ _DRAIN_BYTES_MAX = 64 * 1024
 _FIRST_BYTE_SECONDS_MAX = 20.0
 # How long an origin counts as slow after its last time-out.
 _SLOW_SECONDS, _SLOW_ORIGINS_MAX = 60.0, 1000
-# Maximum number of threads that wait for slow origins, so that others remain for the rest.
-_SLOW_REQUESTS_MAX = 8
+# With one of these, a 429 or 503 is about the number of requests, not of connections.
+_LIMIT_HEADERS = ("Retry-After", "RateLimit")
 
 Receive = Callable[[Answer, Response], None]
 """Reads the body of a response, in the thread. Its errors are passed on."""
@@ -35,7 +36,7 @@ class ByteConnections:
         self._executor = executor
         self._pool = pool
         self._first_byte_seconds: TTLCache[Origin, float] = TTLCache(_SLOW_ORIGINS_MAX, _SLOW_SECONDS)
-        self._slow_requests = asyncio.Semaphore(_SLOW_REQUESTS_MAX)
+        self._receiving: list[Origin] = []  # Threads add and remove them.
 
     async def exchange(
         self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool = False
@@ -51,24 +52,9 @@ class ByteConnections:
         Raises:
             UpstreamForbidden: the name resolves to a forbidden address.
             UpstreamUnavailable: the connection failed, or there was no response in time.
+            TooManyConnections: never for the only source.
             Exception: any error of `receive`.
         """
-        is_slow = self._first_byte_seconds.get(hop.url.origin, 0.0) > self._read_timeout_seconds
-        if only_source or not is_slow:
-            return await self._exchange(hop, headers, receive, only_source=only_source)
-        loop = asyncio.get_running_loop()
-        with ExitStack() as waiting:
-            await self._slow_requests.acquire()
-            waiting.callback(self._slow_requests.release)
-
-            def receive_late(answer: Answer, response: Response) -> None:
-                # The wait is over. The body may take as long as a client reads.
-                loop.call_soon_threadsafe(waiting.close)
-                receive(answer, response)
-
-            return await self._exchange(hop, headers, receive_late, only_source=False)
-
-    async def _exchange(self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool) -> Answer:
         route = await self._dialler.route(hop.url)
         seconds = _FIRST_BYTE_SECONDS_MAX if only_source else self._first_byte_seconds.get(route.origin, 0.0)
         seconds = max(seconds, self._read_timeout_seconds)
@@ -80,11 +66,15 @@ class ByteConnections:
                 response = ask(connection, "GET", target, fields, silence_seconds=seconds)
                 route.check_status(response.status)
             except OSError as error:
-                return error
+                return without_frames(error)
             response.silence_seconds = self._read_timeout_seconds
             answer = Answer(response.status, response.headers)
             if response.status in (200, 206):
-                receive(answer, response)
+                self._receiving.append(route.origin)
+                try:
+                    receive(answer, response)
+                finally:
+                    self._receiving.remove(route.origin)
             elif response.length is not None and response.length <= _DRAIN_BYTES_MAX:
                 with suppress(OSError):
                     response.read(response.length)
@@ -98,7 +88,7 @@ class ByteConnections:
                 raise route.failed(error) from error
             result = await self._in_thread(transfer, route, connection)
             if isinstance(result, Answer):
-                return result
+                return result if only_source else self._unless_too_many(route.origin, result)
             if isinstance(result, TimeoutError):
                 self._first_byte_seconds[route.origin] = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX)
             if idle is None:
@@ -106,27 +96,42 @@ class ByteConnections:
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
             idle = None
 
+    def _unless_too_many(self, origin: Origin, answer: Answer) -> Answer:
+        is_refused = answer.status in (429, 503) and not any(name in answer.headers for name in _LIMIT_HEADERS)
+        if is_refused and origin in self._receiving:
+            raise TooManyConnections(f"{origin} answers {answer.status} while it sends other responses")
+        return answer
+
     async def _in_thread(
         self, transfer: Callable[[Connection], Answer | OSError], route: Route, connection: Connection
     ) -> Answer | OSError:
-        """`asyncio.wrap_future` would not wait for a cancelled thread, and needs more turns of the event loop."""
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
-        with ExitStack() as unless_submitted:
-            unless_submitted.enter_context(self._pool.using(route, lambda: connection, asker=done))
-            running = self._executor.submit(transfer, connection)
-            use = unless_submitted.pop_all()
+        """The thread owns the connection and returns it to the pool. The event loop may only shut it down.
 
-        def release(_: object) -> None:
-            use.close()
+        `asyncio.wrap_future` would not wait for a cancelled thread, and needs more turns of the event loop.
+        """
+        loop, done, is_wanted = asyncio.get_running_loop(), asyncio.Event(), True
+
+        def work() -> Answer | OSError:
+            with self._pool.using(route, lambda: connection, asker=done):
+                return transfer(connection) if is_wanted else ConnectionAbortedError()
+
+        def wake(_: object) -> None:
             with suppress(RuntimeError):  # The event loop is closed.
                 loop.call_soon_threadsafe(done.set)
 
-        running.add_done_callback(release)
+        running = None
         try:
+            running = self._executor.submit(work)  # If no thread can be started, another may still run it.
+            running.add_done_callback(wake)
             await done.wait()
+            return running.result()
         except asyncio.CancelledError:
-            if not running.cancel():
+            is_wanted = False
+            if running is not None and not running.cancel():
                 self._pool.abort(done)
                 await done.wait()
             raise
-        return running.result()
+        finally:
+            if running is not None and running.cancelled():
+                connection.close()
+            is_wanted, running = False, None  # Its error refers to this frame, which would be a cycle.

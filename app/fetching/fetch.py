@@ -1,0 +1,291 @@
+"""The loop that fetches a range of a blob: it tries one source after another, each from the byte that is missing.
+
+A *fetch* gets chunks (`runs`) or a block (`scattered`). A *transfer* is one response of one source.
+
+A fetch waits for the node's download limit before it asks anybody, so it has no lease meanwhile. It waits for the
+cluster's limit and for a connection before each request to upstream, and keeps its lease, because no other node would
+be faster. It is ended if nobody needs its bytes any more, or if its connection is far slower than others. A fetch that
+is still needed then starts anew, at the same byte.
+"""
+
+import asyncio
+import itertools
+import logging
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from app.cache.entry import Entry
+from app.content.byte_range import ByteRange
+from app.content.key import ContentKey
+from app.content.source import Asker, Content, Offer, Sink, SourceKind, Want
+from app.errors import (
+    ContentChanged,
+    ContentError,
+    NotNow,
+    PeerdError,
+    SourceError,
+    SourceLied,
+    TooManyConnections,
+    Unobtainable,
+    UpstreamError,
+    anew,
+    without_frames,
+)
+from app.fetching.hosts import Hosts
+from app.fetching.limit import Limits
+from app.fetching.paced import PacedOffer
+
+log = logging.getLogger(__name__)
+
+CHECK_SECONDS = 0.5
+
+IDLE_SECONDS = 15.0
+"""A fetch ends when no client has read its blob for this time, and no other node has asked for it."""
+
+SLOW_CHECKS = 2
+"""A connection is replaced if it was slow at this many checks in a row."""
+
+REST_SECONDS, REST_BYTES = 2.0, 256 << 10
+"""A slow connection is kept if it has less than either of these to go."""
+
+REFUSALS_MAX = 6
+"""How often a transfer is refused while others are running, before the file counts as the reason."""
+
+UNWATCHED_ATTEMPTS_MAX = 256
+"""How many requests are sent to upstream for bytes that no client waits for. Without a limit, an upstream that sends
+one byte and closes would be asked a million times. Peers do not count: a lease holder asks them again and again."""
+
+
+class Unwatched(NotNow):
+    """Upstream did not complete a chunk in UNWATCHED_ATTEMPTS_MAX requests, and no client waits for it."""
+
+
+class Tally(Protocol):
+    """Counts the results of fetches by the kind of source."""
+
+    def came_in(self, kind: SourceKind, count: int) -> None:
+        """`count` bytes were received, whether or not their chunk was completed."""
+
+    def source_answered(self, kind: SourceKind, count: int, seconds: float) -> None:
+        """A source sent `count` bytes in `seconds`."""
+
+    def was_corrupt(self, kind: SourceKind) -> None:
+        """A chunk had the wrong checksum."""
+
+    def was_not_kept(self) -> None:
+        """The disk refused a chunk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Supply:
+    """What all fetches of a node share.
+
+    Attributes:
+        from_upstream: called with each range that upstream has sent.
+        suspects: content for which only upstream is asked, because data from peers may have failed verification.
+    """
+
+    asker: Asker
+    limits: Limits
+    hosts: Hosts
+    tally: Tally
+    from_upstream: Callable[[Content, ByteRange], None]
+    suspects: MutableMapping[ContentKey, None]
+
+
+class Transfer(Sink, ABC):
+    """The sink for one response, which has `span` or its beginning. A thread writes to it.
+
+    Attributes:
+        position: of the next byte.
+        counted: up to where its bytes were counted.
+        is_corrupt: whether bytes had the wrong checksum.
+        is_replaceable: whether its speed is that of its connection, and another connection could continue it.
+    """
+
+    def __init__(self, offer: Offer, span: ByteRange) -> None:
+        self.offer = offer
+        self.span = span
+        self.position = self.counted = span.start
+        self.is_corrupt = self.is_replaceable = False
+
+    @abstractmethod
+    def stop(self) -> None:
+        """Accept no more bytes."""
+
+
+class Fetch(ABC):
+    """Fetches bytes of chunk `first`, and perhaps of others. Only the event loop uses it."""
+
+    def __init__(self, supply: Supply, content: Content, entry: Entry, first: int, want: Want) -> None:
+        self.content = content
+        self.entry = entry
+        self.first = first
+        self.want = want
+        self.host = supply.hosts.of(content)
+        self.transfer: Transfer | None = None
+        self.idle_seconds = 0.0
+        self.was_ended = False
+        self.task: asyncio.Task[None] | None = None
+        self._supply = supply
+        self._timer: asyncio.TimerHandle | None = None
+        self._checked = 0, 0.0
+        self._slow_checks = 0
+
+    @property
+    @abstractmethod
+    def missing_bytes(self) -> int:
+        """How many bytes the fetch still needs to succeed."""
+
+    @abstractmethod
+    async def _receive(self, offer: Offer) -> None:
+        """Get the missing bytes from this offer, with `_transfer`. Raises the errors of `Offer.fetch`."""
+
+    @property
+    @abstractmethod
+    def _is_done(self) -> bool:
+        """Whether the fetch has succeeded."""
+
+    async def run(self) -> None:
+        """Try one offer after another, in `task`. Raises the most informative error if none succeeds."""
+        problems: list[PeerdError] = []
+        self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._tick)
+        try:
+            await self._wait_for_download()
+            for offer in self._offers():
+                try:
+                    await self._attempt(offer)
+                except (SourceError, UpstreamError, ContentError) as error:
+                    level = logging.WARNING if isinstance(error, SourceLied) else logging.DEBUG
+                    log.log(level, "chunk %d of %s from %s: %s", self.first, self.content.key, offer.name, error)
+                    problems.append(without_frames(error))
+                if self._is_done:
+                    return
+                if problems and isinstance(problems[-1], ContentChanged | NotNow | TooManyConnections):
+                    break
+            raise anew(self._most_informative(problems))
+        finally:
+            self._timer.cancel()
+            self._timer = None
+            self._supply.limits.release(self.want)
+
+    def end(self) -> None:
+        """End the fetch early. From now on it writes nothing."""
+        self.was_ended = True
+        if self.task is not None:
+            self.task.cancel()  # First, so that the error of a thread that can no longer write is ignored.
+        if self.transfer is not None:
+            self.transfer.stop()
+
+    def _offers(self) -> Iterator[Offer]:
+        is_suspect = is_lost(self.entry, self.first) or self.content.key in self._supply.suspects
+        attempts = 0
+        for offer in self._supply.asker.offers(self.content, self.first, self.want):
+            attempts += offer.kind is SourceKind.UPSTREAM
+            if attempts > UNWATCHED_ATTEMPTS_MAX and not (self.want.awaited and self.entry.readers):
+                raise Unwatched(f"no client waits for chunk {self.first}, and upstream did not complete it")
+            if not (is_suspect and offer.kind is SourceKind.PEER):
+                yield offer
+
+    async def _wait_for_download(self) -> None:
+        """Wait for the download limit, unless the bytes are on this node. Their best source may change meanwhile."""
+        limits = self._supply.limits
+        best = None if limits.download.rate is None else next(self._offers(), None)
+        if best is not None and best.kind is not SourceKind.CONTAINERD:
+            await limits.download.hold(min(self.missing_bytes, limits.step()), self.want)
+
+    async def _attempt(self, offer: Offer) -> None:
+        if offer.kind is not SourceKind.UPSTREAM:
+            await self._receive(offer)
+            return
+        supply, content = self._supply, self.content
+        others = partial(supply.asker.others, content)
+        await supply.limits.upstream.hold(min(self.missing_bytes, supply.limits.step()), self.want)
+        try:
+            is_due = content.may_expire and self.want.until > self.first + 1
+            for refusals in itertools.count(1):
+                try:
+                    async with self.host.connection(self.want, others, self.end, is_due=is_due):
+                        await self._receive(offer)
+                except TooManyConnections:
+                    if refusals == REFUSALS_MAX:
+                        raise
+                else:
+                    return
+        finally:
+            supply.limits.upstream.release(self.want)
+
+    async def _transfer(self, transfer: Transfer) -> None:
+        """Let the offer write to its sink, and count the bytes."""
+        offer, limits, tally, began = transfer.offer, self._supply.limits, self._supply.tally, time.monotonic()
+        kind = offer.kind
+        if kind is SourceKind.UPSTREAM and len(transfer.span) > min(self.entry.meta.chunk_size, limits.step()):
+            limits.release(self.want)  # It is longer than what it holds, so it waits for the limits on its way.
+            self.want.asked_for = True
+            offer, transfer.is_replaceable = PacedOffer(offer, limits, self.want), False
+        self.transfer, self._checked, self._slow_checks = transfer, (transfer.position, began), 0
+        try:
+            await offer.fetch(transfer.span, transfer)
+            tally.source_answered(kind, transfer.position - transfer.span.start, time.monotonic() - began)
+        finally:
+            transfer.stop()
+            self._count(transfer)
+            self.transfer = None
+            if offer is transfer.offer and kind is SourceKind.UPSTREAM:  # `Peers` charges what nodes send.
+                limits.charge_upstream(transfer.position - transfer.span.start)
+            if transfer.is_corrupt:
+                tally.was_corrupt(kind)
+
+    def _count(self, transfer: Transfer) -> None:
+        start, stop = transfer.counted, transfer.position
+        if start < stop:
+            transfer.counted = stop
+            self._supply.tally.came_in(transfer.offer.kind, stop - start)
+            if transfer.offer.kind is SourceKind.UPSTREAM:
+                self._supply.from_upstream(self.content, ByteRange(start, stop))
+                self.host.received(stop - start)
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._tick)
+        self._check()
+
+    def _check(self) -> None:
+        self.idle_seconds = 0.0 if self.entry.readers else self.idle_seconds + CHECK_SECONDS
+        if self.idle_seconds >= IDLE_SECONDS:
+            self.end()
+        elif self.transfer is not None and self.transfer.is_replaceable and self._is_slow(self.transfer):
+            log.debug("chunk %d of %s continues on another connection", self.first, self.content.key)
+            self.host.window.replaced()
+            self.end()
+
+    def _is_slow(self, transfer: Transfer) -> bool:
+        """Only a connection that delivers is judged. A silent one times out, which counts as a failure."""
+        (before, checked_at), position, now = self._checked, transfer.position, time.monotonic()
+        if position == before:
+            return False
+        self._checked = position, now
+        if before == transfer.span.start:  # This time includes the wait for the response.
+            return False
+        speed, rest = (position - before) / (now - checked_at), transfer.span.stop - position
+        self._slow_checks = self._slow_checks + 1 if self.host.window.is_slow(speed) else 0
+        return self._slow_checks >= SLOW_CHECKS and rest > max(REST_BYTES, REST_SECONDS * speed)
+
+    def _most_informative(self, problems: Sequence[PeerdError]) -> PeerdError:
+        """The errors of upstream take precedence over our own."""
+        for kind in (ContentChanged, NotNow, UpstreamError, ContentError):
+            for problem in problems:
+                if isinstance(problem, kind):
+                    return problem
+        last = f"; the last error: {problems[-1]}" if problems else ""
+        return Unobtainable(
+            f"chunk {self.first} of {self.content.key} cannot be obtained: {len(problems)} sources failed{last}"
+        )
+
+
+def is_lost(entry: Entry, index: int) -> bool:
+    """Whether nothing would verify this chunk from a peer: containerd deleted its blob before it was hashed."""
+    return entry.verified and entry.checksum(index) is None

@@ -1,0 +1,182 @@
+"""Decides which fetch goes next. Each upstream host has its own queues, so a slow one delays no other.
+
+A fetch that a client waits for begins at once. Those that other nodes have asked for follow. Of the rest, every other
+turn goes to the file that was started first, and the others to all files in the order of their requests. With that
+order only, all layers of an image would be complete at the same time, and a client that unpacks them in order would
+wait as long for the first as for the last. If all turns went to the first file, all nodes that start at the same time
+would look for the same few chunks. `python -m bench.swarm --lines layers` compares this with the order only.
+
+Some download servers answer 503 or 429 while the same address has another connection. After such a refusal, no more
+transfers begin for a while than the host has accepted, and prefetching gives way to clients.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+from weakref import WeakValueDictionary
+
+from app.content.source import Content, Want
+from app.errors import TooManyConnections
+from app.fetching.window import Window
+
+Waiter = TypeVar("Waiter")
+
+PREFETCHES_MIN = 7
+"""How many fetches for which no client waits may run at once, from any source; more if the window is larger."""
+
+TRANSFERS_MAX = 64
+"""How many connections to one host receive at once, even if clients wait. Each needs a thread."""
+
+CAP_SECONDS, CAP_SECONDS_MAX = 0.5, 30.0
+"""How long a refusal limits the connections. It may have had another reason, so the time is short, and doubles with
+each further one."""
+
+
+@dataclass(slots=True, eq=False)
+class _Place(Generic[Waiter]):
+    waiter: Waiter
+    want: Want
+    has_room: Callable[[], bool]
+
+
+class Queue(Generic[Waiter]):
+    """Those that wait for a turn. It does no I/O."""
+
+    def __init__(self) -> None:
+        self._places: list[_Place[Waiter]] = []
+        self._is_eldest_next = True
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a client waits for any of them."""
+        return any(place.want.awaited for place in self._places)
+
+    def put(self, waiter: Waiter, want: Want, has_room: Callable[[], bool]) -> None:
+        """Add a waiter, which may begin when `has_room` returns True."""
+        self._places.append(_Place(waiter, want, has_room))
+
+    def remove(self, waiter: Waiter) -> None:
+        """Remove a waiter, if it is still here."""
+        self._places = [place for place in self._places if place.waiter is not waiter]
+
+    def take(self) -> Waiter | None:
+        """Remove and return the next one that may begin."""
+        ready = [place for place in self._places if place.has_room()]
+        if not ready:
+            return None
+        self._is_eldest_next = not self._is_eldest_next
+        place = min(
+            ready, key=lambda one: (not one.want.awaited, not one.want.asked_for, self._is_eldest_next * one.want.begun)
+        )
+        self._places.remove(place)
+        return place.waiter
+
+
+class Host:
+    """The fetches of one upstream host's content. Only the event loop uses it."""
+
+    def __init__(self) -> None:
+        self.window = Window()
+        self._prefetches = 0
+        self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
+        self._running: dict[Want, Callable[[], None]] = {}
+        self._for_prefetch: Queue[asyncio.Future[None]] = Queue()
+        self._for_connection: Queue[asyncio.Future[None]] = Queue()
+
+    def prefetch(self, want: Want, number: int) -> AbstractAsyncContextManager[None]:
+        """Wait for the turn of a file's worker `number`, which may then fetch from any source within the block."""
+        return self._turn(
+            self._for_prefetch,
+            want,
+            lambda: max(self._prefetches, number) < max(PREFETCHES_MIN, self.window.size - 1),
+        )
+
+    @asynccontextmanager
+    async def connection(
+        self, want: Want, others: Callable[[], int], give_way: Callable[[], None], *, is_due: bool = False
+    ) -> AsyncIterator[None]:
+        """Wait for the turn of a transfer from upstream, which runs within the block.
+
+        `others` returns how many other nodes fetch the same blob. `give_way` ends the transfer. `is_due`: whether it
+        must not wait for the window.
+        """
+        window = self.window
+
+        def has_room() -> bool:
+            return window.running < self._cap and (is_due or want.awaited or window.has_room(others()))
+
+        async with self._turn(self._for_connection, want, has_room):
+            self._running[want] = give_way
+            try:
+                yield
+            except TooManyConnections:
+                self._refused()
+                raise
+            finally:
+                del self._running[want]
+
+    def _refused(self) -> None:
+        if self._cap == TRANSFERS_MAX:
+            asyncio.get_running_loop().call_later(self._cap_seconds, self._uncap)
+            self._cap_seconds = min(2 * self._cap_seconds, CAP_SECONDS_MAX)
+        self._cap = max(1, min(self._cap, self.window.running - 1))
+
+    def _uncap(self) -> None:
+        self._cap = TRANSFERS_MAX
+        self.call()
+
+    def received(self, count: int) -> None:
+        """A transfer from upstream has received `count` more bytes."""
+        size = self.window.size
+        self.window.received(count, time.monotonic())
+        if self.window.size > size:
+            self.call()
+
+    def call(self) -> None:
+        """Let all begin that may. Call it when a fetch has become more urgent."""
+        for queue in (self._for_connection, self._for_prefetch):
+            while (called := queue.take()) is not None:
+                if not called.cancelled():
+                    self._count(queue, 1)
+                    called.set_result(None)
+        if self._for_connection.is_awaited:  # Only the cap keeps a client waiting.
+            for give_way in [give_way for want, give_way in self._running.items() if not want.awaited][:1]:
+                give_way()
+
+    @asynccontextmanager
+    async def _turn(
+        self, queue: "Queue[asyncio.Future[None]]", want: Want, has_room: Callable[[], bool]
+    ) -> AsyncIterator[None]:
+        called = asyncio.get_running_loop().create_future()
+        queue.put(called, want, has_room)
+        try:
+            self.call()
+            await called
+            yield
+        finally:
+            if called.cancelled():
+                queue.remove(called)
+            else:
+                self._count(queue, -1)
+                self.call()
+
+    def _count(self, queue: "Queue[asyncio.Future[None]]", change: int) -> None:
+        if queue is self._for_prefetch:
+            self._prefetches += change
+        else:
+            (self.window.begin if change > 0 else self.window.end)(time.monotonic())
+
+
+class Hosts:
+    """The hosts whose content is being fetched. An idle one is forgotten, because a crowd may start next."""
+
+    def __init__(self) -> None:
+        self._hosts: WeakValueDictionary[str, Host] = WeakValueDictionary()
+
+    def of(self, content: Content) -> Host:
+        """The host of this content. Keep the reference for as long as it is fetched."""
+        name = "" if content.location is None else content.location.host
+        return self._hosts.get(name) or self._hosts.setdefault(name, Host())

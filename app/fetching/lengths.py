@@ -1,0 +1,25 @@
+"""How many chunks one request has. It follows from the size of the blob, so all nodes agree without communication."""
+
+PIECES, PIECE_BYTES_MAX = 64, 16 << 20
+"""A blob has at least this many pieces, if it has as many chunks. With fewer, nodes would have too little to trade."""
+
+RUNS, RUN_CHUNKS_MIN, RUN_BYTES_MAX = 16, 4, 32 << 20
+"""A node that is alone with a blob fetches it in this many runs: enough for all its connections, and few enough for a
+registry that limits requests. They have a maximum size, because the client reads them in order."""
+
+SIGNED_RUNS = 8
+"""A signed URL is fetched in as many runs as begin at once, because a later request may find the signature expired."""
+
+
+def piece_of(chunk: int, size: int, chunk_size: int) -> range:
+    """The chunks of the *piece* with this chunk. Nodes that fetch the same blob trade pieces, and each has one home."""
+    length = 1 << (max(1, min(size // PIECES, PIECE_BYTES_MAX) // chunk_size).bit_length() - 1)
+    first = chunk - chunk % length
+    return range(first, first + length)
+
+
+def alone(size: int, chunk_size: int, *, may_expire: bool) -> int:
+    """The number of chunks in a run, if no other node fetches the blob."""
+    if may_expire:
+        return max(RUN_CHUNKS_MIN, -(-size // (SIGNED_RUNS * chunk_size)))
+    return max(1, min(max(RUN_CHUNKS_MIN, -(-size // (RUNS * chunk_size))), RUN_BYTES_MAX // chunk_size))

@@ -1,0 +1,79 @@
+"""Learns how many connections to an upstream pay off, and which of them are too slow. It does no I/O.
+
+The window is twice the number of connections that have been of use: the best total speed, divided by the best speed of
+a connection. If upstream limits each connection, as clouds do, the total grows with their number, and the window keeps
+doubling. If a link is the limit, more connections only divide it, and the window stays small. Bytes then arrive nearly
+in the order in which the client reads them.
+
+Nodes that fetch the same blob share upstream's link. The more it sends at the same time, the later the first chunk is
+complete, and until then no node has anything to pass on. So they divide `TOGETHER` connections among themselves.
+"""
+
+FIRST, LEAST, MOST = 2, 4, 16
+"""The size before the first measurement, when other nodes may be starting too, and its limits afterwards."""
+
+TOGETHER = 8
+
+SAMPLE_SECONDS, SAMPLE_BYTES = 0.1, 1 << 20
+"""A measurement takes at least this time, and this many bytes for each connection."""
+
+SLOW_SHARE = 0.25
+"""A connection is slow below this share of the speed that a new one can be expected to have."""
+
+ASSUMED_BYTES_PER_S = 64 << 10
+"""The speed that is expected before the first measurement."""
+
+
+class Window:
+    """The connections to one upstream. All times are in seconds, of the same clock."""
+
+    def __init__(self) -> None:
+        self.size = FIRST
+        self.running = 0
+        self._best_total = self._best_each = 0.0
+        self._slow_share = SLOW_SHARE
+        self._changed_at = 0.0
+        self._bytes, self._seconds, self._connection_seconds = 0, 0.0, 0.0
+
+    def has_room(self, others: int) -> bool:
+        """Whether a transfer may begin for which no client waits, if `others` other nodes fetch the same blob."""
+        return self.running < (max(1, min(self.size, TOGETHER // (1 + others))) if others else self.size)
+
+    def begin(self, now: float) -> None:
+        """A transfer has begun."""
+        self._advance(now)
+        self.running += 1
+
+    def end(self, now: float) -> None:
+        """A transfer has ended."""
+        self._advance(now)
+        self.running -= 1
+
+    def received(self, count: int, now: float) -> None:
+        """A transfer has received `count` more bytes."""
+        self._advance(now)
+        self._bytes += count
+        if self._seconds < SAMPLE_SECONDS or self._bytes * self._seconds < SAMPLE_BYTES * self._connection_seconds:
+            return
+        total = self._bytes / self._seconds
+        self._best_total = max(self._best_total, total)
+        self._best_each = max(self._best_each, self._bytes / self._connection_seconds)
+        self.size = max(LEAST, min(round(2 * self._best_total / self._best_each), MOST))
+        if 2 * total >= self._best_total:
+            self._slow_share = SLOW_SHARE
+        self._bytes, self._seconds, self._connection_seconds = 0, 0.0, 0.0
+
+    def is_slow(self, bytes_per_s: float) -> bool:
+        """Whether a new connection would probably be much faster than one with this speed."""
+        expected = min(self._best_each, self._best_total / max(self.running, 1)) or ASSUMED_BYTES_PER_S
+        return bytes_per_s < self._slow_share * expected
+
+    def replaced(self) -> None:
+        """A slow connection was given up. If upstream is slower than before for all, that must not go on."""
+        self._slow_share /= 2
+
+    def _advance(self, now: float) -> None:
+        if self.running:
+            self._seconds += now - self._changed_at
+            self._connection_seconds += (now - self._changed_at) * self.running
+        self._changed_at = now

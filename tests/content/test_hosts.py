@@ -1,0 +1,175 @@
+"""Which fetch goes next, and how many connections a host gets."""
+
+import asyncio
+import random
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from app.concurrency.threads import Threads
+from app.content.source import Want
+from app.errors import TooManyConnections
+from app.fetching.hosts import CAP_SECONDS, PREFETCHES_MIN, TRANSFERS_MAX, Host, Queue
+from app.fetching.window import FIRST, LEAST, MOST, TOGETHER, Window
+from tests.support.virtual_time import in_virtual_time
+
+MIB = 1 << 20
+
+
+def queue_of(*wants: Want) -> Queue[int]:
+    queue: Queue[int] = Queue()
+    for number, want in enumerate(wants):
+        queue.put(number, want, lambda: True)
+    return queue
+
+
+def test_clients_go_first_and_other_nodes_next() -> None:
+    queue = queue_of(Want(False), Want(False, asked_for=True), Want(True, begun=9))
+    assert [queue.take() for _ in range(4)] == [2, 1, 0, None]
+
+
+def test_every_other_turn_goes_to_the_file_started_first() -> None:
+    queue = queue_of(*(Want(False, begun=number % 3) for number in range(12)))
+    assert [queue.take() for _ in range(8)] == [0, 3, 1, 6, 2, 9, 4, 7]
+
+
+@given(before=st.lists(st.integers(1, 4)), begun=st.integers(1, 4))
+def test_wait_is_at_most_two_turns_per_earlier_request(before: list[int], begun: int) -> None:
+    queue, taken = queue_of(*(Want(False, begun=one) for one in (*before, begun))), 0
+    while queue.take() != len(before):
+        queue.put(-1, Want(False, begun=0), lambda: True)
+        taken += 1
+    assert taken <= 2 * len(before) + 1
+
+
+def settled(total: Callable[[int], float]) -> Window:
+    """A window after a download in which n connections receive `total(n)` bytes a second."""
+    window, now = Window(), 0.0
+    for _ in range(500):
+        while window.has_room(0):
+            window.begin(now)
+        now += MIB / total(window.running)
+        window.received(MIB, now)
+    return window
+
+
+@pytest.mark.parametrize(
+    ("each", "link", "size"), [(10, 1000, MOST), (10, 40, 8), (100, 2, LEAST), (0.01, 0.01, LEAST), (90, 120, LEAST)]
+)
+def test_window_grows_while_more_connections_are_faster(each: float, link: float, size: int) -> None:
+    assert settled(lambda count: min(count * each, link) * MIB).size == size
+
+
+def test_nodes_that_fetch_the_same_blob_share_the_connections() -> None:
+    window = settled(lambda count: count * MIB)
+    while window.running > 2:
+        window.end(1e6)
+    assert [window.has_room(others) for others in (0, 1, TOGETHER // 2 - 1, 1000)] == [True, True, False, False]
+
+
+def test_connection_is_slow_only_if_a_new_one_would_be_faster() -> None:
+    window = settled(lambda count: min(10 * count, 40) * MIB)
+    assert window.is_slow(MIB)
+    while window.running < 40:
+        window.begin(1e6)
+    assert not window.is_slow(MIB), "that is its share of the link"
+
+
+def test_replacements_end_if_all_connections_have_become_slow() -> None:
+    window = settled(lambda count: 10 * count * MIB)
+    for _ in range(5):
+        window.replaced()
+    assert not window.is_slow(MIB / 10)
+
+
+class Transfers:
+    """Transfers of one host that run until they are cancelled."""
+
+    def __init__(self) -> None:
+        self.host, self.running = Host(), set[Want]()
+
+    async def start(self, want: Want) -> asyncio.Task[None]:
+        async def transfer() -> None:
+            async with self.host.connection(want, int, task.cancel):
+                self.running.add(want)
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    self.running.remove(want)
+
+        task = asyncio.create_task(transfer())
+        await asyncio.sleep(0.001)
+        return task
+
+    async def refuse(self) -> None:
+        with pytest.raises(TooManyConnections):
+            async with self.host.connection(Want(True), int, int):
+                raise TooManyConnections("503")
+
+
+@in_virtual_time
+async def test_queued_transfer_begins_when_a_client_needs_it() -> None:
+    transfers, wants = Transfers(), [Want(False) for _ in range(FIRST + 2)]
+    tasks = [await transfers.start(want) for want in wants]
+    wants[-1].awaited = True
+    transfers.host.call()
+    await asyncio.sleep(0.001)
+    assert transfers.running == {*wants[:FIRST], wants[-1]}
+    [task.cancel() for task in tasks]
+
+
+@in_virtual_time
+async def test_slow_host_leaves_threads_for_others() -> None:
+    transfers = Transfers()
+    tasks = [await transfers.start(Want(True)) for _ in range(2 * TRANSFERS_MAX)]
+    assert len(transfers.running) == TRANSFERS_MAX <= Threads().upstream._max_workers // 4
+    [task.cancel() for task in tasks]
+
+
+@in_virtual_time
+async def test_prefetching_gives_its_only_connection_to_a_client() -> None:
+    transfers, client = Transfers(), Want(True)
+    prefetching = await transfers.start(Want(False))
+    await transfers.refuse()
+    task = await transfers.start(client)
+    assert prefetching.cancelled()
+    assert transfers.running == {client}
+    task.cancel()
+
+
+@in_virtual_time
+async def test_one_refusal_limits_a_host_only_briefly() -> None:
+    transfers = Transfers()
+    tasks = [await transfers.start(Want(True))]
+    await transfers.refuse()
+    tasks.append(await transfers.start(Want(True)))
+    assert len(transfers.running) == 1
+    await asyncio.sleep(CAP_SECONDS)
+    assert len(transfers.running) == 2
+    [task.cancel() for task in tasks]
+
+
+@in_virtual_time
+async def test_cancellations_neither_lose_nor_duplicate_turns() -> None:
+    host, rng = Host(), random.Random(1)
+    inside = inside_max = 0
+
+    async def fetch() -> None:
+        nonlocal inside, inside_max
+        async with host.prefetch(Want(False), 0):
+            inside += 1
+            inside_max = max(inside_max, inside)
+            try:
+                await asyncio.sleep(rng.uniform(0, 0.002))
+            finally:
+                inside -= 1
+
+    for is_cancelling in (True, False):
+        inside_max, tasks = 0, [asyncio.create_task(fetch()) for _ in range(100)]
+        while not all(task.done() for task in tasks):
+            if is_cancelling:  # The task may be waiting, have a turn, have just received one, or have ended.
+                rng.choice(tasks).cancel()
+            await asyncio.sleep(rng.choice((0, 0.0001)))
+        assert inside_max == PREFETCHES_MIN

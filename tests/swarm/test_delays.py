@@ -1,0 +1,36 @@
+"""Slow is not dead: time-outs for peers follow the usual delay."""
+
+import pytest
+
+from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, Delays
+from app.swarm.policy.hedging import ANSWER_SECONDS, CHECK_SECONDS, Verdict, Watch
+from tests.swarm.members import Clock
+
+
+def given_up_after(delays: list[float], *, age: float = 0.0) -> float:
+    clock = Clock()
+    recent, watch, now = Delays(clock), Watch(1 << 20, None, 0.0), CHECK_SECONDS
+    for delay in delays:
+        recent.add(delay)
+    clock.now += age
+    while watch.check(None, now, recent.timeout()) is not Verdict.STALLED:
+        now += CHECK_SECONDS
+    return now
+
+
+@pytest.mark.parametrize(
+    ("delays", "seconds"),
+    [
+        pytest.param([], ANSWER_SECONDS, id="nothing is known"),
+        pytest.param([0.005] * 30, ANSWER_SECONDS, id="a healthy cluster"),
+        pytest.param([0.005] * 28 + [1.9] * 4, ANSWER_SECONDS, id="one slow node"),
+        pytest.param([0.1, 0.8] * 16, 8.0, id="an overloaded cluster"),
+        pytest.param([60.0] * 32, SECONDS_MAX, id="no wait is endless"),
+    ],
+)
+def test_silent_node_is_given_up(delays: list[float], seconds: float) -> None:
+    assert given_up_after(delays) == pytest.approx(seconds, abs=CHECK_SECONDS)
+
+
+def test_past_overload_is_forgotten() -> None:
+    assert given_up_after([1.0] * 32, age=SAMPLE_SECONDS) == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
