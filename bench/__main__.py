@@ -27,6 +27,8 @@ PAGE = HERE.parent / "docs" / "benchmarks.md"
 
 BENCHMARKS = {
     "flashcrowd": "eight nodes that pull the same image at the same time",
+    "crowds": "up to 40 nodes that pull the same image, and are short of CPU time",
+    "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
     "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
     "models": "eight nodes that load a model at the same time",
@@ -45,7 +47,7 @@ OPTIONS = {
 }
 """The part of the longest benchmarks that the page shows."""
 
-COMPARING = ("flashcrowd", "overlaybd", "topspeed", "dataplane")
+COMPARING = ("flashcrowd", "crowds", "cloud", "overlaybd", "topspeed", "dataplane")
 """The benchmarks that take `--against`."""
 
 SECONDS_MAX = 3600

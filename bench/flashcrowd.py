@@ -70,6 +70,7 @@ class Crowd:
         cpu_seconds: CPU time of the nodes.
         received: bytes on the links of the nodes, including frame headers.
         memory_mib: largest peak memory of a node since its start.
+        longest_wait: the longest time in seconds in which a client got no byte of a blob.
         samples: traffic over time, with the seconds since the start.
     """
 
@@ -80,6 +81,7 @@ class Crowd:
     cpu_seconds: float = 0.0
     received: int = 0
     memory_mib: float = 0.0
+    longest_wait: float = 0.0
     samples: list[tuple[float, Traffic]] = field(default_factory=list)
 
     @property
@@ -147,7 +149,7 @@ def main() -> int:
     arguments = parser.parse_args()
     programs: list[Path | None] = [None, arguments.against] if arguments.against else [None]
     with tempfile.TemporaryDirectory(prefix="peerd-bench-") as name, ExitStack() as stack:
-        world = stack.enter_context(running_world(Path(name), arguments))
+        world = stack.enter_context(running_world(Path(name), arguments.nodes, arguments.link, arguments.upstream))
         number = count()
 
         def image() -> Published:
@@ -184,33 +186,33 @@ def middle(rounds: Sequence[Crowd]) -> Crowd:
 
 
 @contextmanager
-def running_cluster(folder: Path, world: World, program: Path | None) -> Iterator[list[int]]:
+def running_cluster(folder: Path, world: World, program: Path | None, port: int = REGISTRY_PORT) -> Iterator[list[int]]:
     """Run a node on each host during this block; returns their pids."""
     folder.mkdir()
-    options = ["--registry", f"{REGISTRY_NAME}=http://{world.upstream.address}:{REGISTRY_PORT}"]
+    options = ["--registry", f"{REGISTRY_NAME}=http://{world.upstream.address}:{port}"]
     options += ["--upstream-allow", f"{world.upstream.address}:*", "--log-level", "warning"]
     with running_hosted_nodes(folder, world.hosts, *options, membership="serf", program=program) as nodes:
         yield [node.program.pid for node in nodes.values()]
 
 
 @contextmanager
-def running_world(folder: Path, arguments: argparse.Namespace) -> Iterator[World]:
-    """Run the network, the registry and the blob store during this block."""
+def running_world(folder: Path, nodes: int, link: int | None, upstream_link: int | None) -> Iterator[World]:
+    """Run the network, the registry and the blob store during this block. Links are in Mbit/s."""
     with ExitStack() as stack:
         net = stack.enter_context(network())
         upstream = net.host(100)
-        hosts = {f"node-{number}": net.host(number) for number in range(1, arguments.nodes + 1)}
-        upstream.limit(arguments.upstream, both_ways=True)
-        for host in hosts.values():
-            host.limit(arguments.link, both_ways=True)
+        hosts = {f"node-{number}": net.host(number) for number in range(1, nodes + 1)}
+        for host, mbit_per_s in ((upstream, upstream_link), *((host, link) for host in hosts.values())):
+            if mbit_per_s is not None:
+                host.limit(mbit_per_s, both_ways=True)
         registry = stack.enter_context(running_registry_host(folder / "registry", upstream))
         (folder / "store").mkdir()
         yield World(hosts, upstream, registry, stack.enter_context(running_blob_store(folder / "store", upstream)))
 
 
-def published(world: World, name: str, mib: int) -> Published:
+def published(world: World, name: str, mib: int, layers: int = LAYERS) -> Published:
     """Publish an image with random data in the registry, and its blobs in the blob store."""
-    image = image_of([random_layer(f"{name}/{number}", mib * MIB // LAYERS) for number in range(LAYERS)], label=name)
+    image = image_of([random_layer(f"{name}/{number}", mib * MIB // layers) for number in range(layers)], label=name)
     world.registry.publish(image, f"bench/{name}", "1")
     for digest, data in image.blobs.items():
         (world.store.files / digest.hex).write_bytes(data)
@@ -292,6 +294,7 @@ def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Ho
     ports = [host.port for host in world.hosts.values()]
     result.received = sum(after.to_host[port] - before.to_host[port] for port in ports)
     result.past_nodes = sum(client.tally.from_origin for client in clients.values()) / size
+    result.longest_wait = max(client.tally.longest_wait_seconds for client in clients.values())
     result.busy = processors.since(ticks).busy
     result.cpu_seconds = cpu_seconds(*nodes) - cpu
     result.memory_mib = max(map(peak_mib, nodes), default=0.0)
