@@ -180,12 +180,14 @@ def _mirror_refuses(one: Difference) -> bool:
 def _several_hosts(one: Difference) -> bool:
     """Each host has failed in another way. The node names one of these, and containerd another."""
     named = causes(one.with_peerd.error) - {"missing"}
-    return (
-        one.aspect == "cause"
-        and one.situation.mirror is not None
-        and bool(named)
-        and "127.0.0.1" in one.with_peerd.error
-    )
+    is_of_node = "127.0.0.1" in one.with_peerd.error
+    is_of_registry = named == {"denied"} and one.situation.origin.is_private and one.pull.password != "right"
+    return one.aspect == "cause" and one.situation.mirror is not None and bool(named) and (is_of_node or is_of_registry)
+
+
+def _remembered_certificate(one: Difference) -> bool:
+    is_untrusted = any(server.tls == "unknown" for server in one.servers)
+    return one.aspect == "cause" and is_untrusted and bool(one.changes) and "is not trusted" in one.with_peerd.error
 
 
 def _node_is_down(one: Difference) -> bool:
@@ -209,7 +211,7 @@ def _no_ranges(one: Difference) -> bool:
 
 
 INTENDED: dict[str, Callable[[Difference], bool] | None] = {
-    "Recent changes": None,
+    "Recent changes": _remembered_certificate,
     "Outages": _outage,
     "Public content that is blocked later": _blocked_later,
     "A wrong password for a public image": _wrong_password_for_public,
