@@ -181,7 +181,8 @@ class Registry:
         failures: list[_Outcome] = []
         for host in mirrors:
             # The headers of a host may be credentials of this node, without which it says nothing about the image.
-            lacks_headers = bool(host.headers) and client_only and location.authorization is None
+            is_anonymous = client_only and location.authorization is None
+            lacks_headers = bool(host.headers) and (is_anonymous or not self._tokens.has_credentials)
             outcome = await _outcome(self._ask_mirror(host, location, send, client_only=client_only))
             if not _has_failed(outcome) or (lacks_headers and not isinstance(outcome, UpstreamUnavailable)):
                 return _result(outcome)
@@ -307,7 +308,9 @@ class Registry:
         if host.api is not None and normal_registry(urlsplit(root).netloc) != normal_registry(location.registry):
             tail += f"{'&' if '?' in tail else '?'}{urlencode({'ns': location.registry})}"  # As containerd does.
         url = (self._guard.url if host.api is None else self._guard.mirror_url)(f"{root}/{repository}/{tail}")
-        return replace(url, registry=RegistryAt(location.registry, url.origin), headers=host.headers)
+        # They may be credentials. Only with --registry-auth has the operator agreed that all clients use the node's.
+        headers = host.headers if self._tokens.has_credentials else ()
+        return replace(url, registry=RegistryAt(location.registry, url.origin), headers=headers)
 
 
 async def _outcome(asking: Awaitable[tuple[Hop, Answer]]) -> _Outcome:

@@ -167,8 +167,7 @@ def _stops_at_mirror(one: Difference) -> bool:
     if (mirror := one.situation.mirror) is None or one.aspect != "sharing":
         return False
     from_origin = "origin" in one.without.traffic.hosts
-    needs_login = one.situation.origin.is_private or mirror.server.is_private
-    return (mirror.needs_header and needs_login) or (from_origin and (mirror.server.is_private or _mirror_refuses(one)))
+    return mirror.needs_header or (from_origin and (mirror.server.is_private or _mirror_refuses(one)))
 
 
 def _mirror_refuses(one: Difference) -> bool:

@@ -147,9 +147,28 @@ async def test_untrusted_cache_is_not_skipped(hosts: Hosts, tmp_path: Path) -> N
     assert not hosts.registry.asked
 
 
-async def test_headers_are_credentials_of_the_node(hosts: Hosts) -> None:
+@pytest.fixture
+def auth_file(tmp_path: Path) -> Path:
+    """For `--registry-auth`, without a credential."""
+    (path := tmp_path / "config.json").write_text('{"auths": {}}')
+    return path
+
+
+@pytest.mark.parametrize("status", [401, 403, 404])
+async def test_headers_are_not_used_without_credentials_of_the_node(hosts: Hosts, status: int) -> None:
+    """Any process on the machine could read what they open. The registry is not asked in the cache's place."""
+    hosts.scripts["cache"] = always(response(status))
+    source = await hosts.open('header = { x-key = "secret" }')
+    with pytest.raises((UpstreamRefused, ContentUnknown)):
+        await pull(source)
+    assert await source.node_secret(blob(NAME)) is None
+    assert {one.headers.get("x-key") for one in hosts.cache.asked} == {None}
+    assert not hosts.registry.asked
+
+
+async def test_headers_are_credentials_of_the_node(hosts: Hosts, auth_file: Path) -> None:
     hosts.scripts["cache"] = Registry(accepts={PASSWORD})
-    source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}')
+    source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}', auth_file=auth_file)
     await pull(source)
     assert await source.node_secret(blob(NAME)) is not None
     with pytest.raises(UpstreamRefused):
@@ -157,9 +176,9 @@ async def test_headers_are_credentials_of_the_node(hosts: Hosts) -> None:
     assert not hosts.registry.asked
 
 
-async def test_headers_go_to_no_other_host(hosts: Hosts) -> None:
+async def test_headers_go_to_no_other_host(hosts: Hosts, auth_file: Path) -> None:
     hosts.scripts["cache"] = Registry(redirect=f"{hosts.registry.url}/blobs/{DIGEST}")
-    await pull(await hosts.open('header = { x-key = "secret" }', allow=(hosts.registry.netloc,)))
+    await pull(await hosts.open('header = { x-key = "secret" }', auth_file=auth_file, allow=(hosts.registry.netloc,)))
     assert {one.headers.get("x-key") for one in hosts.cache.asked} == {"secret"}
     assert {one.headers.get("x-key") for one in hosts.registry.asked} == {None}
 
