@@ -134,9 +134,18 @@ def _was_public(one: Difference) -> bool:
     return not one.situation.origin.is_private or (at_mirror and (not got or mirror.has == "same"))
 
 
+def _is_down(one: Difference) -> bool:
+    return any(c.kind in ("refuses", "no name") or c.status in (429, 500, 503) for c in one.changes)
+
+
 def _outage(one: Difference) -> bool:
-    is_down = any(c.kind in ("refuses", "no name") or c.status in (429, 500, 503) for c in one.changes)
-    return _is_served_anyway(one) and is_down and (_was_public(one) or one.pull.password == "right")
+    return _is_served_anyway(one) and _is_down(one) and (_was_public(one) or one.pull.password == "right")
+
+
+def _no_secret_in_outage(one: Difference) -> bool:
+    wants_password = any(server.is_private and server.login == "basic" for server in one.servers)
+    reads_missing = one.aspect == "cause" and causes(one.with_peerd.error) == {"missing"}
+    return reads_missing and wants_password and one.pull.password is None and _is_down(one)
 
 
 def _blocked_later(one: Difference) -> bool:
@@ -212,6 +221,7 @@ def _no_ranges(one: Difference) -> bool:
 INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Recent changes": _remembered_certificate,
     "Outages": _outage,
+    "No pull secret during an outage": _no_secret_in_outage,
     "Public content that is blocked later": _blocked_later,
     "A wrong password for a public image": _wrong_password_for_public,
     "Another image for anonymous clients": None,
