@@ -129,7 +129,7 @@ class Fetch(ABC):
         self.host = supply.hosts.of(content)
         self.transfer: Transfer | None = None
         self.idle_seconds = 0.0
-        self.was_ended = False
+        self.was_ended = self.is_at_upstream = False
         self.task: asyncio.Task[None] | None = None
         self._supply = supply
         self._timer: asyncio.TimerHandle | None = None
@@ -199,7 +199,8 @@ class Fetch(ABC):
             await limits.download.hold(min(self.missing_bytes, limits.step()), self.want)
 
     async def _attempt(self, offer: Offer) -> None:
-        if offer.kind is not SourceKind.UPSTREAM:
+        self.is_at_upstream = offer.kind is SourceKind.UPSTREAM
+        if not self.is_at_upstream:
             await self._receive(offer)
             return
         supply, content = self._supply, self.content
@@ -271,7 +272,7 @@ class Fetch(ABC):
         if before == transfer.span.start:  # This time includes the wait for the response.
             return False
         speed, rest = (position - before) / (now - checked_at), transfer.span.stop - position
-        self._slow_checks = self._slow_checks + 1 if self.host.window.is_slow(speed) else 0
+        self._slow_checks = self._slow_checks + 1 if self.host.is_slow(speed) else 0
         return self._slow_checks >= SLOW_CHECKS and rest > max(REST_BYTES, REST_SECONDS * speed)
 
     def _most_informative(self, problems: Sequence[PeerdError]) -> PeerdError:

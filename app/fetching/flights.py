@@ -205,13 +205,20 @@ class Flights:
             return False
         return index == run.first or run.is_in_progress
 
+    def has_source(self, entry: Entry, index: int) -> bool:
+        """Whether this node will get the chunk without waiting for another node's fetch."""
+        return (run := self._owner(entry, index)) is not None and run.has_source
+
     def promise(self, entry: Entry, index: int, *, awaited: bool = False) -> bool:
         """Whether another node that asks for this chunk should wait for this node's run, which is then urgent.
 
         `awaited`: whether a client of that node waits for it.
         """
         run = self._owner(entry, index)
-        if run is None or not self.is_coming(entry, index) or (awaited and not run.is_near(index)):
+        if run is None or not self.is_coming(entry, index):
+            return False
+        if awaited and not run.is_near(index):
+            self.shorten(run, index)  # The other node fetches it.
             return False
         run.want.asked_for = True
         self._urge(run, min(index, run.next), awaited=awaited)
@@ -310,12 +317,13 @@ class Flights:
         run.stop = stop
         self._give_back(run.entry)
 
-    def shorten_for_clients(self, run: Run) -> None:
+    def check_clients(self, run: Run) -> None:
         """See `Chunks`."""
-        fills = self._fills.get(run.entry, {})
-        far = [index for index, fill in fills.items() if fill.waiting and index < run.stop and not run.is_near(index)]
-        if far:
-            self.shorten(run, min(far))
+        fills = self._fills.get(run.entry, {}).values()
+        awaited = [fill.index for fill in fills if fill.waiting and self._owner(run.entry, fill.index) is run]
+        self.shorten(run, min((index for index in awaited if not run.is_near(index)), default=run.stop))
+        if furthest := max((index for index in awaited if index < run.stop), default=0):
+            run.need(furthest)  # A stream inherits the chunks of runs that have ended.
 
     def to_stream(self, run: Run) -> bool:
         """See `Chunks`."""

@@ -135,6 +135,10 @@ class Host:
         if self.window.size > size:
             self.call()
 
+    def is_slow(self, bytes_per_s: float) -> bool:
+        """Whether a connection with this speed should be replaced."""
+        return self.window.is_slow(bytes_per_s, self._prefetches + 1)
+
     def call(self) -> None:
         """Let all begin that may. Call it when a fetch has become more urgent."""
         for queue in (self._for_connection, self._for_prefetch):

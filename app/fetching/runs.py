@@ -49,8 +49,8 @@ class Chunks(Protocol):
     def shorten(self, run: "Run", stop: int) -> None:
         """Let a run end before chunk `stop`."""
 
-    def shorten_for_clients(self, run: "Run") -> None:
-        """Let a run end before the first chunk that a client would wait for too long."""
+    def check_clients(self, run: "Run") -> None:
+        """Make sure that no client waits for a chunk that this run has skipped, or will not reach soon."""
 
 
 class Run(Fetch):
@@ -94,14 +94,20 @@ class Run(Fetch):
         return self.is_writing or (self.transfer is not None and self.transfer.offer.kind is SourceKind.UPSTREAM)
 
     @property
+    def has_source(self) -> bool:
+        """Like `is_in_progress`, but also while it waits for its turn at upstream."""
+        return self.is_writing or self.is_at_upstream
+
+    @property
     def is_ahead(self) -> bool:
         """Whether it waits until a client needs more."""
         return self.lead is not None and self.next >= self.wanted + self.lead
 
     def is_near(self, index: int) -> bool:
         """Whether waiting for this run is the quickest way to get chunk `index`."""
+        # The next but one is always near: a client can have all of a chunk before the run has moved on.
         seconds, chunks = time.monotonic() - self._began, self.next - self.first + 1
-        return self.is_stream or (index - self.next) * seconds <= NEAR_SECONDS * chunks
+        return self.is_stream or (index - self.next - 1) * seconds <= NEAR_SECONDS * chunks
 
     def need(self, index: int) -> None:
         """A client, a peer or the prefetcher needs the chunks up to `index`."""
@@ -116,7 +122,7 @@ class Run(Fetch):
 
     def _check(self) -> None:
         super()._check()
-        self.chunks.shorten_for_clients(self)
+        self.chunks.check_clients(self)
 
     async def _receive(self, offer: Offer) -> None:
         is_upstream = offer.kind is SourceKind.UPSTREAM
@@ -160,7 +166,7 @@ class Run(Fetch):
         return held if gaps <= GAPS_MAX else []
 
     async def _receive_span(self, offer: Offer, span: ByteRange) -> None:
-        transfer = _RunTransfer(self, offer, span)
+        transfer, self._began = _RunTransfer(self, offer, span), time.monotonic()
         transfer.is_replaceable = offer.kind is SourceKind.UPSTREAM and not (self.lead or self.content.may_expire)
         try:
             transfer.open()
@@ -280,7 +286,7 @@ class _RunTransfer(Transfer, RunSink):
         while rest:
             with self._lock:
                 if self._is_stopped:
-                    raise Abandoned
+                    raise SourceUnavailable("an earlier chunk was wrong") if self.is_corrupt else Abandoned
                 chunk_stop = self._entry.span(self._index).stop
                 piece, rest = rest[: chunk_stop - self.position], rest[chunk_stop - self.position :]
                 self._put(piece)

@@ -63,9 +63,9 @@ class Window:
             self._slow_share = SLOW_SHARE
         self._bytes, self._seconds, self._connection_seconds = 0, 0.0, 0.0
 
-    def is_slow(self, bytes_per_s: float) -> bool:
-        """Whether a new connection would probably be much faster than one with this speed."""
-        expected = min(self._best_each, self._best_total / max(self.running, 1)) or ASSUMED_BYTES_PER_S
+    def is_slow(self, bytes_per_s: float, fetches: int = 1) -> bool:
+        """Whether a new connection would probably be much faster. `fetches` from any source share the node's link."""
+        expected = min(self._best_each, self._best_total / max(self.running, fetches)) or ASSUMED_BYTES_PER_S
         return bytes_per_s < self._slow_share * expected
 
     def replaced(self) -> None:

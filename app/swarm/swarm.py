@@ -123,7 +123,7 @@ class Swarm:
                 pieces.append(range(start, min(view.piece_of(start).stop, chunks.stop)))
             asking = [asyncio.create_task(self._lease_piece(view, piece, without)) for piece in pieces]
             try:
-                await asyncio.wait(asking, timeout=max(LEASES_SECONDS, self._peers.delays.timeout()))
+                await asyncio.wait(asking, timeout=LEASES_SECONDS)
             finally:
                 for task in asking:
                     task.cancel()

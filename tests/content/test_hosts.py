@@ -72,6 +72,7 @@ def test_nodes_that_fetch_the_same_blob_share_the_connections() -> None:
 def test_connection_is_slow_only_if_a_new_one_would_be_faster() -> None:
     window = settled(lambda count: min(10 * count, 40) * MIB)
     assert window.is_slow(MIB)
+    assert not window.is_slow(MIB, fetches=40), "transfers from peers take the rest of the link"
     while window.running < 40:
         window.begin(1e6)
     assert not window.is_slow(MIB), "that is its share of the link"

@@ -14,7 +14,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
-from app.errors import TooManyConnections
+from app.errors import RangesUnsupported, SourceUnavailable, TooManyConnections
 from app.fetching.fill import Fill
 from app.fetching.in_order import InRuns
 from app.fetching.lengths import RUNS, SIGNED_RUNS, piece_of
@@ -242,3 +242,47 @@ async def test_run_is_shorter_if_no_file_can_be_opened(tmp_path: Path, monkeypat
         await core.flights.run_ended(core.flights.join(content, entry, 5, Want(awaited=True, until=100)))
         assert entry.bits == (1 << 8) - 1
         await core.assert_nothing_is_left_behind()
+
+
+async def test_run_gives_up_a_distant_chunk_that_another_node_will_fetch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 0.0)
+    async with running_core(tmp_path, [InRuns(FakeSource(DATA, gate=asyncio.Event()))]) as core:
+        content, entry = core.content(DATA)
+        core.flights.join(content, entry, 0, Want(awaited=False, until=100))
+        await asyncio.sleep(0)
+        assert [core.flights.promise(entry, index, awaited=True) for index in (1, 9)] == [True, False]
+        assert core.flights.pending(entry) == (1 << 9) - 1
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_client_gets_a_chunk_that_a_stream_skipped_for_a_peer_that_fails(tmp_path: Path) -> None:
+    may_fail, may_pass = threading.Event(), threading.Event()
+
+    def fails_later(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        sink.expect_checksum(bytes(32))
+        may_fail.wait(20)
+        raise SourceUnavailable("gone")
+
+    def pauses_in_chunk_1(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        if not span.covers(len(data)):
+            raise RangesUnsupported("responds with the whole file")
+        good(behaviour, data, ByteRange(0, CHUNK + 10), sink)
+        may_fail.set()
+        may_pass.wait(20)
+        good(behaviour, data, ByteRange(CHUNK + 10, len(data)), sink)
+
+    peer = FakeSource(DATA, [Behaviour(fails_later)], kind=SourceKind.PEER)
+    upstream = FakeSource(DATA, [Behaviour(pauses_in_chunk_1)])
+    async with running_core(tmp_path, [peer, upstream]) as core, asyncio.timeout(20):
+        content, entry = core.content(DATA)
+        second = asyncio.create_task(core.read(content, entry, ByteRange(CHUNK, 2 * CHUNK)))
+        while not core.flights.has_source(entry, 1):
+            await asyncio.sleep(0.001)
+        peer.behaviours = []
+        assert await core.read(content, entry, ByteRange(0, CHUNK)) == DATA[:CHUNK]
+        while len(core.flights._runs[entry]) > 1:
+            await asyncio.sleep(0.001)
+        may_pass.set()
+        assert await second == DATA[CHUNK : 2 * CHUNK]

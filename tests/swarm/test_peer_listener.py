@@ -12,6 +12,7 @@ import pytest
 from app.cache.hashing import checksum_of
 from app.cache.table import NameTable
 from app.content.key import ContentKey
+from app.content.source import SourceKind
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
 from app.swarm import protocol
@@ -258,3 +259,18 @@ async def test_block_of_a_rotten_chunk_is_not_sent(tmp_path: Path) -> None:
         entry.file().write(b"rot", 5)
         clock.now += 3
         assert (await ask(listener_of(it), content.key, "0-99")).status_code == 404
+
+
+@pytest.mark.parametrize(("kind", "status"), [(SourceKind.PEER, 409), (SourceKind.UPSTREAM, 202)])
+@pytest.mark.parametrize("without", [[], ["former home"]], ids=["lease holder", "after another home"])
+async def test_home_does_not_let_a_node_wait_that_it_may_be_waiting_for(
+    tmp_path: Path, kind: SourceKind, status: int, without: list[str]
+) -> None:
+    source = FakeSource(pattern(CHUNK), kind=kind, gate=asyncio.Event())
+    async with running_core(tmp_path, [source], chunk_size=CHUNK) as it:
+        (content, entry), listener, span = it.content(source.data), listener_of(it), f"0-{CHUNK - 1}"
+        if not without:
+            assert (await ask(listener, content.key, span, {"without": []}, Node="a")).status_code == 409
+        it.flights.join(content, entry, 0)
+        await asyncio.sleep(0)
+        assert (await ask(listener, content.key, span, {"without": without}, Node="a")).status_code == status

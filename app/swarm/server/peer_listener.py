@@ -231,27 +231,29 @@ class PeerListener:
         name, start, failed = common_name(asked.key), asked.span.start, frozenset(filter(None, request.without))
         if request.chunk is not None:
             return await self._lease_block(name, entry, asked, request.chunk, failed)
-        # If the lease holder asks again, its fetch has ended early, and this node's may be waiting for it.
-        is_again = self._leases.lease_holder(name, start) == asked.asker and not (entry and _has(entry, asked.span))
-        if not is_again and (answer := await self._answer_if_here(asked, entry)) is not None:
+        # This node's own fetch may be waiting for the asker: if that has the lease here, or at a home that it gave up.
+        may_be_cycle = bool(failed) or self._leases.lease_holder(name, start) == asked.asker
+        is_usable = not may_be_cycle or self._is_here(entry, start, self._flights.has_source)
+        if is_usable and (answer := await self._answer_if_here(asked, entry)) is not None:
             return answer
         ask = partial(self._leases.ask, asker=asked.asker, same_zone=self._zone_of(asked.asker) == self._zone)
         lease = ask(name, start, without=failed)
         answer, size = self._refer(lease, entry, start), self._cache.chunk_size
         if lease == Granted() and request.until is not None:
             position, until = start + size, min(request.until, start + LEASES_MAX * size)
-            while position < until and not self._is_here(entry, position):
+            while position < until and not self._is_here(entry, position, self._flights.is_coming):
                 if ask(name, position, without=failed) != Granted():
                     break
                 position += size
             answer.headers[protocol.RUN_HEADER] = str(position)
         return answer
 
-    def _is_here(self, entry: Entry | None, position: int) -> bool:
+    @staticmethod
+    def _is_here(entry: Entry | None, position: int, is_fetched: Callable[[Entry, int], bool]) -> bool:
         if entry is None or position >= entry.meta.size:
             return False
         index = position // entry.meta.chunk_size
-        return entry.has(index) or self._flights.is_coming(entry, index)
+        return entry.has(index) or is_fetched(entry, index)
 
     async def _lease_block(
         self, name: str, entry: Entry | None, asked: _Asked, chunk_start: int, failed: frozenset[str]
