@@ -29,6 +29,8 @@ class SingleFlight(Generic[Key, Answer]):
                 return await asyncio.shield(asked)
             except _CallerCancelled:
                 continue
+            finally:
+                del asked
         answer = self._in_flight[key] = asyncio.get_running_loop().create_future()
         answer.add_done_callback(mark_retrieved)
         try:
@@ -43,7 +45,7 @@ class SingleFlight(Generic[Key, Answer]):
             answer.set_result(found)
             return found
         finally:
-            del self._in_flight[key]
+            del self._in_flight[key], answer  # An error refers to this frame, and the cycle would keep files open.
 
 
 def mark_retrieved(answer: "asyncio.Future[Answer]") -> None:

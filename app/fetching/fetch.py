@@ -168,6 +168,9 @@ class Fetch(ABC):
                 if problems and isinstance(problems[-1], ContentChanged | NotNow | TooManyConnections):
                     break
             raise anew(self._most_informative(problems))
+        except asyncio.CancelledError as error:
+            without_frames(error)  # A TaskGroup leaves it in a reference cycle, which would keep the file open.
+            raise
         finally:
             self._timer.cancel()
             self._timer = None

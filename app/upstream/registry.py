@@ -34,6 +34,7 @@ from app.errors import (
     UpstreamRefused,
     UpstreamUnavailable,
     UpstreamUntrusted,
+    anew,
 )
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiRoots, Evidence, api_roots
@@ -322,7 +323,7 @@ async def _outcome(asking: Awaitable[tuple[Hop, Answer]]) -> _Outcome:
 
 def _result(outcome: _Outcome) -> tuple[Hop, Answer]:
     if isinstance(outcome, PeerdError):
-        raise outcome
+        raise anew(outcome) from outcome  # The same error would be in a reference cycle with the frames that hold it.
     return outcome
 
 

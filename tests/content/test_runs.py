@@ -19,7 +19,17 @@ from app.fetching.fill import Fill
 from app.fetching.in_order import InRuns
 from app.fetching.lengths import RUNS, SIGNED_RUNS, piece_of
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
-from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core
+from tests.content.core import (
+    CHUNK,
+    Behaviour,
+    FakeSource,
+    RunningCore,
+    good,
+    no_file_left_open,
+    pattern,
+    read,
+    running_core,
+)
 from tests.content.faults import honest, honest_and_dies, rotten, short
 
 DATA = pattern(200 * CHUNK + 100)
@@ -286,3 +296,25 @@ async def test_client_gets_a_chunk_that_a_stream_skipped_for_a_peer_that_fails(t
             await asyncio.sleep(0.001)
         may_pass.set()
         assert await second == DATA[CHUNK : 2 * CHUNK]
+
+
+async def test_run_that_is_ended_leaves_no_file_open(tmp_path: Path) -> None:
+    class Grouped(FakeSource):
+        """Waits in a TaskGroup, like a request to a peer."""
+
+        kind, name, trusted = SourceKind.PEER, "peer", False
+
+        def offers(self, content, chunk):
+            yield self
+
+        async def fetch(self, span: ByteRange, sink: Sink) -> None:
+            async with asyncio.TaskGroup() as _group:
+                await asyncio.Event().wait()
+
+    async with running_core(tmp_path, [Grouped(DATA, kind=SourceKind.PEER)]) as core:
+        content, entry = core.content(DATA)
+        with no_file_left_open():
+            core.flights.join(content, entry, 0)
+            await asyncio.sleep(0)
+            core.flights._runs[entry][0].end()
+            await core.settled()

@@ -1,4 +1,7 @@
 import asyncio
+import gc
+from contextlib import suppress
+from weakref import WeakSet
 
 import pytest
 
@@ -39,3 +42,25 @@ async def test_concurrent_calls_get_same_error() -> None:
     assert [type(result) for result in results] == [LookupError] * 3
     with pytest.raises(LookupError):
         await flights.ask("k", ask)
+
+
+async def test_error_leaves_no_reference_to_the_frames_of_its_callers() -> None:
+    """They may hold files of the cache open."""
+    flights: SingleFlight[str, str] = SingleFlight()
+    held: WeakSet[asyncio.Event] = WeakSet()
+
+    async def fail() -> str:
+        await asyncio.sleep(0)
+        raise LookupError
+
+    async def call() -> None:
+        held.add(_local := asyncio.Event())
+        with suppress(LookupError):
+            await flights.ask("k", fail)
+
+    gc.disable()
+    try:
+        await asyncio.gather(call(), call())
+        assert not held
+    finally:
+        gc.enable()
