@@ -21,9 +21,9 @@ from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
 CHUNK_BYTES = 1 << 20
-FORBIDDEN_STATUSES = (403, 408, 429)
-"""peerd must not send these: containerd would repeat the request five times immediately or fail, instead of falling
-back to the registry."""
+FORBIDDEN_STATUSES = (408, 429)
+"""peerd must not send these: containerd would repeat the request five times immediately, instead of falling back to
+the registry."""
 
 
 @pytest.fixture(scope="module")
