@@ -94,7 +94,7 @@ class Flights:
             self._aside[entry, index] = aside  # It is the newest now, so it stays until it has been hashed.
             return aside
         run = self._owner(entry, index)
-        if run is not None and not run.is_near(index):
+        if run is not None and not run.is_near(index, is_small_read=want.until <= index + 1):
             self.shorten(run, index)
             run = self._owner(entry, index)
         if run is None:

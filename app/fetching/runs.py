@@ -26,8 +26,9 @@ from app.errors import NotNow, RangesUnsupported, SourceLied, SourceUnavailable
 from app.fetching.fetch import CHECK_SECONDS, Fetch, Supply, Transfer
 from app.fetching.fill import Fill, FillSink
 
-NEAR_SECONDS = 0.5
-"""A client waits for a run that will reach its chunk in this time. Otherwise the run ends before that chunk."""
+NEAR_SECONDS, SOON_SECONDS = 5.0, 0.5
+"""A client waits for a run that will reach its chunk in the first time, or in the second if it reads no other chunk.
+Otherwise the run ends before that chunk, which wastes the bytes that upstream has already sent."""
 
 GAPS_MAX = 3
 """With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each
@@ -103,11 +104,12 @@ class Run(Fetch):
         """Whether it waits until a client needs more."""
         return self.lead is not None and self.next >= self.wanted + self.lead
 
-    def is_near(self, index: int) -> bool:
+    def is_near(self, index: int, *, is_small_read: bool = False) -> bool:
         """Whether waiting for this run is the quickest way to get chunk `index`."""
         # The next but one is always near: a client can have all of a chunk before the run has moved on.
         seconds, chunks = time.monotonic() - self._began, self.next - self.first + 1
-        return self.is_stream or (index - self.next - 1) * seconds <= NEAR_SECONDS * chunks
+        limit = SOON_SECONDS if is_small_read else NEAR_SECONDS
+        return self.is_stream or (index - self.next - 1) * seconds <= limit * chunks
 
     def need(self, index: int) -> None:
         """A client, a peer or the prefetcher needs the chunks up to `index`."""

@@ -198,6 +198,7 @@ class Swarm:
             without,
             answer_seconds=seconds,
             wait_seconds=min(seconds / 2, protocol.WAIT_SECONDS_MAX) if is_awaited else 0.0,
+            index=chunk,
             block_of=None if view.block is None else span.start,
         )
 

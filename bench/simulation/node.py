@@ -339,8 +339,8 @@ class Node:
     def _judge(self, request: Request) -> None:
         flight = request.flight
         received = request.received(self._events.now) or None  # The headers of a response arrive with its first piece.
-        timeout_min = WAIT_SECONDS_MAX if request.is_awaited and received is None else 0.0
-        match request.watch.check(received, self._events.now, timeout_min):
+        held = WAIT_SECONDS_MAX if request.is_awaited and received is None else 0.0
+        match request.watch.check(received, self._events.now, held=held):
             case Verdict.STALLED:
                 self.hear(request, Answer.FAILED)
             case Verdict.SLOW:

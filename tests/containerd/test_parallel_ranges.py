@@ -50,12 +50,12 @@ def test_parallel_ranges_fetch_each_byte_once(nodes: list[Node], registry: Regis
     digest = registry.push_blob("team/app", data)
     target = f"/v2/team/app/blobs/{digest}?ns=registry.test"
     assert read_in_parts(nodes[0], target) == data
-    assert registry.sent_of(digest) <= SIZE_BYTES + 1, (
-        "the registry sends the blob once, and one byte for the request that finds out its size"
+    assert registry.sent_of(digest) <= SIZE_BYTES + CONCURRENT_READS, (
+        "the registry sends the blob once, and one byte for each request that comes before its size is certain"
     )
     wait_until_agreed(nodes)
     assert read_in_parts(nodes[1], target) == data
-    assert registry.sent_of(digest) <= SIZE_BYTES + 1
+    assert registry.sent_of(digest) <= SIZE_BYTES + CONCURRENT_READS
     for node in nodes:
         log = node.program.log.read_text()
         assert not [line for line in log.splitlines() if " ERROR " in line or " WARNING " in line], log

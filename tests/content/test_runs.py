@@ -45,6 +45,7 @@ SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b
 def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every run reaches its chunks in time, however busy the machine is."""
     monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 1e6)
+    monkeypatch.setattr("app.fetching.runs.SOON_SECONDS", 1e6)
 
 
 @pytest.fixture

@@ -1,10 +1,13 @@
 """Simulated clusters. `python -m bench.swarm` runs larger ones and checks the documented goals."""
 
 import os
+from statistics import median
 
 import pytest
 
 from bench.simulation import Choices, flash_crowd, rolling
+from bench.simulation.cluster import Cluster
+from bench.simulation.network import SimulatedContent
 
 pytestmark = pytest.mark.slow
 
@@ -79,10 +82,17 @@ def test_parallel_blobs_share_the_link_of_a_node() -> None:
 
 
 def test_layers_finish_one_after_the_other() -> None:
-    """A client that reads three of eight layers at a time can begin the next earlier than if all end together."""
-    shipped = flash_crowd(60, seed=1, chunks=256, contents=8)
-    by_turns = flash_crowd(60, seed=1, chunks=256, contents=8, choices=Choices(eldest=False))
-    assert shipped.median < by_turns.median
+    """A client that unpacks layers in order can begin earlier than if all end together."""
+
+    def first_layer_seconds(choices: Choices) -> float:
+        cluster, layers = Cluster(20, seed=1, choices=choices), [SimulatedContent(name, 64) for name in "abc"]
+        cluster.settle(cluster.members)
+        for member in cluster.members:
+            cluster.pull_at(0.0, member, layers, len(layers))
+        cluster.run()
+        return median(pull.seconds for pull in cluster.pulls if pull.content == "a")
+
+    assert first_layer_seconds(Choices()) < 0.9 * first_layer_seconds(Choices(eldest=False))
 
 
 def test_leases_send_no_chunks_to_nodes_without_readers() -> None:

@@ -50,7 +50,7 @@ class ChunkRequest:
 
     `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where
     its chunk begins. If a client waits, the node may hold the request for `wait_seconds`. `lease_until` asks for the
-    leases of the following chunks too.
+    leases of the following chunks too. `index` is the number of the chunk.
     """
 
     member: Member
@@ -62,6 +62,7 @@ class ChunkRequest:
     block_of: int | None = None
     wait_seconds: float = 0.0
     lease_until: int | None = None
+    index: int = 0
 
 
 class BufferSink:

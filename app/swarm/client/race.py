@@ -43,7 +43,7 @@ class _Runner:
             began = now if chunks else lane.began
             self.watch, self.chunks = hedging.Watch(len(request.chunk), usual, began, request.answer_seconds), chunks
         if lane.checksum is None:
-            return self.watch.check(None, now, timeout_min + request.wait_seconds)
+            return self.watch.check(None, now, timeout_min, request.wait_seconds)
         return self.watch.check(lane.received + lane.pending() - chunks * len(request.chunk), now, timeout_min)
 
 
@@ -119,12 +119,14 @@ class Race:
     def _hedge_if_slow(self, tasks: asyncio.TaskGroup, first: _Runner) -> None:
         if self._check_runners(first) and len(self._runners) == 1 and self._hedges < hedging.HEDGES_MAX:
             request = self.another()
-            if request is not None and first.chunks:
+            if request is None:
+                return
+            self._hedges += 1
+            self.peers.hedged()
+            if first.chunks:
                 self._is_cut_short = True
                 self._one_ended.set()
-            elif request is not None:
-                self._hedges += 1
-                self.peers.hedged()
+            else:
                 buffer = BufferSink()
                 self._start(tasks, _Runner(request, Lane(buffer), buffer))
 
@@ -170,13 +172,20 @@ class Race:
                     if runner is first:
                         self._problem = SourceUnavailable("sent no data")
                 case hedging.Verdict.SLOW:
-                    if runner.watch is not None:
+                    if runner.watch is not None and not self._may_be_held(runner):
                         received = runner.lane.received % len(request.chunk) + runner.lane.pending()
                         self.peers.ranking.lags(request.member, received, runner.watch.waited)
                     is_slow |= runner is first
                 case hedging.Verdict.ON_TIME:
                     pass
         return is_slow
+
+    def _may_be_held(self, runner: _Runner) -> bool:
+        """Whether the node may still be waiting for the chunk itself, which does not make it a slow node."""
+        request = runner.request
+        if not request.wait_seconds or runner.lane.checksum is not None:
+            return False
+        return request.member.name in self.peers.bitfields.lacking(request.content, request.index)
 
     @staticmethod
     def _abort(runner: _Runner) -> None:

@@ -106,10 +106,11 @@ class Watch:
         self._silent = self._sending = 0.0
         self._received: int | None = None
 
-    def check(self, received: int | None, now: float, timeout_min: float = 0.0) -> Verdict:
+    def check(self, received: int | None, now: float, timeout_min: float = 0.0, held: float = 0.0) -> Verdict:
         """Check the request; must be called again after `interval`.
 
         `received` is the total number of bytes, or None before the response begins. `timeout_min`: `Delays.timeout`.
+        The node may hold the request for `held` seconds before it responds.
         """
         elapsed = min(now - self._checked_at, self.interval + CHECK_SECONDS)
         self._checked_at = now
@@ -124,9 +125,11 @@ class Watch:
         )
         least = min(TRICKLE_BYTES_PER_S, self._size / max(self._slow_after, TRICKLE_SECONDS * timeout_min))
         trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < least * self._sending
-        if self._silent >= max(stall_after, timeout_min) - CHECK_SECONDS / 2 or trickles:
+        stall_after = max(stall_after, timeout_min + held)
+        if self._silent >= stall_after - CHECK_SECONDS / 2 or trickles:
             return Verdict.STALLED
         rest = self.waited * (self._size - received) / received if received else math.inf
-        late = max(self._slow_after, timeout_min)
+        late = max(self._slow_after, timeout_min / SLOW_TIMES)
         is_slow = self.waited >= late and max(rest, self._silent) >= REST_SHARE * late
+        is_slow |= self._silent >= stall_after / 2  # Also if no usual duration is known yet.
         return Verdict.SLOW if is_slow or self.waited >= 2 * late else Verdict.ON_TIME
