@@ -170,6 +170,7 @@ class Node:
             self._cluster.hash_of(name, _piece_of(holding, chunk).start),
             self._rng,
             awaited=lambda: flight.want.awaited,
+            is_crowd=lambda: self._others(holding) > 0,
             chunk_seconds=self.ranking.usual_seconds(CHUNK_SIZE_BYTES) or 0.0,
         )
         for planned in range(chunk, stop):

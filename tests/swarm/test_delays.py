@@ -34,3 +34,16 @@ def test_silent_node_is_given_up(delays: list[float], seconds: float) -> None:
 
 def test_past_overload_is_forgotten() -> None:
     assert given_up_after([1.0] * 32, age=SAMPLE_SECONDS) == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
+
+
+@pytest.mark.parametrize(
+    ("paces", "seconds"), [({"a": 9.0}, 0.0), ({"a": 9.0, "b": 0.5}, 1.5), ({"a": 4.0, "b": 5.0, "c": 0.1}, 12.0)]
+)
+def test_time_out_grows_only_while_several_peers_send_slowly(paces: dict[str, float], seconds: float) -> None:
+    clock = Clock()
+    recent = Delays(clock)
+    for member, pace in 3 * list(paces.items()):
+        recent.sending(member, pace)
+    assert recent.timeout() == seconds
+    clock.now += SAMPLE_SECONDS
+    assert recent.timeout() == 0

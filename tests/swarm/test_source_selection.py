@@ -362,3 +362,18 @@ def test_stalled_lease_holder_gets_more_time_in_an_overloaded_cluster(
     asking.timeout_min = lambda: timeout_min
     asking.next()
     assert at_least <= seconds_with(asking, next(one.name for one in FIVE if one not in (ME, HOME)), 0) <= at_most
+
+
+@pytest.mark.parametrize(
+    ("awaited", "is_crowd", "is_postponed"), [(False, True, True), (True, True, False), (False, False, False)]
+)
+def test_prefetching_in_a_crowd_does_not_take_the_lease_of_a_silent_node(
+    awaited: bool, is_crowd: bool, is_postponed: bool
+) -> None:
+    holder = next(one.name for one in FIVE if one not in (ME, HOME))
+    asking = selector(FakeView(seen_from(ME, FIVE), failed=frozenset([holder])), awaited=awaited)
+    asking.is_crowd = lambda: is_crowd
+    assert asking.next() == Ask(HOME.name, Role.HOME)
+    assert (holder not in asking.without()) is is_postponed
+    asking.answered(HOME.name, Answer.TAKEN, [holder])
+    assert (asking.next() == Postpone()) is is_postponed

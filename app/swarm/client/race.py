@@ -32,6 +32,7 @@ class _Runner:
     watch: hedging.Watch | None = None
     task: "asyncio.Task[SourceError | None] | None" = None
     chunks: int = 0
+    arrived: int = 0
 
     def check(self, usual: float | None, timeout_min: float) -> hedging.Verdict:
         """Check the current chunk of the request. Time in which this node does not read does not count."""
@@ -163,6 +164,7 @@ class Race:
             if runner.task is None or runner.task.done():
                 continue
             request = runner.request
+            self._note_pace(runner)
             match runner.check(self.peers.ranking.usual_seconds(len(request.chunk)), self.peers.delays.timeout()):
                 case hedging.Verdict.STALLED:
                     self.peers.stalled(request)
@@ -179,6 +181,12 @@ class Race:
                 case hedging.Verdict.ON_TIME:
                     pass
         return is_slow
+
+    def _note_pace(self, runner: _Runner) -> None:
+        before, runner.arrived = runner.arrived, runner.lane.received + runner.lane.pending()
+        if 0 < before < runner.arrived:
+            seconds = time.perf_counter() - runner.lane.began
+            self.peers.delays.sending(runner.request.member.name, seconds * (1 << 20) / runner.arrived)
 
     def _may_be_held(self, runner: _Runner) -> bool:
         """Whether the node may still be waiting for the chunk itself, which does not make it a slow node."""

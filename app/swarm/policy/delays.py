@@ -3,14 +3,21 @@
 If links or processors are overloaded, on this node or on many others, all responses are late. A node that gave up on
 its peers then would ask upstream for what they are fetching, and add to the load. So all time-outs for peers grow with
 the usual delay. One frozen node does not change that delay, because it never responds.
+
+On a full link, most responses are quick, but a connection that loses packets in a row is silent for seconds. So the
+time-outs also grow while several peers send slowly.
 """
 
 from collections import deque
 from collections.abc import Callable
+from statistics import median_low
 
 SAMPLES, SAMPLE_SECONDS = 32, 30.0
 TIMES, SECONDS_MAX = 10, 20.0
 """A node may take this many times as long as three quarters of the recent responses, up to this maximum."""
+
+PACE_SECONDS, PACE_TIMES, PACES_MAX = 10.0, 3, 16
+"""How long the pace of a peer counts. A node may be silent for this many times as long as peers need for a MiB."""
 
 
 class Delays:
@@ -19,13 +26,22 @@ class Delays:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._delays: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
+        self._paces: dict[str, tuple[float, float]] = {}
 
     def add(self, seconds: float) -> None:
         """A response has begun after this time, or a timer of this node was this late."""
         self._delays.append((seconds, self._clock()))
 
+    def sending(self, member: str, seconds_per_mib: float) -> None:
+        """A peer is sending at this pace, in a request that has lasted long enough to be checked."""
+        others = [(name, pace) for name, pace in self._paces.items() if name != member]
+        self._paces = dict([*others[1 - PACES_MAX :], (member, (seconds_per_mib, self._clock()))])
+
     def timeout(self) -> float:
         """How long a silent node may still be alive. On a healthy cluster, this is far less than any time-out."""
-        since = self._clock() - SAMPLE_SECONDS
-        delays = sorted(seconds for seconds, at in self._delays.copy() if at > since)
-        return min(TIMES * delays[(len(delays) - 1) * 3 // 4], SECONDS_MAX) if delays else 0.0
+        now = self._clock()
+        delays = sorted(seconds for seconds, at in self._delays.copy() if at > now - SAMPLE_SECONDS)
+        paces = [seconds for seconds, at in self._paces.values() if at > now - PACE_SECONDS]
+        by_delay = TIMES * delays[(len(delays) - 1) * 3 // 4] if delays else 0.0
+        by_pace = PACE_TIMES * median_low(paces) if len(paces) > 1 else 0.0
+        return min(max(by_delay, by_pace), SECONDS_MAX)

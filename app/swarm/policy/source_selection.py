@@ -20,7 +20,8 @@ waits, or this node has the lease and others wait for it, the steps are repeated
 means that the node is fetching the chunk itself; it first holds the request for a while if a client waits.
 
 If a lease holder fails, or turns out not to have the chunk, the asker reports it to the home, which grants the lease to
-the next node.
+the next node. In a crowd, only a waiting client justifies that for a node that cannot be reached: it may just be
+overloaded, and there are other chunks to prefetch.
 """
 
 import random
@@ -175,6 +176,7 @@ class SourceSelector:
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
     asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
     than a second copy. `timeout_min` returns `Delays.timeout`, and `chunk_seconds` is the usual time for a chunk.
+    `is_crowd` returns whether other nodes fetch the blob.
     """
 
     view: ClusterView
@@ -186,6 +188,7 @@ class SourceSelector:
     is_thorough: bool = True
     timeout_min: Callable[[], float] = float
     chunk_seconds: float = 0.0
+    is_crowd: Callable[[], bool] = bool
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
@@ -213,6 +216,8 @@ class SourceSelector:
         """Return the next step. AskUpstream is always the last one."""
         while True:
             step = self._next_member()
+            if (step is None or step.role is Role.HOME) and self._may_wait() and self._depends_on_failing():
+                return Postpone()
             if step is not None:
                 return step
             # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
@@ -299,7 +304,17 @@ class SourceSelector:
 
     def without(self) -> frozenset[str]:
         """Return the nodes that failed, for a home that may have granted one of them the lease."""
-        return self._failed | self.view.failing()
+        return self._failed - self.view.failing() if self._may_wait() else self._failed | self.view.failing()
+
+    def _may_wait(self) -> bool:
+        return not (self.awaited() or self._leases_of) and self.is_crowd()
+
+    def _depends_on_failing(self) -> bool:
+        """Whether a home or the lease holder of the chunk has failed recently."""
+        if not (failing := self.view.failing()):
+            return False
+        homes = (home.name for home in self.view.roster().homes(self.chunk_hash))
+        return not failing.isdisjoint((*homes, *self._lease_holders.values(), self.view.lease_holder(self.chunk)))
 
     def failed(self, member: str) -> None:
         """The node failed, or as a home cannot provide the chunk."""
