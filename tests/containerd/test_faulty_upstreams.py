@@ -171,4 +171,4 @@ def test_correct_upstream_is_sufficient(
     publish(origin, repository, image, lambda _kind: None)
     assert pull(running_containerd, tmp_path, node, repository, image) == []
     blobs = [origin.asked_for(f"/v2/{repository}/blobs/{layer}") for layer in image.layers]
-    assert [len(asked) for asked in blobs] == [4, 4], "once whether it is public, and once for each chunk"
+    assert [len(asked) for asked in blobs] == [2, 2], "once whether it is public, and once for its bytes"
