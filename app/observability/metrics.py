@@ -167,6 +167,7 @@ class Metrics:
             ["answer", "source"],
             registry=registry,
         )
+        self._consents.labels("given", "upstream")  # So that the metric has a series from the start.
         self._stale = Counter(
             "peerd_stale_responses_total",
             "Responses with the last known version of a tag, file or model, because upstream did not answer.",
