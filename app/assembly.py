@@ -68,7 +68,7 @@ from app.swarm.guides import find_guide
 from app.swarm.joining import joined
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking
 from app.swarm.replaced import ReplacedNotifier, replaced_route
-from app.swarm.server import MembersOnly, OrderRoutes, PeerListener
+from app.swarm.server import InstructionRoutes, MembersOnly, PeerListener
 from app.swarm.shared_schedule import SharedSchedule, posting, schedule_route
 from app.swarm.swarm import Swarm
 from app.swarm.witnesses import NodeWitnesses, consent_route
@@ -208,7 +208,7 @@ async def running(
             core,
             threads,
             shared,
-            OrderRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items),
+            InstructionRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items),
         )
         drained = partial(serve_clients, drain_seconds=settings.drain_timeout)
         opening = {  # Metrics first, so that this listener closes last.
@@ -319,7 +319,7 @@ def _core(
         tally=metrics,
         on_committed=lambda content, fill: proofs.follow(content, fill),  # noqa: PLW0108 -- each needs the other
         on_changed=replaced.changed,
-        from_upstream=copies.came_in,
+        from_upstream=copies.record_upstream_bytes,
         limits=limits,
     )
     proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
@@ -338,7 +338,7 @@ def _core(
         delegate=delegate,
         known_sizes=sizes,
         pull_through=through,
-        came_in=metrics.came_in,
+        count_received=metrics.count_received,
         checks_signatures=mode is not Mode.CLUSTER,
     )
     manifests = Manifests(*parts, delegate=delegate, known_sizes=sizes, pull_through=through)
@@ -403,7 +403,7 @@ def _announced_in(gossip: Gossip | None) -> Callable[[str], bool]:
 
 
 def _peer_listener(
-    node: Node, core: _Core, threads: Threads, store: SharedBlobs, orders: OrderRoutes
+    node: Node, core: _Core, threads: Threads, store: SharedBlobs, instructions: InstructionRoutes
 ) -> Callable[..., Any]:
     def zone_of(name: str) -> str | None:
         member = node.gossip.member(name) if node.gossip else None
@@ -427,6 +427,6 @@ def _peer_listener(
         me=node.settings.node_name,
         zone=node.settings.zone or "",
         store=store,
-        more=[*names, *orders.routes, schedule_route(core.schedule)],
+        more=[*names, *instructions.routes, schedule_route(core.schedule)],
     )
     return MembersOnly(listener, lambda name: zone_of(name) is not None)

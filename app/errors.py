@@ -3,7 +3,7 @@
 PeerdError
 ├── SourceError                 another source may still have the bytes
 │   ├── SourceUnavailable           refused, timed out, busy, or does not have the bytes after all
-│   ├── NotNow                      the sources are busy, and no client is waiting: fetch something else first
+│   ├── FetchDeferred               the sources are busy, and no client is waiting: fetch something else first
 │   ├── TooManyConnections          upstream is busy with other transfers of this node
 │   ├── SourceLied                  wrong checksum, digest, length or position; counts against the source
 │   └── RangesUnsupported           the source can only be read from the beginning
@@ -43,7 +43,7 @@ class SourceUnavailable(SourceError):
     """The source refused, timed out, is busy, or does not have the bytes after all."""
 
 
-class NotNow(SourceError):
+class FetchDeferred(SourceError):
     """The sources are busy, or a new one may be known soon.
 
     No client is waiting for the bytes, so fetch something else first.

@@ -27,7 +27,7 @@ from app.cache.eviction import (
     MEASURE_SECONDS,
     STEP_BYTES,
     STEP_ENTRIES,
-    beyond_share,
+    excess_of_removed,
     victims,
 )
 from app.cache.hashing import hash_of
@@ -288,7 +288,7 @@ class ChunkCache:
         before, was_new = entry.held_bytes, not entry.has(index)
         entry.commit(index, checksum, self.clock())
         if self._entries.get(entry.meta.key) is not entry:
-            for group in beyond_share(entry, self.limit):
+            for group in excess_of_removed(entry, self.limit):
                 entry.drop(group)
             return
         self.used_bytes += entry.held_bytes - before

@@ -284,7 +284,7 @@ class Entry:
         self.bits |= 1 << index
         self.used_at[index] = self.checked_at[index] = now
 
-    def saw(self, index: int, checksum: bytes) -> None:
+    def record_checksum(self, index: int, checksum: bytes) -> None:
         """Record the checksum of chunk `index`, which was received but not cached."""
         self._compare(index, checksum)
         if not self.has(index):

@@ -71,7 +71,7 @@ def _groups(entry: Entry) -> Iterator[range]:
         stop = first
 
 
-def beyond_share(entry: Entry, quota: int) -> Iterator[range]:
+def excess_of_removed(entry: Entry, quota: int) -> Iterator[range]:
     """Groups to drop from an entry that was removed while clients read it.
 
     Such an entry does not count for the quota, but may be at most half as large as the quota.

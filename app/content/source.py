@@ -205,7 +205,7 @@ class Asker(Protocol):
         """Offers for a chunk. Each next offer depends on the result of the previous one.
 
         Raises:
-            NotNow: no client waits for the chunk, and the nodes that have it are busy.
+            FetchDeferred: no client waits for the chunk, and the nodes that have it are busy.
         """
 
     def choose(self, content: Content, wanted: int, first: int) -> int:

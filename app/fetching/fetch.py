@@ -25,7 +25,7 @@ from app.content.source import Asker, Content, Offer, Sink, SourceKind, Want
 from app.errors import (
     ContentChanged,
     ContentError,
-    NotNow,
+    FetchDeferred,
     PeerdError,
     SourceError,
     SourceLied,
@@ -60,14 +60,14 @@ UNWATCHED_ATTEMPTS_MAX = 256
 one byte and closes would be asked a million times. Peers do not count: a lease holder asks them again and again."""
 
 
-class Unwatched(NotNow):
+class Unwatched(FetchDeferred):
     """Upstream did not complete a chunk in UNWATCHED_ATTEMPTS_MAX requests, and no client waits for it."""
 
 
 class Tally(Protocol):
     """Counts the results of fetches by the kind of source."""
 
-    def came_in(self, kind: SourceKind, count: int) -> None:
+    def count_received(self, kind: SourceKind, count: int) -> None:
         """`count` bytes were received, whether or not their chunk was completed."""
 
     def source_answered(self, kind: SourceKind, count: int, seconds: float) -> None:
@@ -165,7 +165,7 @@ class Fetch(ABC):
                     problems.append(without_frames(error))
                 if self._is_done:
                     return
-                if problems and isinstance(problems[-1], ContentChanged | NotNow | TooManyConnections):
+                if problems and isinstance(problems[-1], ContentChanged | FetchDeferred | TooManyConnections):
                     break
             raise anew(self._most_informative(problems))
         except asyncio.CancelledError as error:
@@ -248,7 +248,7 @@ class Fetch(ABC):
         start, stop = transfer.counted, transfer.position
         if start < stop:
             transfer.counted = stop
-            self._supply.tally.came_in(transfer.offer.kind, stop - start)
+            self._supply.tally.count_received(transfer.offer.kind, stop - start)
             if transfer.offer.kind is SourceKind.UPSTREAM:
                 self._supply.from_upstream(self.content, ByteRange(start, stop))
                 self.host.received(stop - start)
@@ -280,7 +280,7 @@ class Fetch(ABC):
 
     def _most_informative(self, problems: Sequence[PeerdError]) -> PeerdError:
         """The errors of upstream take precedence over our own."""
-        for kind in (ContentChanged, NotNow, UpstreamError, ContentError):
+        for kind in (ContentChanged, FetchDeferred, UpstreamError, ContentError):
             for problem in problems:
                 if isinstance(problem, kind):
                     return problem

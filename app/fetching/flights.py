@@ -2,7 +2,7 @@
 
 `Flights` knows which run will bring each missing chunk, and starts one if there is none. A run belongs to the node, not
 to its first client: clients can disconnect without ending it. A chunk has a fill while a client or a peer waits for it,
-or a run writes it. If no run will bring it any more, its fill fails with NotNow, and its clients start another run.
+or a run writes it. If no run will bring it any more, its fill fails with FetchDeferred, and its clients start another.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.location import same_access
 from app.content.source import Asker, Content, SourceKind, Want
-from app.errors import ContentChanged, NotNow, PeerdError, SourceLied, Unobtainable, anew, without_frames
+from app.errors import ContentChanged, FetchDeferred, PeerdError, SourceLied, Unobtainable, anew, without_frames
 from app.fetching import lengths
 from app.fetching.fetch import Supply, Tally, is_lost
 from app.fetching.fill import Fill, FillSink
@@ -128,7 +128,7 @@ class Flights:
         That is the case if no client waited for the chunk, or if it was requested with another client's credentials,
         whose refusal says nothing about ours. Otherwise raises the error of the failed fetch. See `Want` for `until`.
         """
-        if fill.error is not None and not isinstance(fill.error, NotNow):
+        if fill.error is not None and not isinstance(fill.error, FetchDeferred):
             if same_access(fill.location, content.location):
                 raise anew(fill.error)
             log.debug("chunk %d of %s is requested again with other credentials", fill.index, content.key)
@@ -285,14 +285,14 @@ class Flights:
     async def _drive(self, run: Run) -> None:
         try:
             await run.run()
-        except NotNow as error:
+        except FetchDeferred as error:
             self._remove(run, error)
         except PeerdError as error:
             if isinstance(error, ContentChanged):
                 await self._on_changed(run.content)
             self._fail(run.fill, error)
 
-    def _remove(self, run: Run, reason: NotNow | None = None) -> None:
+    def _remove(self, run: Run, reason: FetchDeferred | None = None) -> None:
         entry = run.entry
         if run.task is None:
             return
@@ -306,11 +306,11 @@ class Flights:
             del self._runs[entry]
         self._give_back(entry, reason)
 
-    def _give_back(self, entry: Entry, reason: NotNow | None = None) -> None:
+    def _give_back(self, entry: Entry, reason: FetchDeferred | None = None) -> None:
         """End the fills that no run will complete."""
         for index, fill in list(self._fills.get(entry, {}).items()):
             if self._owner(entry, index) is None:
-                self._fail(fill, reason or NotNow(f"the run ended before chunk {index}"))
+                self._fail(fill, reason or FetchDeferred(f"the run ended before chunk {index}"))
 
     def shorten(self, run: Run, stop: int) -> None:
         """See `Chunks`."""
@@ -397,7 +397,7 @@ class Flights:
                 fill.entry.came_from(fill.index, fill.kind)
         else:
             self.supply.tally.was_not_kept()
-            fill.entry.saw(fill.index, checksum)
+            fill.entry.record_checksum(fill.index, checksum)
             self._aside[fill.entry, fill.index] = fill
             asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
             for run in self._runs.get(fill.entry, ()):  # See `_is_refused`.

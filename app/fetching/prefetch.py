@@ -24,7 +24,7 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.source import Asker, Content, Want
-from app.errors import NotNow
+from app.errors import FetchDeferred
 from app.fetching.fetch import Unwatched
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
@@ -170,7 +170,7 @@ class Prefetcher:
                     wanted = every & ~(entry.bits | self._flights.pending(entry))
                     fill = await self._fetch_next(content, entry, wanted) if wanted else None
             fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
-            if isinstance(fill.error, NotNow) and not isinstance(fill.error, Unwatched):
+            if isinstance(fill.error, FetchDeferred) and not isinstance(fill.error, Unwatched):
                 await asyncio.sleep(busy_seconds(put_back, self._run_seconds))
                 put_back += 1
             elif fill.error is not None or not fill.kept:

@@ -22,7 +22,7 @@ from app.cache.entry import Entry
 from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
 from app.content.source import Abandoned, Content, Offer, RunSink, SourceKind, Want
-from app.errors import NotNow, RangesUnsupported, SourceLied, SourceUnavailable
+from app.errors import FetchDeferred, RangesUnsupported, SourceLied, SourceUnavailable
 from app.fetching.fetch import CHECK_SECONDS, Fetch, Supply, Transfer
 from app.fetching.fill import Fill, FillSink
 
@@ -139,7 +139,7 @@ class Run(Fetch):
         if self.fill.has_ended:
             return
         if not self.chunks.to_stream(self):
-            raise NotNow(f"a stream will reach chunk {self.first}")
+            raise FetchDeferred(f"a stream will reach chunk {self.first}")
         await self._receive_span(offer, ByteRange(0, self.entry.meta.size))
 
     async def _receive_ranges(self, offer: Offer, parts: list[Slice]) -> None:

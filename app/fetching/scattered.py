@@ -234,7 +234,7 @@ class Scattered:
                 async with asyncio.timeout(BATCH_SECONDS):
                     fetched = await guide.fetch(batch)
                 for part, data in zip(batch, fetched, strict=True):
-                    self._tally.came_in(SourceKind.PEER, len(data))
+                    self._tally.count_received(SourceKind.PEER, len(data))
                     blob.parts.add(part, data, SourceKind.PEER)
             except (SourceError, OSError) as error:
                 log.debug("stopped following another node's order of %s: %s", blob.content.key, error)

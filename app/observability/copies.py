@@ -132,7 +132,7 @@ class Copies:
         self._clock = clock
         self._known: FIFOCache[tuple[str, str], _Sum] = FIFOCache(CONTENTS_MAX)
 
-    def came_in(self, content: Content, span: ByteRange) -> None:
+    def record_upstream_bytes(self, content: Content, span: ByteRange) -> None:
         """Record bytes of a blob that upstream sent, even if their chunk was not completed."""
         if content.location is None:
             return

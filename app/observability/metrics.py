@@ -236,7 +236,7 @@ class Metrics:
         """Count a response with an old version; `kind` is one of STALE_KINDS."""
         self._stale.labels(kind).inc()
 
-    def came_in(self, kind: SourceKind, count: int) -> None:
+    def count_received(self, kind: SourceKind, count: int) -> None:
         """Count received bytes, including those of incomplete chunks and of responses that are not cached."""
         counter = self.received.get(kind)
         if counter is not None:

@@ -1,4 +1,4 @@
-"""The JSON documents that nodes exchange about operations: orders and their results.
+"""The JSON documents that nodes exchange about operations: instructions and their results.
 
 The annotations are the rules that `from_json` checks. Unknown fields are ignored, because newer nodes may send more.
 """
@@ -52,7 +52,7 @@ class _Document:
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeOrder(_Document):
+class PurgeInstruction(_Document):
     """Purge `target`, a string for `targets.parse_target`.
 
     Attributes:
@@ -88,7 +88,7 @@ class PurgeResult(_Document):
         return bool(self.contents or self.names)
 
     def __add__(self, later: Self) -> Self:
-        """Add the results of two orders."""
+        """Add the results of two instructions."""
         return type(self)(
             self.freed + later.freed,
             self.contents + later.contents,
@@ -99,11 +99,11 @@ class PurgeResult(_Document):
 
 
 @dataclass(frozen=True, slots=True)
-class PullOrder(_Document):
-    """Download `references`, strings for `parse_reference`, to the node that receives this order.
+class PullInstruction(_Document):
+    """Download `references`, strings for `parse_reference`, to the node that receives this instruction.
 
     Attributes:
-        id: identifies the order in requests for its progress.
+        id: identifies the instruction in requests for its progress.
         from_members: another node has everything; download from other nodes and avoid upstream.
         selection: the files of models.
         private_commits: the commits of those models that another node has downloaded with a token, by reference.
@@ -118,7 +118,7 @@ class PullOrder(_Document):
     grantees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def to_json(self) -> bytes:
-        """Encode the order. Older nodes would ignore a selection and download all files, so they find no references."""
+        """Older nodes would ignore a selection and download all files, so they find no references."""
         fields = json_fields(self)
         if self.selection != ALL_FILES:
             fields["selected_references"] = fields.pop("references")
@@ -127,12 +127,12 @@ class PullOrder(_Document):
 
 @dataclass(frozen=True, slots=True)
 class PullProgress(_Document):
-    """Progress of an order on one node. Sizes are in bytes.
+    """Progress of an instruction on one node. Sizes are in bytes.
 
     Attributes:
         done: number of bytes on the node; they are verified once it has finished, if there is a digest.
         total: None until the node has read all manifests and sizes.
-        completed: positions in the order's `references` of those that the node has downloaded completely.
+        completed: positions in the instruction's `references` of those that the node has downloaded completely.
         left_out: foreign layers that neither the registry nor their URLs provide, with the reasons.
     """
 
@@ -145,7 +145,7 @@ class PullProgress(_Document):
 
     @property
     def ended(self) -> bool:
-        """Whether the order has finished or failed."""
+        """Whether the instruction has finished or failed."""
         return self.state in ("finished", "failed")
 
 

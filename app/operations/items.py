@@ -45,7 +45,7 @@ NODE_ITEMS_MAX = 3000
 """Limit for the items that a node sends to another, so that they fit into a response of 4 MiB."""
 
 NODES_AT_ONCE = 6
-"""Fewer than there are threads for orders, so that a purge or a preheat need not wait."""
+"""Fewer than there are threads for instructions, so that a purge or a preheat need not wait."""
 
 PARTS_PER_ITEM = 5
 """A list names at most this many parts for each item that it may have, by the last PART_DIGITS of their IDs."""

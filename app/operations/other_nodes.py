@@ -7,7 +7,7 @@ from typing import Protocol
 from pydantic import BaseModel, Field
 
 from app.api.models import ItemList
-from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,14 +37,14 @@ class OtherNodes(Protocol):
     def live(self) -> Sequence[OtherNode]:
         """Return the nodes that are alive now."""
 
-    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
+    async def purge(self, name: str, instruction: PurgeInstruction) -> PurgeResult:
         """Purge content on a node; returns when it is done."""
 
-    async def pull(self, name: str, order: PullOrder) -> None:
+    async def pull(self, name: str, instruction: PullInstruction) -> None:
         """Start downloading content to a node; returns at once."""
 
     async def progress(self, name: str, identity: str) -> PullProgress:
-        """Return the progress of an order that was sent to this node."""
+        """Return the progress of an instruction that was sent to this node."""
 
     async def load(self, name: str) -> Load:
         """Return a node's cache size and traffic."""

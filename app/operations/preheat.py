@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from app.concurrency.tasks import Tasks
 from app.content.reference import ALL_FILES, Selection, parse_reference
 from app.errors import SourceError
-from app.operations.documents import PullOrder, PullProgress
+from app.operations.documents import PullInstruction, PullProgress
 from app.operations.jobs import JobList
 from app.operations.other_nodes import OtherNode, OtherNodes
 from app.operations.puller import Puller, PullJob
@@ -80,7 +80,7 @@ class Preheat:
 
 
 class Preheats:
-    """Preheats that this node has started, and orders from nodes that have started one."""
+    """Preheats that this node has started, and instructions from nodes that have started one."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Preheats:
         self._tasks = tasks
         self._rng = rng
         self._preheats: JobList[Preheat] = JobList(time.time)
-        self._orders: JobList[PullJob] = JobList(time.time)
+        self._instructions: JobList[PullJob] = JobList(time.time)
 
     # Requests of clients
 
@@ -122,22 +122,24 @@ class Preheats:
         nodes = [NodePreheat(name) for name in names]
         preheat = Preheat(secrets.token_hex(8), tuple(references), nodes, time.time())
         self._preheats.put(preheat.id, preheat)
-        order = PullOrder(preheat.id, preheat.references, selection=selection)
-        self._tasks.create_task(self._run(preheat, order, authorization), name=f"preheat {preheat.id}")
+        instruction = PullInstruction(preheat.id, preheat.references, selection=selection)
+        self._tasks.create_task(self._run(preheat, instruction, authorization), name=f"preheat {preheat.id}")
         return preheat
 
     def get(self, identity: str) -> Preheat | None:
         """Return a preheat that is running or has ended recently."""
         return self._preheats.get(identity)
 
-    async def _run(self, preheat: Preheat, order: PullOrder, authorization: str | None) -> None:
+    async def _run(self, preheat: Preheat, instruction: PullInstruction, authorization: str | None) -> None:
         wanted = range(len(preheat.references))
         available: set[int] = set()
         try:
             for first in preheat.nodes[:FIRST_MAX]:
-                await self._execute(first, order, authorization=authorization)
+                await self._execute(first, instruction, authorization=authorization)
                 if first.job is not None:
-                    order = replace(order, private_commits=first.job.private_commits, grantees=first.job.grantees)
+                    instruction = replace(
+                        instruction, private_commits=first.job.private_commits, grantees=first.job.grantees
+                    )
                 available |= first.progress.completed
                 if available.issuperset(wanted):
                     break
@@ -146,7 +148,7 @@ class Preheats:
                     # A node that could not get the content from upstream may get it from another node.
                     if not node.progress.completed.issuperset(available) or not node.progress.ended:
                         tasks.create_task(
-                            self._download_from_nodes(node, preheat, order, sorted(available)),
+                            self._download_from_nodes(node, preheat, instruction, sorted(available)),
                             name=f"preheat {node.name}",
                         )
         finally:
@@ -156,13 +158,13 @@ class Preheats:
             preheat.finished_at = time.time()
 
     async def _download_from_nodes(
-        self, node: NodePreheat, preheat: Preheat, order: PullOrder, available: Sequence[int]
+        self, node: NodePreheat, preheat: Preheat, instruction: PullInstruction, available: Sequence[int]
     ) -> None:
         """Download to a node what another one already has."""
         if available:
             references = tuple(preheat.references[position] for position in available)
             poll_seconds = max(POLL_SECONDS, len(preheat.nodes) / REQUESTS_PER_SECOND)
-            rest = replace(order, id=f"{preheat.id}.rest", references=references, from_members=True)
+            rest = replace(instruction, id=f"{preheat.id}.rest", references=references, from_members=True)
             await self._execute(node, rest, poll_seconds)
         missing = [text for position, text in enumerate(preheat.shown) if position not in available]
         if missing:
@@ -171,30 +173,30 @@ class Preheats:
     async def _execute(
         self,
         node: NodePreheat,
-        order: PullOrder,
+        instruction: PullInstruction,
         poll_seconds: float = POLL_SECONDS,
         *,
         authorization: str | None = None,
     ) -> None:
-        """Execute an order on this or another node; returns when it has ended."""
+        """Execute an instruction on this or another node; returns when it has ended."""
         node.progress = PullProgress()
         if node.name == self._me.name:
-            node.job = PullJob(order, authorization)
+            node.job = PullJob(instruction, authorization)
             await self._puller.pull(node.job)
             node.progress = node.job.progress
             return
         try:
-            await self._others.pull(node.name, order)
-            await self._watch(node, order, poll_seconds)
+            await self._others.pull(node.name, instruction)
+            await self._watch(node, instruction, poll_seconds)
         except SourceError as error:
             node.fail(str(error))
 
-    async def _watch(self, node: NodePreheat, order: PullOrder, poll_seconds: float) -> None:
+    async def _watch(self, node: NodePreheat, instruction: PullInstruction, poll_seconds: float) -> None:
         unanswered = 0
         while not node.progress.ended:
             await asyncio.sleep(poll_seconds)
             try:
-                node.progress = await self._others.progress(node.name, order.id)
+                node.progress = await self._others.progress(node.name, instruction.id)
                 unanswered = 0
             except SourceError:
                 unanswered += 1
@@ -203,19 +205,19 @@ class Preheats:
 
     # Requests of other nodes
 
-    def accept(self, order: PullOrder) -> None:
-        """Start an order of another node, unless it is already known. Raises BadRequest or TooManyJobs."""
-        for text in order.references:
+    def accept(self, instruction: PullInstruction) -> None:
+        """Start an instruction of another node, unless it is already known. Raises BadRequest or TooManyJobs."""
+        for text in instruction.references:
             parse_reference(text)
-        if self._orders.get(order.id) is not None:
+        if self._instructions.get(instruction.id) is not None:
             return
-        job = PullJob(order)
-        self._orders.put(order.id, job)
-        self._tasks.create_task(self._puller.pull(job), name=f"pull {order.id}")
+        job = PullJob(instruction)
+        self._instructions.put(instruction.id, job)
+        self._tasks.create_task(self._puller.pull(job), name=f"pull {instruction.id}")
 
     def progress(self, identity: str) -> PullProgress | None:
-        """Return the progress of another node's order, or None if it is unknown."""
-        job = self._orders.get(identity)
+        """Return the progress of another node's instruction, or None if it is unknown."""
+        job = self._instructions.get(identity)
         return None if job is None else job.progress
 
 

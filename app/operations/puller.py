@@ -29,7 +29,7 @@ from app.hub.files import HubFile, HubFiles
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import parse_target
-from app.operations.documents import PullOrder, PullProgress, PullState
+from app.operations.documents import PullInstruction, PullProgress, PullState
 from app.reading.library import Found, Readable
 
 log = logging.getLogger(__name__)
@@ -75,17 +75,17 @@ class _Download:
 
 
 class PullJob:
-    """An order in progress. `progress` can be read at any time.
+    """An instruction in progress. `progress` can be read at any time.
 
     Attributes:
-        authorization: for model hubs. It is not part of the order, which other nodes receive.
-        private_commits, grantees: what this job has found out about private models, for the `PullOrder` of others.
+        authorization: for model hubs. It is not part of the instruction, which other nodes get.
+        private_commits, grantees: what this job has found out about private models, for the instructions of others.
         done: number of bytes in complete manifests and blobs.
-        total: number of bytes of the whole order, as soon as it is known.
+        total: number of bytes of the whole instruction, as soon as it is known.
     """
 
-    def __init__(self, order: PullOrder, authorization: str | None = None) -> None:
-        self.order = order
+    def __init__(self, instruction: PullInstruction, authorization: str | None = None) -> None:
+        self.instruction = instruction
         self.authorization = authorization
         self.private_commits: dict[str, str] = {}
         self.grantees: dict[str, tuple[str, ...]] = {}
@@ -101,7 +101,7 @@ class PullJob:
         """The current progress."""
         done = self.done + sum(readable.progress() for readable in self._readings)
         errors = [
-            f"{parse_reference(self.order.references[position])}: {error}"
+            f"{parse_reference(self.instruction.references[position])}: {error}"
             for position, error in sorted(self._errors.items())
         ]
         return PullProgress(
@@ -109,13 +109,13 @@ class PullJob:
             done,
             self.total,
             "; ".join(errors) or None,
-            frozenset(range(len(self.order.references)) if self.ended else ()).difference(self._errors),
+            frozenset(range(len(self.instruction.references)) if self.ended else ()).difference(self._errors),
             "; ".join(self._left_out) or None,
         )
 
     @property
     def ended(self) -> bool:
-        """Whether the order has finished or failed."""
+        """Whether the instruction has finished or failed."""
         return self.state in ("finished", "failed")
 
     @asynccontextmanager
@@ -143,7 +143,7 @@ class PullJob:
             self._errors.setdefault(position, reason)
 
     def end(self) -> None:
-        """Mark the order as finished or failed."""
+        """Mark the instruction as finished or failed."""
         self.authorization = None  # The job is kept for its progress.
         self.state = "failed" if self._errors else "finished"
 
@@ -168,9 +168,9 @@ class Puller:
         self._is_announced = is_announced
 
     async def pull(self, job: PullJob) -> None:
-        """Execute an order. Errors are recorded in its progress, and other references continue."""
+        """Execute an instruction. Errors are recorded in its progress, and other references continue."""
         job.state = "running"
-        positions = range(len(job.order.references))
+        positions = range(len(job.instruction.references))
         try:
             planned = await self._plan(job)
             job.total = job.done + sum(one.size for one in planned)
@@ -183,7 +183,7 @@ class Puller:
             job.fail(positions, "the node was stopped")
             raise
         except Exception:
-            log.exception("pull %s failed", job.order.id)
+            log.exception("pull %s failed", job.instruction.id)
             job.fail(positions, "internal error; see the log of this node")
         finally:
             job.end()
@@ -192,7 +192,7 @@ class Puller:
 
     async def _plan(self, job: PullJob) -> Sequence[_Download]:
         planned: dict[Location | ContentKey, _Download] = {}
-        for position, text in enumerate(job.order.references):
+        for position, text in enumerate(job.instruction.references):
             try:
                 for one in await self._plan_reference(job, text):
                     # Images share layers: download each digest only once.
@@ -211,7 +211,7 @@ class Puller:
 
     async def _plan_file(self, job: PullJob, file: FileReference) -> _Download:
         location = FileAtUrl(file.url, digest_in_url(file.url, registry_hosts=self._registry_hosts))
-        if job.order.from_members and location.digest is not None:  # Otherwise, only upstream knows the size.
+        if job.instruction.from_members and location.digest is not None:  # Otherwise, only upstream knows the size.
             await self._wait_until_announced(ContentKey.of_digest(location.digest))
         found = await self._access.find(location)
         if found.entry is None:
@@ -222,11 +222,11 @@ class Puller:
         return _Download(location, found.content.size)
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:
-        tree, selection = parse_target(reference.files), job.order.selection
+        tree, selection = parse_target(reference.files), job.instruction.selection
         if (hub := self._hubs.get(reference.hub)) is None or tree is None:
             raise ContentUnknown(f"{reference.hub} is not a hub of this node (--hub)")
-        if (commit := job.order.private_commits.get(text)) is not None:
-            grantees = job.order.grantees.get(text, ())
+        if (commit := job.instruction.private_commits.get(text)) is not None:
+            grantees = job.instruction.grantees.get(text, ())
             files = await _when_announced(partial(hub.copied_files, tree, commit, grantees, selection.has))
         else:
             files, commit = await hub.all_files(tree, job.authorization, selection.has)
@@ -242,7 +242,7 @@ class Puller:
     async def _plan_image(self, job: PullJob, image: ImageReference) -> list[_Download]:
         walk = ImageWalk(image, Platform.here())
         for location, _ in walk:
-            if job.order.from_members and isinstance(location.reference, Digest):
+            if job.instruction.from_members and isinstance(location.reference, Digest):
                 await self._wait_until_announced(ContentKey.of_digest(location.reference))
             found = await self._access.find_manifest(location)
             found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
@@ -257,7 +257,7 @@ class Puller:
             try:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
-                elif not job.order.from_members or not await self._fetch_from_nodes(job, planned):
+                elif not job.instruction.from_members or not await self._fetch_from_nodes(job, planned):
                     await self._fetch_from_anywhere(job, planned)
             except (PeerdError, OSError) as error:
                 log.warning("could not download %s: %s", planned.location, error)

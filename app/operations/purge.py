@@ -21,7 +21,7 @@ from app.content.reference import FileReference, ImageReference
 from app.content.signatures import named_url
 from app.content.url_digest import digest_in_url
 from app.errors import BadRequest, SourceError
-from app.operations.documents import PurgeOrder, PurgeResult
+from app.operations.documents import PurgeInstruction, PurgeResult
 from app.operations.held_images import Graph, listed_in, needed_only_by
 from app.operations.other_nodes import OtherNodes
 from app.operations.targets import parse_target
@@ -44,9 +44,9 @@ class Purger:
         self._threads = threads
         self._registry_hosts = registry_hosts
 
-    async def purge(self, order: PurgeOrder) -> PurgeResult:
+    async def purge(self, instruction: PurgeInstruction) -> PurgeResult:
         """Purge all versions of a target. Raises BadRequest if the target is invalid."""
-        target = parse_target(order.target)
+        target = parse_target(instruction.target)
         roots: frozenset[Digest] = frozenset()
         parts: Collection[Digest] = ()
         match target:
@@ -55,8 +55,8 @@ class Purger:
             case FileReference():
                 found, name = list(self._versions_of(target)), Name.of_url(target.url)
             case ImageReference():
-                roots = self._roots(target) | order.roots
-                parts = needed_only_by(roots, await self._graph(), order.parts)
+                roots = self._roots(target) | instruction.roots
+                parts = needed_only_by(roots, await self._graph(), instruction.parts)
                 found = [entry for entry in self._cache if entry.meta.digest in parts]
                 name = target.name
         names = 0
@@ -141,25 +141,27 @@ class Purges:
         # Do not send URL signatures that are not part of the cached name to other nodes.
         text_for_others = named_url(target.url) if isinstance(target, FileReference) else text
         nodes = [self._me, *(other.name for other in self._others.live())] if all_nodes else [self._me]
-        order = PurgeOrder(text_for_others)
-        first = await self._ask_all(nodes, order)
+        instruction = PurgeInstruction(text_for_others)
+        first = await self._ask_all(nodes, instruction)
         # Some nodes hold the manifest that lists the image's parts; others hold layers or chunks without it.
         roots = frozenset(digest for one in first for digest in one.forgotten.roots)
         parts = frozenset(digest for one in first for digest in one.forgotten.parts)
         without_parts = [one.node for one in first if not one.error and not one.forgotten.parts >= parts]
-        later = {one.node: one for one in await self._ask_all(without_parts, replace(order, roots=roots, parts=parts))}
+        later = {
+            one.node: one for one in await self._ask_all(without_parts, replace(instruction, roots=roots, parts=parts))
+        }
         return [_combined(one, later.get(one.node)) for one in first]
 
-    async def _ask_all(self, nodes: Sequence[str], order: PurgeOrder) -> list[NodePurge]:
+    async def _ask_all(self, nodes: Sequence[str], instruction: PurgeInstruction) -> list[NodePurge]:
         async with asyncio.TaskGroup() as tasks:
-            requests = [tasks.create_task(self._ask(node, order)) for node in nodes]
+            requests = [tasks.create_task(self._ask(node, instruction)) for node in nodes]
         return [task.result() for task in requests]
 
-    async def _ask(self, node: str, order: PurgeOrder) -> NodePurge:
+    async def _ask(self, node: str, instruction: PurgeInstruction) -> NodePurge:
         try:
             if node == self._me:
-                return NodePurge(node, await self._purger.purge(order))
-            return NodePurge(node, await self._others.purge(node, order))
+                return NodePurge(node, await self._purger.purge(instruction))
+            return NodePurge(node, await self._others.purge(node, instruction))
         except (SourceError, BadRequest) as error:
             return NodePurge(node, PurgeResult(), str(error))
 

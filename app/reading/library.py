@@ -87,13 +87,13 @@ class Library:
         delegate: Delegate,
         known_sizes: KnownSizes,
         pull_through: bool,
-        came_in: Callable[[SourceKind, int], None],
+        count_received: Callable[[SourceKind, int], None],
         checks_signatures: bool = True,
     ) -> None:
         self.fingerprints = Fingerprints()
         self._checks_signatures = checks_signatures
         self._delegate = delegate
-        self._came_in = came_in
+        self._count_received = count_received
         self._known_sizes = known_sizes
         self.cache = cache
         self.resolver = resolver
@@ -331,7 +331,7 @@ class Library:
                 yield passing
             finally:
                 passing.close()
-                self._came_in(SourceKind.UPSTREAM, passing.progress())
+                self._count_received(SourceKind.UPSTREAM, passing.progress())
 
     @asynccontextmanager
     async def _uncached_slot(self) -> AsyncIterator[None]:

@@ -40,7 +40,7 @@ HANDSHAKES_MAX = 1024
 """Any host can begin a handshake, and a thousand nodes may do so at once. Another one aborts the oldest."""
 
 REQUEST_BYTES_MAX = 2 << 20
-"""Of a request with its body, which is read before the application runs. Orders have 1 MiB at most."""
+"""Of a request with its body, which is read before the application runs. Instructions have 1 MiB at most."""
 
 TAKE_BYTES = 1 << 20
 TAKE_SECONDS = 10.0

@@ -13,7 +13,7 @@
     GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
     POST /replaced               JSON: upstream has replaced this version of a file (`replaced`)
     POST /schedule               JSON: book time within the cluster's limit for upstream (`shared_schedule`)
-    POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines the documents of orders)
+    POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines these instructions)
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
     GET  /load                   JSON: cache size and traffic, for the status page
     POST /items                  JSON: the images, files and models of the node, for `peerd ls --cluster`
@@ -77,7 +77,7 @@ CHUNK_SIZE_MAX = 64 << 20
 """Maximum size of a requested range in bytes."""
 
 DOCUMENT_SIZE_MAX = 64 << 10
-ORDER_SIZE_MAX = 1 << 20
+INSTRUCTION_SIZE_MAX = 1 << 20
 
 FIELD_CHUNKS_MAX = 32_768
 """Maximum number of chunks in a bit field on the wire; for larger blobs, it is a window around the requested chunk."""
@@ -168,7 +168,7 @@ def consent_path(key: ContentKey, scope: Name, host: str) -> str:
 
 
 def progress_path(identity: str) -> str:
-    """Return the path for the progress of an order to download content."""
+    """Return the path for the progress of an instruction to download content."""
     return f"{PULL_PATH}/{identity}"
 
 

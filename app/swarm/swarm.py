@@ -14,7 +14,7 @@ from app.cache import advertised
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.key import ContentKey, common_name
 from app.content.source import Content, Offer, RunSink, Sink, Source, Want, WrappedOffer
-from app.errors import NotNow
+from app.errors import FetchDeferred
 from app.fetching.in_order import next_in_order
 from app.fetching.lengths import piece_of
 from app.observability.metrics import Metrics
@@ -63,7 +63,7 @@ class Swarm:
         self._roster_until = 0.0
 
     def offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:
-        """Yield the sources for a chunk. Each is chosen when the one before has failed. Raises NotNow."""
+        """Yield the sources for a chunk. Each is chosen when the one before has failed. Raises FetchDeferred."""
         for source in self._local:
             yield from source.offers(content, chunk)
         view = _ClusterView(self, self._peers, content, self._chunk_size, want.block)
@@ -84,7 +84,7 @@ class Swarm:
             step = selector.next()
             self._discovery_duration.observe(time.perf_counter() - began)
             if isinstance(step, Postpone):
-                raise NotNow(f"chunk {chunk} of {content.key}: the nodes that have it are busy")
+                raise FetchDeferred(f"chunk {chunk} of {content.key}: the nodes that have it are busy")
             if not isinstance(step, Ask):
                 break
             offer = self._offer(content, step, view, selector)
@@ -100,7 +100,7 @@ class Swarm:
 
         async def lease(planned: range) -> int:
             if not want.awaited and self._nodes_joined_since(roster):
-                raise NotNow("nodes joined while this request waited for upstream; asking them first")
+                raise FetchDeferred("nodes joined while this request waited for upstream; asking them first")
             return await self._lease(view, range(planned.start, min(planned.stop, view.run_stop(chunk))), selector)
 
         for attempt in self._upstream.offers(content, chunk) if content.location is not None else ():

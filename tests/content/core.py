@@ -63,7 +63,7 @@ class Counts:
     not_kept: int = 0
     from_upstream: list[ByteRange] = field(default_factory=list)
 
-    def came_in(self, kind: SourceKind, count: int) -> None:
+    def count_received(self, kind: SourceKind, count: int) -> None:
         self.received[kind] += count
 
     def came_from_upstream(self, _content: Content, span: ByteRange) -> None:

@@ -81,7 +81,7 @@ async def test_deleted_blob_is_looked_up_anew(tmp_path: Path) -> None:
             delegate=NoDelegate(),
             known_sizes=sizes,
             pull_through=True,
-            came_in=lambda _kind, _count: None,
+            count_received=lambda _kind, _count: None,
         )
         assert (await library.find(location)).entry is entry
         file.unlink()

@@ -32,7 +32,7 @@ def test_chunk_states_survive_a_restart(entry: Entry, is_open: bool, caplog: pyt
     held = entry.file() if is_open else None
     entry.commit(0, CHECKSUM, 1.0)
     entry.commit(1, CHECKSUM, 1.0)
-    entry.saw(2, CHECKSUM)
+    entry.record_checksum(2, CHECKSUM)
     entry.drop(range(1, 2))
     assert states_on_disk(entry) == list(entry.states) == [PRESENT, GONE, GONE, ABSENT]
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]

@@ -17,7 +17,7 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
-from app.errors import NotNow, PeerdError, RangesUnsupported, SourceUnavailable, Unobtainable, UpstreamRefused
+from app.errors import FetchDeferred, PeerdError, RangesUnsupported, SourceUnavailable, Unobtainable, UpstreamRefused
 from app.fetching import flights
 from app.fetching.fetch import UNWATCHED_ATTEMPTS_MAX
 from app.fetching.fill import Fill
@@ -64,7 +64,7 @@ async def test_chunk_is_cached_if_upstream_fails_after_its_last_byte(tmp_path: P
 
 
 def is_not_ready(behaviour, data, span, sink) -> None:
-    raise NotNow("another node may have it by now")
+    raise FetchDeferred("another node may have it by now")
 
 
 async def test_postponed_chunk_is_not_requested_from_the_next_source(tmp_path: Path) -> None:
@@ -73,7 +73,7 @@ async def test_postponed_chunk_is_not_requested_from_the_next_source(tmp_path: P
         content, entry = core.content(DATA)
         fill = core.flights.join(content, entry, 0, Want(awaited=False))
         await fill.ended()
-        assert isinstance(fill.error, NotNow)
+        assert isinstance(fill.error, FetchDeferred)
         assert len(upstream.fetched) == 1
         upstream.behaviours = [Behaviour(good)]
         assert (await core.flights.landed(content, entry, 0)).done
@@ -162,7 +162,7 @@ async def test_prefetch_ends_after_too_many_interrupted_upstream_requests(tmp_pa
         content, entry = core.content(DATA)
         fill = core.flights.join(content, entry, 0, Want(awaited=False))
         await fill.ended()
-        assert isinstance(fill.error, NotNow)
+        assert isinstance(fill.error, FetchDeferred)
         assert len(upstream.fetched) == UNWATCHED_ATTEMPTS_MAX
         assert await core.read(content, entry, ByteRange(0, CHUNK)) == DATA[:CHUNK]
 

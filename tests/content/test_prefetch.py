@@ -11,7 +11,7 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.key import ContentKey
 from app.content.source import Content, Offer, Stat, Want
-from app.errors import NotNow
+from app.errors import FetchDeferred
 from app.fetching.flights import Flights
 from app.fetching.hosts import PREFETCHES_MIN
 from app.fetching.pause import Pause
@@ -29,7 +29,7 @@ class NeverReady:
 
     def offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:
         self.requests += 1
-        raise NotNow("still being fetched")
+        raise FetchDeferred("still being fetched")
         yield
 
     def choose(self, content: Content, wanted: int, first: int) -> int:

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, Offer, Source, SourceKind, Want
-from app.errors import ContentChanged, NotNow, PeerdError
+from app.errors import ContentChanged, FetchDeferred, PeerdError
 from app.fetching.in_order import InOrder, InRuns
 from tests.content.core import (
     CHUNK,
@@ -107,7 +107,7 @@ class Busy(InOrder):
 
     def offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:
         if not want.awaited and self._rng.random() < 0.5:
-            raise NotNow("busy")
+            raise FetchDeferred("busy")
         yield from super().offers(content, chunk, want)
 
 

@@ -10,7 +10,7 @@ from huggingface_hub.utils import filter_repo_objects
 from app.client.hub_token import hub_authorization
 from app.content.reference import Selection
 from app.errors import BadRequest
-from app.operations.documents import PullOrder
+from app.operations.documents import PullInstruction
 
 PATHS = ["config.json", "A.JSON", "model.bin", "onnx/model.onnx", "onnx/config.json", "a[1].txt", "a1.txt"]
 
@@ -53,11 +53,11 @@ def test_unreadable_token_is_an_error_only_if_named(tmp_path: Path, caplog: pyte
         hub_authorization({"HF_TOKEN_PATH": str(tmp_path / "token")})
 
 
-def test_older_nodes_find_no_references_in_an_order_with_a_selection() -> None:
-    whole = PullOrder("1", ("hf://org/a",), grantees={"hf://org/a": ("abc",)})
+def test_older_nodes_find_no_references_in_an_instruction_with_a_selection() -> None:
+    whole = PullInstruction("1", ("hf://org/a",), grantees={"hf://org/a": ("abc",)})
     selected = replace(whole, selection=Selection((), ("*.bin",)))
-    assert ["references" in json.loads(order.to_json()) for order in (whole, selected)] == [True, False]
-    assert PullOrder.from_json(selected.to_json()) == selected
+    assert ["references" in json.loads(instruction.to_json()) for instruction in (whole, selected)] == [True, False]
+    assert PullInstruction.from_json(selected.to_json()) == selected
 
 
 def test_invalid_token_is_not_quoted() -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
 from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 
 
@@ -12,10 +12,10 @@ class NoOtherNodes:
     def live(self) -> Sequence[OtherNode]:
         return ()
 
-    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
+    async def purge(self, name: str, instruction: PurgeInstruction) -> PurgeResult:
         raise LookupError(name)
 
-    async def pull(self, name: str, order: PullOrder) -> None:
+    async def pull(self, name: str, instruction: PullInstruction) -> None:
         raise LookupError(name)
 
     async def progress(self, name: str, identity: str) -> PullProgress:

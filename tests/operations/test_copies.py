@@ -62,7 +62,7 @@ def single_image(nodes: Sequence[Copies]) -> ImageCopies:
 def test_three_nodes_that_share_the_download_make_one_copy() -> None:
     nodes, shared = [Copies() for _ in range(3)], content("a", 3 * MIB)
     for number, node in enumerate(nodes):
-        node.came_in(shared, ByteRange(number * MIB, (number + 1) * MIB))
+        node.record_upstream_bytes(shared, ByteRange(number * MIB, (number + 1) * MIB))
     image = single_image(nodes)
     assert (image.name, image.size, image.received) == ("store.test/data/disk.img", 3 * MIB, 3 * MIB)
     assert image.copies == 1
@@ -71,15 +71,15 @@ def test_three_nodes_that_share_the_download_make_one_copy() -> None:
 def test_three_nodes_that_download_separately_make_three_copies() -> None:
     nodes, pulled = [Copies() for _ in range(3)], content("a", 3 * MIB + 5)
     for node in nodes:
-        node.came_in(pulled, ByteRange(0, 3 * MIB))
-        node.came_in(pulled, ByteRange(3 * MIB, 3 * MIB + 5))
+        node.record_upstream_bytes(pulled, ByteRange(0, 3 * MIB))
+        node.record_upstream_bytes(pulled, ByteRange(3 * MIB, 3 * MIB + 5))
     assert single_image(nodes).copies == 3
 
 
 def test_a_piece_that_two_nodes_fetched_counts_twice() -> None:
     nodes, large = [Copies(), Copies()], content("a", 300 * MIB)
     for node in nodes:
-        node.came_in(large, ByteRange(7 * MIB, 9 * MIB))
+        node.record_upstream_bytes(large, ByteRange(7 * MIB, 9 * MIB))
     image = single_image(nodes)
     assert (image.received, image.distinct, image.size) == (4 * MIB, 2 * MIB, 300 * MIB)
     assert image.copies == 2
@@ -88,8 +88,8 @@ def test_a_piece_that_two_nodes_fetched_counts_twice() -> None:
 def test_the_copies_of_an_image_include_all_its_blobs() -> None:
     nodes, small, large = [Copies(), Copies()], blob("team/app", b"small"), blob("team/app", bytes(MIB))
     for node in nodes:
-        node.came_in(small, ByteRange(0, 5))
-    nodes[1].came_in(large, ByteRange(0, MIB))
+        node.record_upstream_bytes(small, ByteRange(0, 5))
+    nodes[1].record_upstream_bytes(large, ByteRange(0, MIB))
     image = single_image(nodes)
     assert (image.name, image.size, image.received) == ("reg.test/team/app", MIB + 5, MIB + 10)
     assert image.distinct == MIB + 5
@@ -98,23 +98,23 @@ def test_the_copies_of_an_image_include_all_its_blobs() -> None:
 def test_a_blob_is_counted_as_the_same_after_its_verification() -> None:
     claimed, proved = blob("app", b"layer", "sha256:claimed@reg.test"), blob("app", b"layer")
     nodes = [Copies(), Copies()]
-    nodes[0].came_in(claimed, ByteRange(0, 5))
-    nodes[1].came_in(proved, ByteRange(0, 5))
+    nodes[0].record_upstream_bytes(claimed, ByteRange(0, 5))
+    nodes[1].record_upstream_bytes(proved, ByteRange(0, 5))
     assert single_image(nodes).copies == 2
 
 
 def test_versions_of_a_file_are_counted_separately() -> None:
     node = Copies()
-    node.came_in(content("old", MIB), ByteRange(0, MIB))
-    node.came_in(content("new", MIB), ByteRange(0, MIB))
+    node.record_upstream_bytes(content("old", MIB), ByteRange(0, MIB))
+    node.record_upstream_bytes(content("new", MIB), ByteRange(0, MIB))
     assert single_image([node]).copies == 1
     assert single_image([node]).size == 2 * MIB
 
 
 def test_a_restarted_download_is_more_than_one_copy() -> None:
     node, file = Copies(), content("a", 64 * KIB)
-    node.came_in(file, ByteRange(0, 32 * KIB))
-    node.came_in(file, ByteRange(0, 64 * KIB))
+    node.record_upstream_bytes(file, ByteRange(0, 32 * KIB))
+    node.record_upstream_bytes(file, ByteRange(0, 64 * KIB))
     assert single_image([node]).copies == 1.5
 
 
@@ -128,7 +128,7 @@ def test_the_result_is_at_least_one_and_at_most_the_real_number(size: int, parts
     for place, length, node in parts:
         start = int(place * (size - 1))
         spans.append(ByteRange(start, min(size, start + length)))
-        nodes[node].came_in(large, spans[-1])
+        nodes[node].record_upstream_bytes(large, spans[-1])
     differing, reached = 0, 0
     for span in sorted(spans):
         differing += max(0, span.stop - max(reached, span.start))
@@ -173,14 +173,14 @@ def test_only_anonymous_requests_have_a_public_name(location: Location, name: st
 
 def test_long_names_are_truncated() -> None:
     node = Copies()
-    node.came_in(content("a", 10, FileAtUrl("https://host.test/" + "a" * 1000)), ByteRange(0, 10))
+    node.record_upstream_bytes(content("a", 10, FileAtUrl("https://host.test/" + "a" * 1000)), ByteRange(0, 10))
     assert single_image([node]).name == "host.test/" + "a" * (NAME_LENGTH_MAX - 11) + "…"
 
 
 def test_only_hosts_are_reported_if_access_to_content_is_restricted() -> None:
     node = Copies(host_of)
-    node.came_in(blob("team/secret", b"layer"), ByteRange(0, 5))
-    node.came_in(content("a", 10, FileAtUrl("https://user:word@store.test/secret")), ByteRange(0, 10))
+    node.record_upstream_bytes(blob("team/secret", b"layer"), ByteRange(0, 5))
+    node.record_upstream_bytes(content("a", 10, FileAtUrl("https://user:word@store.test/secret")), ByteRange(0, 10))
     assert {image.name for image in combined_copies([node])} == {"reg.test", "store.test"}
 
 
@@ -188,10 +188,10 @@ def test_the_most_recently_received_blobs_are_remembered() -> None:
     clock = Clock()
     node = Copies(clock=clock)
     for number in range(CONTENTS_MAX):
-        node.came_in(content(str(number), 10), ByteRange(0, 5))
+        node.record_upstream_bytes(content(str(number), 10), ByteRange(0, 5))
     clock.now += 60
-    node.came_in(content("0", 10), ByteRange(5, 10))
-    node.came_in(content("one more", 10), ByteRange(0, 10))
+    node.record_upstream_bytes(content("0", 10), ByteRange(5, 10))
+    node.record_upstream_bytes(content("one more", 10), ByteRange(0, 10))
     known = node.newest_first()
     assert len(known) == CONTENTS_MAX
     assert [(one.count, one.at) for one in known[:3]] == [(10, 1060), (10, 1060), (5, 1000)]
@@ -203,10 +203,10 @@ def test_the_combined_list_has_the_same_limit_as_one_node() -> None:
     clock = Clock()
     nodes = [Copies(clock=clock), Copies(clock=clock)]
     for number in range(CONTENTS_MAX):
-        nodes[0].came_in(content(f"old {number}", 10), ByteRange(0, 10))
+        nodes[0].record_upstream_bytes(content(f"old {number}", 10), ByteRange(0, 10))
     clock.now += 1
     for number in range(CONTENTS_MAX):
-        nodes[1].came_in(content(f"new {number}", 10), ByteRange(0, 10))
+        nodes[1].record_upstream_bytes(content(f"new {number}", 10), ByteRange(0, 10))
     images = combined(one for node in nodes for one in node.newest_first())
     assert len(images) == CONTENTS_MAX
     assert {one.at for one in images} == {1001}
@@ -216,7 +216,7 @@ def test_images_are_sorted_newest_first() -> None:
     clock = Clock()
     node = Copies(clock=clock)
     for repository in ("first", "second", "first"):
-        node.came_in(blob(repository, repository.encode() * round(clock.now)), ByteRange(0, 5))
+        node.record_upstream_bytes(blob(repository, repository.encode() * round(clock.now)), ByteRange(0, 5))
         clock.now += 1
     assert [(image.name, image.at) for image in combined_copies([node])] == [
         ("reg.test/first", 1002),
@@ -226,8 +226,8 @@ def test_images_are_sorted_newest_first() -> None:
 
 def test_different_sizes_from_nodes_are_counted_separately() -> None:
     nodes = [Copies(), Copies()]
-    nodes[0].came_in(content("a", 100 * MIB), ByteRange(99 * MIB, 100 * MIB))
-    nodes[1].came_in(content("a", 10), ByteRange(0, 10))
+    nodes[0].record_upstream_bytes(content("a", 100 * MIB), ByteRange(99 * MIB, 100 * MIB))
+    nodes[1].record_upstream_bytes(content("a", 10), ByteRange(0, 10))
     assert single_image(nodes).distinct == MIB + 10
 
 
@@ -235,7 +235,7 @@ def test_credentials_are_not_kept() -> None:
     digest, credentials = Digest.of(b"x"), "Basic Y29waWVzOnNlY3JldA=="
     location = BlobInRegistry("reg.test", "app", digest, authorization=credentials)
     copies = Copies()
-    copies.came_in(Content(ContentKey(str(digest)), digest, 1, Stat(1, None), location), ByteRange(0, 1))
+    copies.record_upstream_bytes(Content(ContentKey(str(digest)), digest, 1, Stat(1, None), location), ByteRange(0, 1))
     assert copies.newest_first()
     del location
     gc.collect()

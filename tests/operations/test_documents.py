@@ -8,17 +8,24 @@ import pytest
 
 from app.content.digest import Digest
 from app.content.reference import Selection
-from app.operations.documents import PARTS_MAX, REFERENCES_MAX, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.documents import (
+    PARTS_MAX,
+    REFERENCES_MAX,
+    PullInstruction,
+    PullProgress,
+    PurgeInstruction,
+    PurgeResult,
+)
 
 
 @pytest.mark.parametrize(
     "document",
     [
-        PurgeOrder("host/app:v1"),
-        PurgeOrder("host/app:v1", frozenset([Digest.of(b"")]), frozenset([Digest.of(b"a"), Digest.of(b"b")])),
+        PurgeInstruction("host/app:v1"),
+        PurgeInstruction("host/app:v1", frozenset([Digest.of(b"")]), frozenset([Digest.of(b"a"), Digest.of(b"b")])),
         PurgeResult(3, 2, 1, frozenset([Digest.of(b"")]), frozenset([Digest.of(b"a")])),
-        PullOrder("ab12.rest", ("host/app:v1", "https://host/a?sig=x"), from_members=True),
-        PullOrder(
+        PullInstruction("ab12.rest", ("host/app:v1", "https://host/a?sig=x"), from_members=True),
+        PullInstruction(
             "ab12.rest", ("hf://a/b",), selection=Selection(("*.json",), ("x/",)), private_commits={"hf://a/b": "c"}
         ),
         PullProgress(),
@@ -32,16 +39,16 @@ def test_round_trip(document: Any) -> None:
 @pytest.mark.parametrize(
     ("read", "fields"),
     [
-        (PurgeOrder.from_json, {"target": 1, "roots": [], "parts": []}),
-        (PurgeOrder.from_json, {"target": "a", "roots": ["sha256:short"], "parts": []}),
-        (PurgeOrder.from_json, {"target": "a", "roots": [], "parts": [1]}),
-        (PurgeOrder.from_json, []),
+        (PurgeInstruction.from_json, {"target": 1, "roots": [], "parts": []}),
+        (PurgeInstruction.from_json, {"target": "a", "roots": ["sha256:short"], "parts": []}),
+        (PurgeInstruction.from_json, {"target": "a", "roots": [], "parts": [1]}),
+        (PurgeInstruction.from_json, []),
         (PurgeResult.from_json, {"freed": -1, "contents": 0, "names": 0, "roots": [], "parts": []}),
         (PurgeResult.from_json, {"freed": 1, "contents": "2", "names": 0, "roots": [], "parts": []}),
-        (PullOrder.from_json, {"id": "a", "references": [], "from_members": False}),
-        (PullOrder.from_json, {"id": "a", "references": ["a"] * (REFERENCES_MAX + 1), "from_members": False}),
-        (PullOrder.from_json, {"id": "a", "references": [1], "from_members": False}),
-        (PullOrder.from_json, {"id": None, "references": ["a"], "from_members": False}),
+        (PullInstruction.from_json, {"id": "a", "references": [], "from_members": False}),
+        (PullInstruction.from_json, {"id": "a", "references": ["a"] * (REFERENCES_MAX + 1), "from_members": False}),
+        (PullInstruction.from_json, {"id": "a", "references": [1], "from_members": False}),
+        (PullInstruction.from_json, {"id": None, "references": ["a"], "from_members": False}),
         (PullProgress.from_json, {"state": "great", "done": 0, "total": 0, "error": None, "brought": []}),
         (PullProgress.from_json, {"state": "failed", "done": 0, "total": 0, "error": 5, "brought": []}),
         (
@@ -61,12 +68,12 @@ EMPTY = str(Digest.of(b""))
 @pytest.mark.parametrize(
     ("document", "fields"),
     [
-        (PurgeOrder("a", frozenset([Digest.of(b"")])), {"target": "a", "roots": [EMPTY], "parts": []}),
+        (PurgeInstruction("a", frozenset([Digest.of(b"")])), {"target": "a", "roots": [EMPTY], "parts": []}),
         (
             PurgeResult(3, 2, 1, parts=frozenset([Digest.of(b"")])),
             {"freed": 3, "contents": 2, "names": 1, "roots": [], "parts": [EMPTY]},
         ),
-        (PullOrder("1", ("a",)), {"id": "1", "references": ["a"], "from_members": False}),
+        (PullInstruction("1", ("a",)), {"id": "1", "references": ["a"], "from_members": False}),
         (
             PullProgress("failed", 1, None, "gone", frozenset({9, 1})),
             {"state": "failed", "done": 1, "total": None, "error": "gone", "brought": [1, 9], "left_out": None},
@@ -88,6 +95,6 @@ def test_an_error_that_is_not_unicode_reaches_the_other_node() -> None:
     assert PullProgress.from_json(progress.to_json()) == progress
 
 
-def test_the_error_for_an_invalid_order_does_not_quote_its_urls() -> None:
-    with pytest.raises(ValueError, match=r"^invalid PullOrder at 'id': Field required$"):
-        PullOrder.from_json(b'{"references": ["https://host/a?sig=secret"]}')
+def test_the_error_for_an_invalid_instruction_does_not_quote_its_urls() -> None:
+    with pytest.raises(ValueError, match=r"^invalid PullInstruction at 'id': Field required$"):
+        PullInstruction.from_json(b'{"references": ["https://host/a?sig=secret"]}')

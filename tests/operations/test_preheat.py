@@ -11,7 +11,7 @@ import pytest
 from app.concurrency.tasks import Tasks
 from app.errors import BadRequest, SourceUnavailable
 from app.operations import preheat as preheats
-from app.operations.documents import PullOrder, PullProgress
+from app.operations.documents import PullInstruction, PullProgress
 from app.operations.jobs import RUNNING_MAX, TooManyJobs
 from app.operations.other_nodes import OtherNode
 from app.operations.preheat import NodePreheat, Preheat, Preheats, choose
@@ -31,13 +31,15 @@ class FakeNodes(NoOtherNodes):
     def __init__(self, can: Mapping[str, set[str]], *, unreachable: Sequence[str] = ()) -> None:
         self.can = can
         self.unreachable = unreachable
-        self.orders: list[tuple[str, PullOrder]] = []
+        self.instructions: list[tuple[str, PullInstruction]] = []
         self._progress: dict[tuple[str, str], PullProgress] = {}
 
-    def carry_out(self, name: str, order: PullOrder) -> PullProgress:
-        self.orders.append((name, order))
-        missing = {text for text in order.references if text not in self.can[name] and not order.from_members}
-        completed = frozenset(place for place, text in enumerate(order.references) if text not in missing)
+    def carry_out(self, name: str, instruction: PullInstruction) -> PullProgress:
+        self.instructions.append((name, instruction))
+        missing = {
+            text for text in instruction.references if text not in self.can[name] and not instruction.from_members
+        }
+        completed = frozenset(place for place, text in enumerate(instruction.references) if text not in missing)
         error = f"no {', '.join(sorted(missing))}" if missing else None
         return PullProgress("failed" if missing else "finished", 10 * len(completed), 10, error, completed)
 
@@ -46,10 +48,10 @@ class FakeNodes(NoOtherNodes):
     def live(self) -> Sequence[OtherNode]:
         return [OtherNode(name, "") for name in self.can if name != "a"]
 
-    async def pull(self, name: str, order: PullOrder) -> None:
+    async def pull(self, name: str, instruction: PullInstruction) -> None:
         if name in self.unreachable:
             raise SourceUnavailable(f"{name} refused the connection")
-        self._progress[name, order.id] = self.carry_out(name, order)
+        self._progress[name, instruction.id] = self.carry_out(name, instruction)
 
     async def progress(self, name: str, identity: str) -> PullProgress:
         return self._progress[name, identity]
@@ -57,9 +59,9 @@ class FakeNodes(NoOtherNodes):
     # Methods of `Puller`
 
     async def pull_here(self, job: PullJob) -> None:
-        progress = self.carry_out("a", job.order)
+        progress = self.carry_out("a", job.instruction)
         job.done, job.total = progress.done, 10
-        for place in set(range(len(job.order.references))) - progress.completed:
+        for place in set(range(len(job.instruction.references))) - progress.completed:
             job.fail([place], "upstream has none")
         job.end()
 
@@ -96,35 +98,35 @@ async def test_this_node_fetches_first_and_the_others_fetch_from_nodes() -> None
     fake_nodes = FakeNodes(nodes_with("abcd", {GOOD}))
     preheat = await run(fake_nodes, GOOD)
     assert set(states(preheat).values()) == {"finished"}
-    (first, order), *rest = fake_nodes.orders
-    assert (first, order.from_members) == ("a", False)
+    (first, instruction), *rest = fake_nodes.instructions
+    assert (first, instruction.from_members) == ("a", False)
     assert sorted(name for name, _ in rest) == ["b", "c", "d"]
-    assert all(order.from_members for _, order in rest)
+    assert all(instruction.from_members for _, instruction in rest)
 
 
 async def test_only_the_requested_number_of_nodes_is_used() -> None:
     fake_nodes = FakeNodes(nodes_with("abcd", {GOOD}))
     assert len(states(await run(fake_nodes, GOOD, count=2))) == 2
-    assert fake_nodes.orders[0][0] == "a"
+    assert fake_nodes.instructions[0][0] == "a"
 
 
 async def test_another_node_fetches_first_if_this_one_cannot_reach_upstream() -> None:
     fake_nodes = FakeNodes({"a": set(), "b": {GOOD}, "c": {GOOD}})
     preheat = await run(fake_nodes, GOOD)
     assert set(states(preheat).values()) == {"finished"}
-    assert [order.from_members for name, order in fake_nodes.orders if name == "a"] == [False, True]
-    assert sum(not order.from_members for _, order in fake_nodes.orders) == 2
+    assert [instruction.from_members for name, instruction in fake_nodes.instructions if name == "a"] == [False, True]
+    assert sum(not instruction.from_members for _, instruction in fake_nodes.instructions) == 2
 
 
 async def test_the_other_nodes_skip_references_that_the_first_ones_could_not_fetch() -> None:
     fake_nodes = FakeNodes(nodes_with("abcdefgh", {GOOD}))
     preheat = await run(fake_nodes, GOOD, BAD)
     assert set(states(preheat).values()) == {"failed"}
-    assert sum(BAD in order.references for _, order in fake_nodes.orders) == preheats.FIRST_MAX
+    assert sum(BAD in instruction.references for _, instruction in fake_nodes.instructions) == preheats.FIRST_MAX
     late = [
         node
         for node in preheat.nodes
-        if all(name != node.name or order.from_members for name, order in fake_nodes.orders)
+        if all(name != node.name or instruction.from_members for name, instruction in fake_nodes.instructions)
     ]
     assert len(late) == 8 - preheats.FIRST_MAX
     for node in late:
@@ -137,7 +139,7 @@ async def test_no_further_node_is_asked_if_no_reference_could_be_fetched() -> No
     fake_nodes = FakeNodes(nodes_with("abcdefgh", set()))
     preheat = await run(fake_nodes, BAD)
     assert set(states(preheat).values()) == {"failed"}
-    assert len(fake_nodes.orders) == preheats.FIRST_MAX
+    assert len(fake_nodes.instructions) == preheats.FIRST_MAX
 
 
 async def test_an_unreachable_node_does_not_affect_the_others() -> None:
@@ -184,10 +186,10 @@ async def test_a_node_cancels_its_preheats_when_it_stops_and_reports_it() -> Non
     assert "stopped" in str(preheat.nodes[0].now.error)
 
 
-async def test_a_repeated_order_is_carried_out_once() -> None:
+async def test_a_repeated_instruction_is_carried_out_once() -> None:
     async with stuck() as one:
         for _ in range(RUNNING_MAX + 1):
-            one.accept(PullOrder("same", (GOOD,)))
+            one.accept(PullInstruction("same", (GOOD,)))
         progress = one.progress("same")
         assert progress is not None
         assert not progress.ended

@@ -18,7 +18,7 @@ from app.content.location import FileAtUrl, Location
 from app.content.source import Content, Sink, Stat
 from app.errors import UpstreamUnavailable
 from app.operations import puller as puller_module
-from app.operations.documents import PullOrder
+from app.operations.documents import PullInstruction
 from app.operations.puller import Puller, PullJob
 from app.reading.library import Found, Readable
 from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core
@@ -63,7 +63,7 @@ async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
             registry_hosts=(),
             is_announced=lambda _: False,
         )
-        job = PullJob(PullOrder("1", ("http://upstream.test/file",)))
+        job = PullJob(PullInstruction("1", ("http://upstream.test/file",)))
         pull = asyncio.create_task(puller.pull(job))
         assert library.found.entry is not None
         with it.reader.reading(library.found.content, library.found.entry) as another:
@@ -100,7 +100,7 @@ async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkey
             registry_hosts=(),
             is_announced=lambda _: False,
         )
-        job = PullJob(PullOrder("1", ("http://upstream.test/file", "http://upstream.test/second")))
+        job = PullJob(PullInstruction("1", ("http://upstream.test/file", "http://upstream.test/second")))
         await puller.pull(job)
         assert job.progress.state == "failed"
         assert "raise --cache-size" in (job.progress.error or "")
@@ -111,7 +111,7 @@ async def test_a_bug_fails_the_pull_but_not_its_preheat(tmp_path: Path, caplog: 
     async with running_core(tmp_path, []) as it:
         library = cast("Access", None)  # Calling its methods raises AttributeError.
         puller = Puller(it.cache, library, {}, registry_hosts=(), is_announced=lambda _: False)
-        job = PullJob(PullOrder("1", ("http://upstream.test/file",)))
+        job = PullJob(PullInstruction("1", ("http://upstream.test/file",)))
         await puller.pull(job)
         assert "internal error" in (job.progress.error or "")
         assert "AttributeError" in caplog.text
@@ -139,7 +139,7 @@ async def test_pull_from_nodes_waits_for_the_announcement(tmp_path: Path) -> Non
             is_announced=lambda _: library.is_announced,
         )
         url = f"http://upstream.test/v2/app/blobs/{Digest.of(DATA)}"
-        pull = asyncio.create_task(puller.pull(job := PullJob(PullOrder("1", (url,), from_members=True))))
+        pull = asyncio.create_task(puller.pull(job := PullJob(PullInstruction("1", (url,), from_members=True))))
         await asyncio.sleep(0.05)
         library.is_announced = True
         await pull

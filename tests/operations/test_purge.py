@@ -13,7 +13,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Resolution
 from app.content.validator import Validator
-from app.operations.documents import PurgeOrder, PurgeResult
+from app.operations.documents import PurgeInstruction, PurgeResult
 from app.operations.purge import Purger
 from app.reading.resolver import Resolver
 from tests.content.core import CHUNK, running_core
@@ -32,7 +32,7 @@ async def test_content_of_containerd_stays(tmp_path: Path) -> None:
         entry.commit(0, bytes(32), 0.0)
         it.cache.adopt(entry)
         purger = Purger(it.cache, cast("Resolver", None), threads=it.threads, registry_hosts=())
-        assert await purger.purge(PurgeOrder(str(digest))) == PurgeResult()
+        assert await purger.purge(PurgeInstruction(str(digest))) == PurgeResult()
         assert it.cache.get(entry.meta.key) is entry
 
 
@@ -46,5 +46,5 @@ async def test_encoded_file_is_purged(encoding: str | None, tmp_path: Path) -> N
         key = ContentKey.of_url(url, validator, encoding)
         it.cache.create(Meta(key, 9, CHUNK, None, validator=validator))
         purger = Purger(it.cache, cast("Resolver", resolver), threads=it.threads, registry_hosts=())
-        assert (await purger.purge(PurgeOrder(url))).contents == 1
+        assert (await purger.purge(PurgeInstruction(url))).contents == 1
         assert it.cache.get(key) is None

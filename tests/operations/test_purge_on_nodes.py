@@ -15,7 +15,7 @@ from app.client import api
 from app.client.node import Node as NodeClient
 from app.client.node import NodeRefused
 from app.demo.image import Document, Image
-from app.swarm.protocol import ORDER_SIZE_MAX
+from app.swarm.protocol import INSTRUCTION_SIZE_MAX
 from tests.operations.images import NAME, GatedRegistry, image, layer
 from tests.support.blob_store import BlobStore
 from tests.support.made import write
@@ -61,7 +61,7 @@ def _empty_caches(nodes: list[Node], client: Client) -> Iterator[None]:
     yield
     for node in nodes:
         for key in held(node):
-            # A node that was stopped when it received the order may carry it out now.
+            # A node that was stopped when it received the instruction may carry it out now.
             with suppress(NodeRefused):
                 api.purge(client(node), key, all_nodes=True)
         assert held(node) == set()
@@ -190,19 +190,21 @@ def test_invalid_targets_are_rejected(nodes: list[Node], client: Client) -> None
     assert refused.value.status == 400
 
 
-def test_the_peer_listener_accepts_orders_only_from_nodes(nodes: list[Node], pushed: tuple[str, Image]) -> None:
+def test_the_peer_listener_accepts_instructions_only_from_nodes(nodes: list[Node], pushed: tuple[str, Image]) -> None:
     name, built = pushed
     pull(nodes[0], name, built)
-    order = json.dumps({"target": f"{NAME}/{name}:1", "roots": [], "parts": []}).encode()
+    instruction = json.dumps({"target": f"{NAME}/{name}:1", "roots": [], "parts": []}).encode()
     listener = nodes[0].host, nodes[0].peer_port
     with Wire(*listener) as wire:
         # As a web page in a browser on this machine could send it: without peerd's header.
-        assert wire.ask("/orders/purge", method="POST", body=order).status == 403
+        assert wire.ask("/orders/purge", method="POST", body=instruction).status == 403
         assert wire.ask("/orders/purge").status == 405
     assert digests(built.index) <= held(nodes[0])
     with Wire(*listener) as wire:
         own = {"X-MS-Peerd-RequestFromPeer": "true"}
-        assert wire.ask("/orders/purge", method="POST", headers=own, body=b"no order").status == 400
-        assert wire.ask("/orders/purge", method="POST", headers=own, body=b" " * (ORDER_SIZE_MAX + 1)).status == 400
-        assert wire.ask("/orders/purge", method="POST", headers=own, body=order).status == 200
+        assert wire.ask("/orders/purge", method="POST", headers=own, body=b"no instruction").status == 400
+        assert (
+            wire.ask("/orders/purge", method="POST", headers=own, body=b" " * (INSTRUCTION_SIZE_MAX + 1)).status == 400
+        )
+        assert wire.ask("/orders/purge", method="POST", headers=own, body=instruction).status == 200
     assert not digests(built.index) & held(nodes[0])

@@ -11,7 +11,7 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
 from app.content.source import Content, Offer, RunSink, Sink, SourceKind, Stat, Want
-from app.errors import NotNow
+from app.errors import FetchDeferred
 from app.observability.metrics import Metrics
 from app.swarm import swarm as swarm_module
 from app.swarm.client.peer_client import PeerClient
@@ -109,7 +109,7 @@ async def test_nodes_that_join_while_a_chunk_waits_for_upstream_are_asked_first(
     """A node that has just started knows no others, and would ask upstream for chunks that they have."""
     waiting = setup.offer(0)
     setup.gossip.others = setup.nodes[1:]
-    with pytest.raises(NotNow):
+    with pytest.raises(FetchDeferred):
         await fetch(waiting)
     assert setup.upstream.asked == 0
 

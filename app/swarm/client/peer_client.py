@@ -37,8 +37,8 @@ SILENCE_SECONDS = 30.0
 """A thread closes its connection after this time without a byte. For chunks, `hedging` decides earlier and wakes the
 thread."""
 
-ORDER_SECONDS = 5.0
-"""Time-out for the response to an order; the node may have to read all its manifests first."""
+INSTRUCTION_SECONDS = 5.0
+"""Time-out for the response to an instruction; the node may have to read all its manifests first."""
 
 QUESTION_SECONDS = 2.0
 """Time-out for a node that asks upstream on our behalf; after that, this node asks upstream itself."""
@@ -171,9 +171,9 @@ class PeerClient:
         with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS, is_timed=True) as response:
             return _document(response, path)
 
-    def post_order(self, member: Member, path: str, order: bytes) -> bytes:
-        """Send an order and return the response. Raises SourceError."""
-        with self._answer(member, path, _JSON, body=order, silence_seconds=ORDER_SECONDS) as response:
+    def post_instruction(self, member: Member, path: str, instruction: bytes) -> bytes:
+        """Send an instruction and return the response. Raises SourceError."""
+        with self._answer(member, path, _JSON, body=instruction, silence_seconds=INSTRUCTION_SECONDS) as response:
             return _document(response, path)
 
     def post_question(self, member: Member, path: str, question: bytes) -> bytes:

@@ -1,6 +1,6 @@
-"""The requesting side of orders: operations on other nodes, through their peer listeners.
+"""The requesting side of instructions: operations on other nodes, through their peer listeners.
 
-Requests use separate threads, so that a node that responds slowly to an order does not delay chunks.
+Requests use separate threads, so that a node that responds slowly to an instruction does not delay chunks.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Self, TypeVar
 
 from app.errors import SourceLied, SourceUnavailable
-from app.operations.documents import Load, PullOrder, PullProgress, PurgeOrder, PurgeResult
+from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
 from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 from app.swarm import protocol
 from app.swarm.client.peer_client import Declined, PeerClient
@@ -28,7 +28,7 @@ class RemoteNodes:
     def __init__(self, gossip: Members | None, client: PeerClient) -> None:
         self._gossip = gossip
         self._client = client
-        self._threads = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="order")
+        self._threads = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="instruction")
 
     async def __aenter__(self) -> Self:
         return self
@@ -46,18 +46,20 @@ class RemoteNodes:
             if state is MemberState.ALIVE and member.peer_addr and member.name != self._gossip.me.name
         ]
 
-    async def purge(self, name: str, order: PurgeOrder) -> PurgeResult:
+    async def purge(self, name: str, instruction: PurgeInstruction) -> PurgeResult:
         """Purge content on a node; returns when it is done."""
         return await self._ask(
-            name, PurgeResult.from_json, self._client.post_order, protocol.PURGE_PATH, order.to_json()
+            name, PurgeResult.from_json, self._client.post_instruction, protocol.PURGE_PATH, instruction.to_json()
         )
 
-    async def pull(self, name: str, order: PullOrder) -> None:
+    async def pull(self, name: str, instruction: PullInstruction) -> None:
         """Start downloading content to a node; returns at once."""
-        await self._ask(name, PullProgress.from_json, self._client.post_order, protocol.PULL_PATH, order.to_json())
+        await self._ask(
+            name, PullProgress.from_json, self._client.post_instruction, protocol.PULL_PATH, instruction.to_json()
+        )
 
     async def progress(self, name: str, identity: str) -> PullProgress:
-        """Return the progress of an order that was sent to a node."""
+        """Return the progress of an instruction that was sent to a node."""
         try:
             return await self._ask(
                 name, PullProgress.from_json, self._client.get_document, protocol.progress_path(identity)
@@ -65,7 +67,7 @@ class RemoteNodes:
         except Declined as error:
             if error.answer is not Answer.LACKS:
                 raise
-            raise SourceUnavailable(f"{name} does not know the order; it has probably restarted") from error
+            raise SourceUnavailable(f"{name} does not know the instruction; it has probably restarted") from error
 
     async def load(self, name: str) -> Load:
         """Return a node's cache size and traffic."""
@@ -75,7 +77,7 @@ class RemoteNodes:
         """Return a node's images, files and models; None if its version cannot list them."""
         body = request.model_dump_json().encode()
         try:
-            # Not as an order, whose response may have only 64 KiB.
+            # Not as an instruction, whose response may have only 64 KiB.
             return await self._ask(
                 name, NodeItems.model_validate_json, self._client.post_question, protocol.ITEMS_PATH, body
             )
@@ -95,6 +97,6 @@ class RemoteNodes:
         except Declined as error:
             if error.answer is not Answer.BUSY:
                 raise
-            raise SourceUnavailable(f"{name} is running too many orders; try again later") from error
+            raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error
         except ValueError as error:
             raise SourceLied(f"{name} sent an invalid response to {path}: {error}") from error

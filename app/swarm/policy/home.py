@@ -27,7 +27,7 @@ _MULTIPLIER = 0xBF58476D1CE4E5B9
 FIRST_KEPT = 4
 """How many nodes of a chunk's order are computed at once: its home, and those that replace it if it fails."""
 
-ORDERS_KEPT_MAX = 16_384
+INSTRUCTIONS_KEPT_MAX = 16_384
 
 
 def _hash(text: str) -> int:
@@ -63,7 +63,7 @@ class Rendezvous:
         ]
         order = [members[-place] for _, place in nlargest(first, zip(scores, range(0, -len(scores), -1), strict=True))]
         if first == FIRST_KEPT:
-            if len(self._orders) >= ORDERS_KEPT_MAX:
+            if len(self._orders) >= INSTRUCTIONS_KEPT_MAX:
                 self._orders.clear()
             self._orders[zone, chunk] = order
         return order

@@ -1,7 +1,7 @@
 """The answering side of the peer listener: sends chunks to other nodes, and grants leases as a home. See `protocol`.
 
-Chunks come only from the cache and containerd's store; no request makes this node ask upstream or another node. Orders
-and the resolution of names are handled in `order_routes` and `delegate`.
+Chunks come only from the cache and containerd's store; no request makes this node ask upstream or another node.
+Instructions and the resolution of names are handled in `instruction_routes` and `delegate`.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The answering side of orders, on the peer listener: operations that other nodes request. See `protocol`."""
+"""The answering side of instructions, on the peer listener: operations that other nodes request. See `protocol`."""
 
 from collections.abc import Awaitable, Callable
 
@@ -7,7 +7,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from app.errors import BadRequest
-from app.operations.documents import Load, PullOrder, PurgeOrder
+from app.operations.documents import Load, PullInstruction, PurgeInstruction
 from app.operations.items import Items
 from app.operations.jobs import TooManyJobs
 from app.operations.other_nodes import ItemsRequest
@@ -18,8 +18,8 @@ from app.swarm import protocol
 Handler = Callable[[Request], Awaitable[Response]]
 
 
-class OrderRoutes:
-    """Routes for orders."""
+class InstructionRoutes:
+    """Routes for instructions."""
 
     def __init__(self, purger: Purger, preheats: Preheats, load: Callable[[], Load], items: Items) -> None:
         self._items = items
@@ -31,26 +31,28 @@ class OrderRoutes:
     def routes(self) -> list[Route]:
         """Routes for the peer listener."""
         return [
-            Route(protocol.PURGE_PATH, _order(self._purge), methods=["POST"]),
-            Route(protocol.PULL_PATH, _order(self._pull), methods=["POST"]),
+            Route(protocol.PURGE_PATH, _instruction(self._purge), methods=["POST"]),
+            Route(protocol.PULL_PATH, _instruction(self._pull), methods=["POST"]),
             Route(protocol.progress_path("{id}"), self._progress),
             Route(protocol.LOAD_PATH, self._get_load),
-            Route(protocol.ITEMS_PATH, _order(self._list_items), methods=["POST"]),
+            Route(protocol.ITEMS_PATH, _instruction(self._list_items), methods=["POST"]),
         ]
 
     async def _purge(self, request: Request) -> Response:
         result = await self._purger.purge(
-            PurgeOrder.from_json(await protocol.read_body(request.stream(), protocol.ORDER_SIZE_MAX))
+            PurgeInstruction.from_json(await protocol.read_body(request.stream(), protocol.INSTRUCTION_SIZE_MAX))
         )
         return _document(result.to_json())
 
     async def _pull(self, request: Request) -> Response:
-        order = PullOrder.from_json(await protocol.read_body(request.stream(), protocol.ORDER_SIZE_MAX))
+        instruction = PullInstruction.from_json(
+            await protocol.read_body(request.stream(), protocol.INSTRUCTION_SIZE_MAX)
+        )
         try:
-            self._preheats.accept(order)
+            self._preheats.accept(instruction)
         except TooManyJobs as error:
             return PlainTextResponse(str(error), 503, {"Retry-After": "5"})
-        return self._progress_of(order.id)
+        return self._progress_of(instruction.id)
 
     async def _progress(self, request: Request) -> Response:
         return self._progress_of(request.path_params["id"])
@@ -67,8 +69,8 @@ class OrderRoutes:
         return Response(status_code=404) if progress is None else _document(progress.to_json())
 
 
-def _order(handler: Handler) -> Handler:
-    """Wrap a handler so that invalid orders get a 400."""
+def _instruction(handler: Handler) -> Handler:
+    """Wrap a handler so that invalid instructions get a 400."""
 
     async def guarded(request: Request) -> Response:
         try:

@@ -1,4 +1,4 @@
-"""Orders between nodes with certificates."""
+"""Instructions between nodes with certificates."""
 
 import json
 import socket
@@ -44,7 +44,7 @@ def nodes(cluster: Cluster, authority: Path, images: GatedRegistry) -> list[Node
     return cluster(2, "--registry", f"{NAME}=http://127.0.0.1:{images.port}", trust=trust)
 
 
-def test_orders_are_only_accepted_from_nodes_of_the_cluster(
+def test_instructions_are_only_accepted_from_nodes_of_the_cluster(
     nodes: list[Node], client: Client, images: GatedRegistry
 ) -> None:
     built = image("with tls", [layer("with tls")])
@@ -70,7 +70,7 @@ def test_orders_are_only_accepted_from_nodes_of_the_cluster(
 
 
 def ordered_without_certificate(node: Node, target: str) -> bytes:
-    """Send a purge order to the peer listener without a certificate, and return the response."""
+    """Send a purge instruction to the peer listener without a certificate, and return the response."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False
     tls.verify_mode = ssl.CERT_NONE
