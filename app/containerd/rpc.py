@@ -22,7 +22,8 @@ def stub(channel: Any, module: Any, service: str, name: str) -> Any:
     The client classes that grpcio-tools generates would require exactly the version of grpcio that they were made with.
     """
     method = module.DESCRIPTOR.services_by_name[service].methods_by_name[name]
-    create = channel.unary_stream if method.server_streaming else channel.unary_unary
+    request, response = ("stream" if one else "unary" for one in (method.client_streaming, method.server_streaming))
+    create = getattr(channel, f"{request}_{response}")
     return create(
         f"/{method.containing_service.full_name}/{name}",
         request_serializer=GetMessageClass(method.input_type).SerializeToString,

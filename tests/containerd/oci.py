@@ -95,8 +95,8 @@ def layer(files: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
-def image_of(layers: Sequence[bytes], *, label: str) -> OciImage:
-    """An image with these layers, in gzip files without compression, which is faster."""
+def image_of(layers: Sequence[bytes], *, label: str, compressed: Sequence[bytes] = ()) -> OciImage:
+    """An image with these layers. Their gzip files are `compressed`, or else have no compression, which is faster."""
     image = OciImage({}, *[Digest("sha256", "0" * 64)] * 3, [], Digest.of(b"foreign"))
     diff_ids = []
 
@@ -106,9 +106,11 @@ def image_of(layers: Sequence[bytes], *, label: str) -> OciImage:
         image.media_types[digest] = media_type
         return digest
 
-    for tar in layers:
+    for number, tar in enumerate(layers):
         diff_ids.append("sha256:" + hashlib.sha256(tar).hexdigest())
-        image.layers.append(add(gzip.compress(tar, compresslevel=0, mtime=0), LAYER))
+        image.layers.append(
+            add(compressed[number] if compressed else gzip.compress(tar, compresslevel=0, mtime=0), LAYER)
+        )
     config = {
         "architecture": "amd64",
         "os": "linux",

@@ -472,7 +472,14 @@ class TestUninstall:
             given = [
                 f"--{name}={options[variable]}" for name, variable in MIRROR_OPTIONS.items() if variable in options
             ]
-            assert restore["command"] == ["peerd", "hosts", "restore", *given]
+            assert restore["command"] == [
+                "peerd",
+                "hosts",
+                "restore",
+                *given,
+                "--snapshots",
+                "--containerd-namespace=k8s.io",
+            ]
             mounts = {mount["name"]: mount["mountPath"] for mount in restore["volumeMounts"]}
             assert mounts.items() <= {mount["name"]: mount["mountPath"] for mount in pod["volumeMounts"]}.items()
             assert {volumes(pod_spec)[name]["hostPath"]["path"] for name in mounts} == set(mounts.values())

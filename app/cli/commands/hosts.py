@@ -1,5 +1,6 @@
 """`peerd hosts`: manages containerd's mirror files."""
 
+import asyncio
 import sys
 from collections.abc import Iterable
 
@@ -15,6 +16,8 @@ from app.containerd.mirrors import (
     mirror_folder,
     restore_mirrors,
 )
+from app.containerd.store.api import ContainerdUnavailable
+from app.containerd.store.snapshots import Snapshots
 from app.doctor import Verdict
 from app.doctor.mirroring import check_config, examine_mirroring
 from app.doctor.observe_mirroring import observe_config, observe_containerd, observe_mirroring
@@ -66,8 +69,9 @@ def install(*, settings: Settings) -> None:
         "peerd hosts restore --hosts docker.io": "restore one file",
     },
 )
-@settings_options("hosts", "hosts_dir", "containerd_config", "containerd_socket")
-def restore(*, settings: Settings) -> None:
+@click.option("--snapshots", is_flag=True, help="Also delete the prepared and kept snapshots that no image needs.")
+@settings_options("hosts", "hosts_dir", "containerd_config", "containerd_socket", "containerd_namespace")
+def restore(*, snapshots: bool, settings: Settings) -> None:
     """Restore the original files of --hosts, or all.
 
     If a file was edited since, only the entry of this node is removed.
@@ -76,6 +80,8 @@ def restore(*, settings: Settings) -> None:
 
     Exits with 1 if a file could not be restored; the other files are still restored.
     """
+    if snapshots:
+        asyncio.run(_delete_snapshots(settings))
     folder = mirror_folder(settings)
     folders = (folder, *former_folders(settings, folder))
     results = [(one, result) for one in folders for result in restore_mirrors(settings, one)]
@@ -100,6 +106,17 @@ def show(*, settings: Settings) -> None:
         state = "peerd is the first host" if file.installed else "not changed by peerd"
         click.secho(f"{folder.path / file.folder / 'hosts.toml'}: {state}", bold=True)
         click.echo(file.text if file.text.endswith("\n") else f"{file.text}\n")
+
+
+async def _delete_snapshots(settings: Settings) -> None:
+    """Delete peerd's leases. A failure is only printed, because they also expire."""
+    try:
+        async with Snapshots(settings.containerd_socket, settings.containerd_namespace) as containerd:
+            for lease in await containerd.leases(None):
+                await containerd.release(lease)
+                click.echo(f"lease {lease}: deleted")
+    except ContainerdUnavailable as error:
+        click.echo(f"{error}; peerd's leases will expire by themselves", err=True)
 
 
 def _check_configuration(settings: Settings, *, must_be_valid: bool = True) -> None:

@@ -7,7 +7,7 @@ Owns the connection, as containerd may restart at any time or be missing, and th
   immediately.
 - While containerd is down, its content stays shared for a while, so that a restart does not withdraw and advertise a
   thousand blobs. With a readable content folder, reading does not need containerd's process at all.
-- peerd never writes to containerd, and never deletes anything from it.
+- This module never writes to containerd, and never deletes anything from it.
 """
 
 import asyncio

@@ -41,12 +41,14 @@ class HeldImage:
         root: that digest.
         blobs: those that containerd has of it.
         is_imported: whether it came from no registry. Otherwise it may have needed a credential.
+        stored_at: when containerd stored one of its names, in seconds since the epoch.
     """
 
     location: ManifestInRegistry
     root: Digest
     blobs: frozenset[Digest]
     is_imported: bool
+    stored_at: float = field(default=0.0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +169,8 @@ async def take_inventory(
         by_root = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), {})
         if root not in by_root or image.is_preloaded:
             location = ManifestInRegistry(name.registry, name.repository, root)
-            by_root[root] = HeldImage(location, root, frozenset(found), image.is_preloaded or not held[root].is_pulled)
+            is_imported = image.is_preloaded or not held[root].is_pulled
+            by_root[root] = HeldImage(location, root, frozenset(found), is_imported, image.updated_at)
     return Inventory(blobs, tags, updated_at, {scope: list(one.values()) for scope, one in repositories.items()})
 
 

@@ -31,6 +31,8 @@ spec:
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command:
             {{- include "peerd.restoreCommand" $containerd | nindent 12 }}
+            - --snapshots
+            - --containerd-namespace={{ $p.containerd.namespace | default "k8s.io" }}
           securityContext:
             {{- toYaml $p.securityContext | nindent 12 }}
           volumeMounts:

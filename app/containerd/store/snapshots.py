@@ -1,0 +1,188 @@
+"""A client for the calls with which containerd unpacks layers without an image.
+
+These are the only calls that write to containerd. All that they create belongs to a lease, and containerd's garbage
+collector deletes it when the lease is deleted or has expired (containerd's docs/garbage-collection.md).
+"""
+
+import secrets
+import time
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+import grpc
+import grpc.aio
+
+from app.containerd._pb import content_pb2, cri_pb2, descriptor_pb2, diff_pb2, leases_pb2, snapshots_pb2
+from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
+from app.containerd.store.api import ContainerdUnavailable
+from app.content.digest import Digest
+from app.content.manifest_document import BlobDescriptor
+from app.errors import DigestMismatch
+
+SNAPSHOTTER = "overlayfs"
+"""containerd's default. Lazy ones do not unpack, and the space of the others is not on a file system to be measured."""
+
+PULL_SECONDS_MAX = 900.0
+"""A layer that has been in extraction for longer was probably left by a crash; containerd keeps those for a day."""
+
+_CALL_TIMEOUT_SECONDS = 60.0
+_OWNER_LABEL = "peerd/node"
+
+
+class _AlreadyExists(ContainerdUnavailable):
+    """containerd has the blob or snapshot that a call would create."""
+
+
+class _NotFound(ContainerdUnavailable):
+    """containerd does not have what a call names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """A layer in its place in an image (OCI image-spec, config.md).
+
+    Attributes:
+        diff_id: the digest of the uncompressed blob, as the image's configuration claims.
+        chain_id: the name of the snapshot with this layer and all below it.
+        parent: the `chain_id` of the layer below.
+    """
+
+    blob: BlobDescriptor
+    diff_id: Digest
+    chain_id: Digest
+    parent: Digest | None
+
+
+class Snapshots:
+    """One connection to a namespace of containerd. All methods raise ContainerdUnavailable if a call fails."""
+
+    def __init__(self, socket: Path, namespace: str) -> None:
+        self._socket = socket
+        self._metadata = (("containerd-namespace", namespace),)
+        self._channel: Any = grpc.aio.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._channel.close()
+
+    async def folder(self) -> Path:
+        """The folder of the snapshotter that pulls of the kubelet use, as containerd sees it."""
+        response = await self._call(cri_pb2, "ImageService", "ImageFsInfo", cri_pb2.ImageFsInfoRequest())
+        return Path(next((one.fs_id.mountpoint for one in response.image_filesystems), ""))
+
+    async def unpacked(self, layers: Sequence[Layer]) -> int:
+        """How many of an image's layers have their snapshot, from the lowest."""
+        found = await self._list(f'kind==committed,name=="{layer.chain_id}"' for layer in layers)
+        return next((index for index, layer in enumerate(layers) if str(layer.chain_id) not in found), len(layers))
+
+    async def is_pulling(self) -> bool:
+        """Whether a pull downloads or unpacks layers. It creates the snapshot for a layer before it requests that."""
+        found = await self._list(['kind==active,name~="^extract-"'])
+        return any(time.time() - created_at < PULL_SECONDS_MAX for created_at in found.values())
+
+    # Leases
+
+    async def lease(self, owner: str, seconds: float, layers: Sequence[Layer] = ()) -> str:
+        """Create a lease that expires, and return its ID. It holds these layers, also those that are unpacked later."""
+        lease = f"peerd-{secrets.token_hex(8)}"
+        expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + seconds))
+        labels = {"containerd.io/gc.expire": expiry, _OWNER_LABEL: owner}
+        await self._call(leases_pb2, "Leases", "Create", leases_pb2.CreateRequest(id=lease, labels=labels))
+        for layer in layers:
+            for kind, name in (("content", layer.blob.digest), (f"snapshots/{SNAPSHOTTER}", layer.chain_id)):
+                request = leases_pb2.AddResourceRequest(id=lease, resource=leases_pb2.Resource(id=str(name), type=kind))
+                await self._call(leases_pb2, "Leases", "AddResource", request)
+        return lease
+
+    async def leases(self, owner: str | None) -> list[str]:
+        """The IDs of the leases of one node, or of all nodes."""
+        response = await self._call(leases_pb2, "Leases", "List", leases_pb2.ListRequest())
+        own = (one for one in response.leases if _OWNER_LABEL in one.labels)
+        return [one.id for one in own if owner in (None, one.labels[_OWNER_LABEL])]
+
+    async def release(self, lease: str) -> None:
+        """Delete a lease, and wait until containerd has deleted what nothing else needs."""
+        with suppress(_NotFound):
+            await self._call(leases_pb2, "Leases", "Delete", leases_pb2.DeleteRequest(id=lease, sync=True))
+
+    # Unpacking
+
+    async def write(self, blob: BlobDescriptor, pieces: AsyncIterator[bytes], lease: str) -> None:
+        """Store a blob, unless containerd has it. containerd verifies its size and digest."""
+        # With the `ref` that a pull uses, that pull would wait for this call.
+        first = content_pb2.WriteContentRequest(
+            ref=f"{lease}-{blob.digest}", total=blob.size, expected=str(blob.digest)
+        )
+        call = stub(self._channel, content_pb2, "Content", "Write")(metadata=self._leased(lease))
+
+        async def send(request: content_pb2.WriteContentRequest) -> None:
+            await call.write(request)
+            await call.read()
+
+        try:
+            with suppress(_AlreadyExists), self._calling():
+                await send(first)
+                offset = 0
+                async for piece in pieces:
+                    await send(content_pb2.WriteContentRequest(action=content_pb2.WRITE, offset=offset, data=piece))
+                    offset += len(piece)
+                await send(content_pb2.WriteContentRequest(action=content_pb2.COMMIT, offset=offset))
+        finally:
+            call.cancel()
+
+    async def unpack(self, layer: Layer, lease: str) -> None:
+        """Create the snapshot of a stored layer, as a pull does (`core/unpack/unpacker.go`), unless it exists.
+
+        Raises:
+            DigestMismatch: the layer is not what the configuration claims. Every image with that `chain_id` would use
+                the snapshot, so it does not get this name.
+        """
+        name, key = str(layer.chain_id), f"{lease} {layer.chain_id}"
+        common: dict[str, Any] = {
+            "snapshotter": SNAPSHOTTER,
+            "key": key,
+            "labels": {"containerd.io/snapshot.ref": name},
+        }
+        blob = descriptor_pb2.Descriptor(
+            media_type=layer.blob.media_type, digest=str(layer.blob.digest), size=layer.blob.size
+        )
+        with suppress(_AlreadyExists):
+            prepare = snapshots_pb2.PrepareSnapshotRequest(parent=str(layer.parent or ""), **common)
+            mounts = (await self._call(snapshots_pb2, "Snapshots", "Prepare", prepare, lease)).mounts
+            apply = diff_pb2.ApplyRequest(diff=blob, mounts=mounts, sync_fs=True)
+            found = (await self._call(diff_pb2, "Diff", "Apply", apply, lease)).applied.digest
+            if found != str(layer.diff_id):
+                raise DigestMismatch(f"layer {blob.digest} unpacks to {found}, but its image claims {layer.diff_id}")
+            commit = snapshots_pb2.CommitSnapshotRequest(name=name, **common)
+            await self._call(snapshots_pb2, "Snapshots", "Commit", commit, lease)
+
+    async def _list(self, filters: Iterable[str]) -> dict[str, int]:
+        """When each snapshot that matches one of the filters was created, by name."""
+        request = snapshots_pb2.ListSnapshotsRequest(snapshotter=SNAPSHOTTER, filters=filters)
+        call = stub(self._channel, snapshots_pb2, "Snapshots", "List")
+        with self._calling():
+            responses = call(request, timeout=_CALL_TIMEOUT_SECONDS, metadata=self._metadata)
+            return {info.name: info.created_at.seconds async for response in responses for info in response.info}
+
+    async def _call(self, module: Any, service: str, method: str, request: Any, lease: str | None = None) -> Any:
+        """Call a method. Work under a lease has no time limit, because a large layer takes many minutes."""
+        metadata, timeout = (self._leased(lease), None) if lease else (self._metadata, _CALL_TIMEOUT_SECONDS)
+        with self._calling():
+            return await stub(self._channel, module, service, method)(request, timeout=timeout, metadata=metadata)
+
+    def _leased(self, lease: str) -> tuple[tuple[str, str], ...]:
+        return (*self._metadata, ("containerd-lease", lease))
+
+    @contextmanager
+    def _calling(self) -> Iterator[None]:
+        try:
+            yield
+        except grpc.aio.AioRpcError as error:
+            kinds = {grpc.StatusCode.ALREADY_EXISTS: _AlreadyExists, grpc.StatusCode.NOT_FOUND: _NotFound}
+            kind = kinds.get(error.code(), ContainerdUnavailable)
+            raise kind(f"containerd at {self._socket}: {reason_of(error)}") from error

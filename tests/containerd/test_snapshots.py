@@ -1,0 +1,79 @@
+"""Tests of `snapshots` with real containerd: what stays of unpacked layers, and for how long."""
+
+from collections.abc import AsyncIterator
+
+import pytest
+from click.testing import CliRunner
+
+from app.cli import main
+from app.containerd.store.api import ContainerdUnavailable
+from app.containerd.store.snapshots import Layer, Snapshots
+from app.content.digest import Digest
+from app.content.manifest_document import BlobDescriptor
+from app.errors import DigestMismatch
+from tests.containerd.daemon import Containerd
+from tests.containerd.oci import random_layer
+from tests.containerd.releases import with_each_release
+
+pytestmark = with_each_release
+
+TAR = random_layer("snapshots", 30_000)
+BLOB = BlobDescriptor("application/vnd.oci.image.layer.v1.tar", Digest.of(TAR), len(TAR))
+LAYER = Layer(BLOB, BLOB.digest, BLOB.digest, None)
+
+
+async def pieces(data: bytes) -> AsyncIterator[bytes]:
+    yield data[:100]
+    yield data[100:]
+
+
+async def unpack(api: Snapshots, layer: Layer, data: bytes = TAR) -> None:
+    """Unpack a layer under a lease that ends afterwards."""
+    lease = await api.lease("a", 60)
+    try:
+        await api.write(layer.blob, pieces(data), lease)
+        await api.unpack(layer, lease)
+    finally:
+        await api.release(lease)
+
+
+def remains(containerd: Containerd) -> list[str]:
+    """Snapshots, blobs, incomplete blobs and leases."""
+    listings = [("snapshots", "ls"), ("content", "ls"), ("content", "active"), ("leases", "ls")]
+    return [line for listing in listings for line in containerd.ctr(*listing).stdout.splitlines()[1:]]
+
+
+async def test_only_a_valid_lease_holds_a_snapshot_and_wrong_bytes_get_none(containerd: Containerd) -> None:
+    async with Snapshots(containerd.socket, containerd.namespace) as api:
+        await api.lease("a", -1, [LAYER])
+        await unpack(api, LAYER)
+        assert await api.unpacked([LAYER]) == 0
+
+        other = Digest.of(b"the base layer of another image")
+        forged = Layer(BLOB, other, other, None)
+        lease = await api.lease("a", 60, [LAYER, forged])
+        with pytest.raises(ContainerdUnavailable, match="unexpected commit digest"):
+            await unpack(api, LAYER, TAR[::-1])
+        with pytest.raises(DigestMismatch):
+            await unpack(api, forged)
+        assert await api.unpacked([forged]) == 0
+
+        for _ in range(2):
+            await unpack(api, LAYER)
+        assert await api.unpacked([LAYER, forged]) == 1
+        assert (await api.leases("a"), await api.leases("b")) == ([lease], [])
+        assert not await api.is_pulling()
+        await api.release(lease)
+    assert remains(containerd) == []
+
+
+def test_restore_deletes_the_leases_of_peerd_only(containerd: Containerd) -> None:
+    containerd.ctr("leases", "create", "--id", "peerd-1", "peerd/node=a")
+    containerd.ctr("leases", "create", "--id", "other")
+    options = ["--containerd-socket", str(containerd.socket), "--hosts-dir", str(containerd.folder / "certs.d")]
+    for flags, left in (([], ["other", "peerd-1"]), (["--snapshots"], ["other"])):
+        assert CliRunner().invoke(main, ["hosts", "restore", *options, *flags]).exit_code == 0
+        assert containerd.ctr("leases", "ls", "-q").stdout.split() == left
+    containerd.stop()
+    result = CliRunner().invoke(main, ["hosts", "restore", *options, "--snapshots"])
+    assert (result.exit_code, "will expire" in result.output) == (0, True)
