@@ -137,7 +137,7 @@ class Access:
         self, location: ManifestInRegistry, staleness: Staleness
     ) -> tuple[Resolution, PeerdError | None]:
         """The resolution of a tag; and if it is an old one, why. The gate still has to admit its manifest."""
-        scope = _repository(location)
+        scope = scope_of(location)
 
         async def ask() -> tuple[Resolution, PeerdError | None]:
             try:
@@ -197,7 +197,7 @@ class Access:
             self._check_registry(location.registry)
             client = Identity(location.authorization)
             identities = [ANONYMOUS, client]
-            scope, is_trusted = _repository(location), self._upstream.is_trusted(location.registry)
+            scope, is_trusted = scope_of(location), self._upstream.is_trusted(location.registry)
         return Subject(
             location=replace(location, authorization=None),
             scope=scope,
@@ -225,6 +225,7 @@ class Access:
             )
 
 
-def _repository(location: InRegistry) -> Name:
+def scope_of(location: InRegistry) -> Name:
+    """The repository of a blob or manifest."""
     repository = normal_repository(location.registry, location.repository)
     return Name.of_scope(f"{normal_registry(location.registry)}/{repository}")

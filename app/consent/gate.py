@@ -19,7 +19,18 @@ from cachetools import FIFOCache
 from app.concurrency.single_flight import SingleFlight
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Verdict, opened_in, without_upstream
+from app.consent.rule import (
+    ANONYMOUS,
+    PUBLIC,
+    Identity,
+    Mode,
+    Record,
+    Report,
+    Verdict,
+    copied_in,
+    opened_in,
+    without_upstream,
+)
 from app.consent.subject import Authority, Inconclusive, StaleKind, Subject, Version
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
@@ -178,6 +189,22 @@ class Gate:
         if self._records.report(key, scope, host).is_shared_with_host(size):
             return True
         return (await self._report(key, scope, host)).is_shared_with_host(size)
+
+    async def admit_copy(self, key: ContentKey, scope: Name, host: str) -> bool:
+        """Whether nodes know content to be a part of the scope, so that this node may copy it without upstream.
+
+        The copy counts as private unless it is known to be public, because it may outlast the other nodes' records.
+        """
+        if self.mode is Mode.CLUSTER:
+            return True
+        report = self._records.report(key, scope, host)
+        if not report.is_part_of(scope, _grantee(scope)):
+            report = await self._report(key, scope, host)
+            if not report.is_part_of(scope, _grantee(scope)):
+                return False
+        copy = Record(is_private=PUBLIC not in report.content.grants, grants={copied_in(scope): None})
+        self._records.put(key, self._records.get(key) | copy)
+        return True
 
     async def is_refused(self, key: ContentKey, scope: Name, host: str) -> bool:
         """Whether this node, or one that has the content, has recorded an anonymous refusal in the scope."""

@@ -23,6 +23,11 @@ def opened_in(scope: Name) -> str:
     return f"open in {scope.identity[:32]}"
 
 
+def copied_in(scope: Name) -> str:
+    """The mark of content that a node has copied as a part of a repository. No client has this grantee."""
+    return f"copied in {scope.identity[:32]}"
+
+
 class Mode(StrEnum):
     """The values of `--consent`."""
 
@@ -63,7 +68,7 @@ class Record(BaseModel):
         wants_password: of a scope: whether that refusal asked for `Basic`. Unlike a token, a password stays the same
             between pulls, so it can be recognised during an outage.
         grants: of content: the size that upstream reported, by grantee: PUBLIC, a hash of a scope and an identity,
-            or `opened_in` a scope.
+            or `opened_in` or `copied_in` a scope.
             A page that asks for a login may have status 200, but it has another size than the content.
             Of a scope: the grantees that got some of its content.
     """
@@ -130,6 +135,11 @@ class Report(BaseModel):
     def is_in_repository(self) -> bool:
         """Whether a containerd has the content in any image of the repository."""
         return self.is_in_scope or self.is_in_closed_image
+
+    def is_part_of(self, scope: Name, anonymous: str) -> bool:
+        """Whether clients with access to the scope may have the content. `anonymous` is its grantee without a login."""
+        proofs = {PUBLIC, anonymous, copied_in(scope), *self.scope.grants}
+        return self.is_in_repository or not proofs.isdisjoint(self.content.grants)
 
     def is_shared_with_host(self, size: int | None) -> bool:
         """Whether the host may vouch for what nodes have, with this size, even if any client may have set it up."""

@@ -79,13 +79,17 @@ class PullJob:
 
     Attributes:
         authorization: for model hubs. It is not part of the instruction, which other nodes get.
+        only: the blobs of images to download; None for all.
         private_commits, grantees: what this job has found out about private models, for the instructions of others.
         done: number of bytes in complete manifests and blobs.
         total: number of bytes of the whole instruction, as soon as it is known.
     """
 
-    def __init__(self, instruction: PullInstruction, authorization: str | None = None) -> None:
+    def __init__(
+        self, instruction: PullInstruction, authorization: str | None = None, *, only: Collection[Digest] | None = None
+    ) -> None:
         self.instruction = instruction
+        self.only = only
         self.authorization = authorization
         self.private_commits: dict[str, str] = {}
         self.grantees: dict[str, tuple[str, ...]] = {}
@@ -248,7 +252,8 @@ class Puller:
             found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
             job.done += len(found.data)
             walk.read(found.data, found.media_type)
-        return [_Download(blob.location, blob.size, blob.urls) for blob in walk.blobs.values()]
+        blobs = (blob for digest, blob in walk.blobs.items() if job.only is None or digest in job.only)
+        return [_Download(blob.location, blob.size, blob.urls) for blob in blobs]
 
     # Downloading
 
@@ -321,7 +326,7 @@ class Puller:
                 continue
             await self._check_cached(planned, found)
             return True
-        log.warning("other nodes do not send %s; using upstream", planned.location)
+        log.warning("other nodes do not send %s; trying all sources", planned.location)
         return False
 
     async def _read_to_end(self, job: PullJob, found: Found) -> None:
