@@ -33,6 +33,7 @@ from app.settings.values import (
     Pattern,
     RegistryName,
     RegistryUrl,
+    RepositoryPattern,
     Seconds,
     TaintKey,
     Word,
@@ -298,6 +299,10 @@ class ContainerdOptions(Options):
         None, "containerd's content folder, if readable. Files are then sent from it directly."
     )
     share_filter: Pattern | None = _option(None, "Images to share.", shown="all")
+    prepare: Annotated[tuple[RepositoryPattern, ...], _SEVERAL] = _list(
+        "Repositories whose next version is unpacked in advance, when another node has pulled it and this node has an"
+        " earlier one."
+    )
     hosts: Annotated[tuple[Mirrored, ...], _SEVERAL] = _list(
         "Registries to mirror. The node adds itself to their hosts.toml files at start, and again if"
         " another program rewrites them. Registries removed from the list get their original file back."

@@ -316,6 +316,16 @@ def parse_host_pattern(text: str) -> str:
     return text.lower()
 
 
+def parse_repository_pattern(text: str) -> str:
+    """A glob for `registry/repository`. A text that no such name could match is refused."""
+    registry, slash, repository = text.partition("/")
+    if ":" in repository or "@" in text or "://" in text:
+        raise ValueError("has a scheme, a tag or a digest")
+    if "*" not in registry and not (slash and (registry == "localhost" or re.search("[.:]", registry))):
+        raise ValueError("names no registry")
+    return text
+
+
 _NODE_NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 
 
@@ -410,6 +420,11 @@ HostPattern = Annotated[
     Notation(
         "GLOB", "a pattern for host or host:port, or a network, e.g. *.example.local, 10.0.0.7:9000 or 10.0.0.0/8"
     ),
+]
+RepositoryPattern = Annotated[
+    str,
+    _text(parse_repository_pattern),
+    Notation("GLOB", "a pattern for registry/repository, e.g. ghcr.io/acme/* or docker.io/library/nginx, or * for all"),
 ]
 Network = Annotated[
     IPv4Network | IPv6Network,

@@ -12,6 +12,7 @@
     POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
     GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
     POST /replaced               JSON: upstream has replaced this version of a file (`replaced`)
+    POST /pulled                 JSON: containerd has pulled a new image of a repository that the node uses (`notices`)
     POST /schedule               JSON: book time within the cluster's limit for upstream (`shared_schedule`)
     POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines these instructions)
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
@@ -93,6 +94,7 @@ MANIFEST_PATH = "/manifest"
 PUBLIC_PATH = "/public"
 CONSENT_PATH = "/consent"
 REPLACED_PATH = "/replaced"
+PULLED_PATH = "/pulled"
 SCHEDULE_PATH = "/schedule"
 PURGE_PATH = "/orders/purge"
 PULL_PATH = "/orders/bring"

@@ -43,6 +43,10 @@ peerd:
     - https://gcr.io
     - https://public.ecr.aws
 
+  # --prepare: unpack the next version of an image when another node has pulled it (docs/keeping.md). true for all repositories, or
+  # a list of patterns, e.g. [ghcr.io/acme/*].
+  prepare: null
+
   # Keeps other pods off a new node until peerd serves there. Your node pools must set the taint: see docs/kubernetes.md.
   startupTaint:
     # --startup-taint, e.g. startup-taint.cluster-autoscaler.kubernetes.io/peerd. Empty: none, and peerd may not change Nodes.

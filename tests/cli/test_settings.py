@@ -81,6 +81,8 @@ def test_yaml_booleans_and_numbers_can_be_names(tmp_path: Path) -> None:
         ("max_uploads", "0", "greater than or equal to 1"),
         ("chunk_size", "20GiB", "less than or equal to"),
         ("prefetch", "maybe", "true or false"),
+        ("prepare", "nginx", "names no registry"),
+        ("prepare", "ghcr.io/acme/app:1", "a tag"),
         ("share_filter", "(", "a regular expression"),
         ("registry", "example.local", "NAME=URL"),
         ("tls_ca", "/nowhere/ca.crt", "file that exists"),

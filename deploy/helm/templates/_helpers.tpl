@@ -356,6 +356,7 @@ Empty ones are omitted.
   "PEERD_CONTAINERD_CONTENT_DIR" $containerd.contentDir
   "PEERD_HOSTS_DIR" $containerd.hostsDir
   "PEERD_SHARE_FILTER" $p.containerd.shareFilter
+  "PEERD_PREPARE" (ternary "*" (include "peerd.words" (ternary "" $p.prepare (kindIs "bool" $p.prepare))) (eq (toString $p.prepare) "true"))
   "PEERD_STARTUP_TAINT" (include "peerd.startupTaint" .)
   "PEERD_DOWNLOAD_LIMIT" ($p.downloads | default dict).limit
   "PEERD_CLUSTER_UPSTREAM_LIMIT" $p.upstream.clusterLimit
