@@ -11,11 +11,13 @@ from typing import Any
 
 from app import __version__
 from app.cache.chunk_cache import ChunkCache
+from app.cache.layout import Layout
 from app.cache.table import NameTable
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
 from app.consent import Access, Gate, Mode, Outages, Records
+from app.consent.kept import Kept
 from app.consent.pulled import PulledImages
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs, store_for
@@ -31,6 +33,14 @@ from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.scattered import Scattered
 from app.hub.hub import Hub, open_hubs
+from app.keeping.facts import GossipFacts
+from app.keeping.fetcher import Fetcher
+from app.keeping.goal import GoalSource, Unsuitable
+from app.keeping.holdings import Holdings, parts_of, stored_holdings
+from app.keeping.keeper import Keeper as GoalKeeper
+from app.keeping.kept_list import KeptList, ReadLabels
+from app.keeping.overview import Overview
+from app.keeping.versions import KeptVersions
 from app.observability.copies import NAMES, Copies
 from app.observability.history import History
 from app.observability.labels import Labels
@@ -73,6 +83,7 @@ from app.swarm.shared_schedule import SharedSchedule, posting, schedule_route
 from app.swarm.swarm import Swarm
 from app.swarm.witnesses import NodeWitnesses, consent_route
 from app.upstream import RegistryNames, UpstreamSource
+from app.upstream.auth.credentials import CredentialFile
 from peerd_gossip import Gossip, key_hash
 
 log = logging.getLogger("peerd")
@@ -81,17 +92,19 @@ _RANDOM = random.Random()  # noqa: S311 -- for load balancing, not for secrets
 
 
 @asynccontextmanager
-async def running(
+async def running(  # noqa: PLR0915 -- one statement for each component
     settings: Settings,
     environ: Mapping[str, str],
     application: Callable[[Node], App],
     *,
     inherited: Inherited,
     handover: Handover,
+    read_labels: ReadLabels | None,
 ) -> AsyncIterator[Node]:
     """Run one node until it has drained or handed over. `application` creates the API for `--http-addr`.
 
-    The node listens on `inherited` sockets, and on new ones for all other addresses.
+    The node listens on `inherited` sockets, and on new ones for all other addresses. `read_labels` is None outside
+    Kubernetes.
 
     Raises:
         ListenError: a listener cannot be opened.
@@ -107,7 +120,7 @@ async def running(
         _warn(settings, metrics)
 
         threads = await stack.enter_async_context(Threads())
-        advertiser = Advertiser()
+        advertiser, held = Advertiser(), stored_holdings(Layout(settings.cache_dir))
         cache = await stack.enter_async_context(
             ChunkCache.open(
                 settings.cache_dir,
@@ -118,6 +131,7 @@ async def running(
                 evicted=metrics.evicted.inc,
                 corrupt=metrics.corrupt.labels("cache").inc,
                 listener=advertiser.holder(),
+                kept=frozenset(parts_of(held.values())),
             )
         )
         config, upstream = await stack.enter_async_context(
@@ -137,6 +151,8 @@ async def running(
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = stack.enter_context(closing(PeerClient(settings.node_name, certificates)))
         registry_hosts = RegistryNames(config).origins()
+        others = await stack.enter_async_context(RemoteNodes(gossip, client))
+        kept = _kept(settings, gossip, advertiser, Holdings(cache, held), others)
         core: _Core = _core(
             settings,
             cache,
@@ -151,6 +167,7 @@ async def running(
             metrics=metrics,
             copies=copies,
             registry_hosts=registry_hosts,
+            kept=kept,
         )
         await until_handover.enter_async_context(core.labels.stored(core.items.held))
         if gossip is not None:
@@ -158,16 +175,15 @@ async def running(
         await stack.enter_async_context(store.running())
 
         purger = Purger(cache, core.resolver, threads=threads, registry_hosts=registry_hosts)
-        others = await stack.enter_async_context(RemoteNodes(gossip, client))
+        puller = Puller(
+            cache, core.own_access, core.hubs, registry_hosts=registry_hosts, is_announced=_announced_in(gossip)
+        )
+        # It ends before what it uses, and before a handover.
+        keeping = await until_handover.enter_async_context(await stack.enter_async_context(Tasks()))
+        goals = _keeping(settings, core, kept, puller, upstream, others, read_labels=read_labels, tasks=keeping)
         preheats = Preheats(
             OtherNode(settings.node_name, settings.zone or ""),
-            Puller(
-                cache,
-                core.own_access,
-                core.hubs,
-                registry_hosts=registry_hosts,
-                is_announced=_announced_in(gossip),
-            ),
+            puller,
             others,
             tasks=await stack.enter_async_context(Tasks()),
             rng=_RANDOM,
@@ -183,6 +199,7 @@ async def running(
             preheats=preheats,
             items=core.items,
             cluster_items=ClusterItems(core.items, others),
+            goals=goals,
             copies=copies,
             history=History(metrics, tasks),
             loads=Loads(others, tasks=await stack.enter_async_context(Tasks())),
@@ -208,7 +225,9 @@ async def running(
             core,
             threads,
             shared,
-            InstructionRoutes(purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items),
+            InstructionRoutes(
+                purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items, goals.own
+            ),
         )
         drained = partial(serve_clients, drain_seconds=settings.drain_timeout)
         opening = {  # Metrics first, so that this listener closes last.
@@ -281,6 +300,7 @@ def _core(
     metrics: Metrics,
     copies: Copies,
     registry_hosts: frozenset[str],
+    kept: Kept,
 ) -> _Core:
     download = Limit(settings.download_limit, OwnSchedule(), tasks, waited=metrics.download_waited.inc)
     schedule = OwnSchedule()
@@ -359,6 +379,7 @@ def _core(
             tally=metrics,
             ttl_seconds=settings.consent_ttl,
             clock=time.monotonic,
+            kept=kept,
         )
         return LabellingAccess(labels, gate, outages, library, manifests, upstream, registry_hosts=registry_hosts)
 
@@ -386,6 +407,66 @@ def _core(
         labels,
         items,
     )
+
+
+def _kept(
+    settings: Settings, gossip: Gossip | None, advertiser: Advertiser, holdings: Holdings, others: RemoteNodes
+) -> KeptVersions:
+    facts = GossipFacts(settings.node_name, gossip, advertiser.holder())
+    return KeptVersions(KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace), others)
+
+
+def _keeping(
+    settings: Settings,
+    core: _Core,
+    versions: KeptVersions,
+    puller: Puller,
+    upstream: UpstreamSource,
+    others: RemoteNodes,
+    *,
+    read_labels: ReadLabels | None,
+    tasks: Tasks,
+) -> Overview:
+    """Start to pursue this node's goals."""
+    kept = versions.list
+    sources: list[GoalSource] = []
+    if settings.keep_file is None:
+        kept.holdings.keep_only(())
+    else:
+        sources.append(kept)
+        if read_labels is not None:
+            tasks.create_task(kept.follow_labels(read_labels), name="labels of the node")
+        tasks.create_task(kept.follow_file(settings.keep_file), name="list of kept content")
+    fetcher = Fetcher(
+        puller,
+        versions,
+        core.own_access,
+        core.hubs,
+        upstream=upstream if settings.pull_through else None,
+        credentials=CredentialFile(settings.registry_auth),
+    )
+    keeper = GoalKeeper(
+        sources,
+        fetcher.fetch,
+        kept.holdings,
+        _NoUnpacker(),
+        kept.facts,
+        interval_seconds=settings.keep_interval,
+        rng=_RANDOM,
+    )
+    tasks.create_task(keeper.run(), name="goals")
+    return Overview(keeper, kept, others, core.records, consent=Mode(settings.consent))
+
+
+class _NoUnpacker:
+    def holds(self, *_: object, **__: object) -> bool:
+        return False
+
+    async def unpack(self, *_: object, **__: object) -> None:
+        raise Unsuitable("this node cannot unpack images")
+
+    async def release(self, *_: object, **__: object) -> None:
+        pass
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:

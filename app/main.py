@@ -83,7 +83,9 @@ async def _serve_until_stopped(settings: Settings, environ: dict[str, str]) -> N
         if ended.is_set():
             return
         async with (
-            running(settings, environ, application, inherited=inherited, handover=handover) as node,
+            running(
+                settings, environ, application, inherited=inherited, handover=handover, read_labels=reports.read_labels
+            ) as node,
             reports.watching(node),
         ):
             log.info("%s is ready", settings.node_name)

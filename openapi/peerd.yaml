@@ -996,6 +996,46 @@ paths:
         "422": { $ref: "#/components/responses/Unprocessable" }
         "500": { $ref: "#/components/responses/InternalError" }
 
+  /api/v1/goals:
+    get:
+      operationId: list_goals
+      tags: [operations]
+      summary: List what is kept or prepared
+      description: |
+        The entries of the list `keep`, and the images that nodes prepare: on how many of the wanted nodes each is ready, and why not on the
+        others. The nodes that have such goals are asked, which takes at most 20 seconds. `peerd ls` and `peerd wait` use this.
+      parameters:
+        - name: reference
+          in: query
+          description: Only the goals for this image, model or URL. An image may be named by the digest that its tag has on a node.
+          schema: { type: string }
+          example: ghcr.io/org/app:v1
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "200":
+          description: The goals, those of this node's list first.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/GoalList" }
+              example:
+                goals:
+                  - id: 3f1c0a9e77b25f0c1a9e77b2d3dc05da
+                    name: ghcr.io/org/app:v1
+                    reason: kept
+                    version: sha256:151d6fa038e2310ce61a8d19738061032ef8cb3951f05466a321c0c9fc077ceb
+                    size_bytes: 67108864
+                    wanted_nodes: 2
+                    ready_nodes: 1
+                    done_bytes: 100663296
+                    only_in_cluster: false
+                    remarks:
+                      - { state: fetching, why: null, count: 1, names: [node-b] }
+                unanswered: []
+                faults: []
+        "400": { $ref: "#/components/responses/BadReference" }
+        "500": { $ref: "#/components/responses/InternalError" }
+
   /api/v1/contents:
     get:
       operationId: list_contents
@@ -2277,6 +2317,56 @@ components:
         received: { $ref: "#/components/schemas/ReceivedBytes" }
         uploaded: { type: integer, minimum: 0, description: Sent to other nodes. }
 
+    GoalList:
+      type: object
+      description: What the cluster keeps or prepares.
+      required: [goals, unanswered, faults]
+      properties:
+        goals:
+          type: array
+          description: One for each image, file or model.
+          items: { $ref: "#/components/schemas/GoalStatus" }
+        unanswered:
+          type: array
+          description: Nodes that have goals but did not answer. They are not counted.
+          items: { type: string }
+        faults:
+          type: array
+          description: Why nodes cannot read their list or their labels, each with the name of one such node.
+          items: { type: string }
+    GoalStatus:
+      type: object
+      description: An image, file or model that nodes should have.
+      required: [id, name, reason, version, size_bytes, wanted_nodes, ready_nodes, done_bytes, only_in_cluster, remarks]
+      properties:
+        id: { type: string, description: The same on all nodes. }
+        name: { type: [string, "null"], description: "The reference. If clients may not see it: its position in this node's list, or null." }
+        reason: { type: string, enum: [kept, prepared], description: "Whether it is in the list, or the next version of an image." }
+        version: { type: [string, "null"], description: The newest digest or commit that a node has. }
+        size_bytes: { type: [integer, "null"], minimum: 0, description: Of one copy; null if it is not known. }
+        wanted_nodes: { type: integer, minimum: 0, description: How many nodes should have it. }
+        ready_nodes: { type: integer, minimum: 0, description: "How many of them have this version, unpacked if that is wanted." }
+        done_bytes: { type: integer, minimum: 0, description: Progress towards `size_bytes` times `wanted_nodes`. }
+        only_in_cluster: { type: boolean, description: Whether upstream has deleted it. }
+        remarks:
+          type: array
+          description: Why nodes are not ready, or what they have to report although they are. The ten most frequent.
+          items: { $ref: "#/components/schemas/GoalRemark" }
+    GoalRemark:
+      type: object
+      description: Nodes in the same state for the same reason.
+      required: [state, why, count, names]
+      properties:
+        state:
+          type: string
+          enum: [waiting, fetching, unpacking, ready, failed, skipped]
+          description: A node that has `failed` tries again; one that has `skipped` the goal does not.
+        why: { type: [string, "null"], description: "The reason, for people." }
+        count: { type: integer, minimum: 0, description: Number of these nodes; 0 if the remark is that nodes are lacking. }
+        names:
+          type: array
+          description: The first ten of them.
+          items: { type: string }
     ItemList:
       type: object
       description: The images, files and models of a node or of the cluster.
@@ -2563,4 +2653,5 @@ components:
         name: { type: string, description: The node's name. }
         forgotten_bytes: { type: integer, minimum: 0, description: Freed disk space. }
         forgotten_contents: { type: integer, minimum: 0, description: "Number of removed entries. A URL may have several versions." }
+        kept: { type: boolean, default: false, description: "Whether the node keeps some of it, and so will fetch it again." }
         error: { type: [string, "null"], description: "Why the request to this node failed; null if it succeeded." }

@@ -133,6 +133,19 @@ class MemberLoad(BaseModel):
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
 
 
+class GoalRemark(BaseModel):
+    """Nodes in the same state for the same reason."""
+
+    model_config = ConfigDict(frozen=True)
+    state: Annotated[
+        Literal["waiting", "fetching", "unpacking", "ready", "failed", "skipped"],
+        Field(description="A node that has `failed` tries again; one that has `skipped` the goal does not."),
+    ]
+    why: Annotated[str | None, Field(description="The reason, for people.")]
+    count: Annotated[int, Field(description="Number of these nodes; 0 if the remark is that nodes are lacking.", ge=0)]
+    names: Annotated[list[str], Field(description="The first ten of them.")]
+
+
 class Item(BaseModel):
     """An image with its layers, a file, a model with its files, or a blob of no known image."""
 
@@ -308,6 +321,7 @@ class PurgedNode(BaseModel):
     forgotten_contents: Annotated[
         int, Field(description="Number of removed entries. A URL may have several versions.", ge=0)
     ]
+    kept: Annotated[bool, Field(description="Whether the node keeps some of it, and so will fetch it again.")] = False
     error: Annotated[str | None, Field(description="Why the request to this node failed; null if it succeeded.")]
 
 
@@ -384,6 +398,34 @@ class Member(BaseModel):
             description="Its latest cache size and byte counts. This node asks other members only while a client reads `/api/v1/events`; null for a member that was not asked or did not answer."
         ),
     ] = None
+
+
+class GoalStatus(BaseModel):
+    """An image, file or model that nodes should have."""
+
+    model_config = ConfigDict(frozen=True)
+    id: Annotated[str, Field(description="The same on all nodes.")]
+    name: Annotated[
+        str | None,
+        Field(description="The reference. If clients may not see it: its position in this node's list, or null."),
+    ]
+    reason: Annotated[
+        Literal["kept", "prepared"], Field(description="Whether it is in the list, or the next version of an image.")
+    ]
+    version: Annotated[str | None, Field(description="The newest digest or commit that a node has.")]
+    size_bytes: Annotated[int | None, Field(description="Of one copy; null if it is not known.", ge=0)]
+    wanted_nodes: Annotated[int, Field(description="How many nodes should have it.", ge=0)]
+    ready_nodes: Annotated[
+        int, Field(description="How many of them have this version, unpacked if that is wanted.", ge=0)
+    ]
+    done_bytes: Annotated[int, Field(description="Progress towards `size_bytes` times `wanted_nodes`.", ge=0)]
+    only_in_cluster: Annotated[bool, Field(description="Whether upstream has deleted it.")]
+    remarks: Annotated[
+        list[GoalRemark],
+        Field(
+            description="Why nodes are not ready, or what they have to report although they are. The ten most frequent."
+        ),
+    ]
 
 
 class ItemList(BaseModel):
@@ -535,6 +577,20 @@ class MemberList(BaseModel):
 
     model_config = ConfigDict(frozen=True)
     members: Annotated[list[Member], Field(description="Sorted by name, including this node.")]
+
+
+class GoalList(BaseModel):
+    """What the cluster keeps or prepares."""
+
+    model_config = ConfigDict(frozen=True)
+    goals: Annotated[list[GoalStatus], Field(description="One for each image, file or model.")]
+    unanswered: Annotated[
+        list[str], Field(description="Nodes that have goals but did not answer. They are not counted.")
+    ]
+    faults: Annotated[
+        list[str],
+        Field(description="Why nodes cannot read their list or their labels, each with the name of one such node."),
+    ]
 
 
 class StatusEvent(BaseModel):

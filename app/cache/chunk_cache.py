@@ -72,6 +72,7 @@ class ChunkCache:
         evicted: Callable[[int], None] = lambda _count: None,
         corrupt: Callable[[], None] = lambda: None,
         listener: HeldListener = NO_LISTENER,
+        kept: frozenset[str] = frozenset(),
     ) -> None:
         self.layout = layout
         self._ownership = ownership
@@ -87,6 +88,7 @@ class ChunkCache:
         self._corrupt = corrupt
         self._entries: dict[ContentKey, Entry] = {}
         self._empty: OrderedDict[Entry, None] = OrderedDict()
+        self._kept = kept
         self._reserved_bytes = 0
         self._measured_at = 0.0
         self._needed_at = self._warned_at = -math.inf
@@ -109,8 +111,9 @@ class ChunkCache:
         evicted: Callable[[int], None] = lambda _count: None,
         corrupt: Callable[[], None] = lambda: None,
         listener: HeldListener = NO_LISTENER,
+        kept: frozenset[str] = frozenset(),
     ) -> "AsyncIterator[ChunkCache]":
-        """Open the cache in `root`, with everything that earlier runs left there.
+        """Open the cache in `root`, with everything that earlier runs left there. `kept` is as in `keep`.
 
         Raises:
             CacheRefused: another node uses the folder, or it cannot be created or written.
@@ -129,6 +132,7 @@ class ChunkCache:
                 evicted=evicted,
                 corrupt=corrupt,
                 listener=listener,
+                kept=kept,
             )
             await threads.disk(cache._load)
             cache.make_room(0)
@@ -204,7 +208,9 @@ class ChunkCache:
             )
         if not was_deleting and (surplus := surplus_entries(disk, self._min_free, len(self._entries))):
             idle = (entry for entry in self._entries.values() if entry.owned and not entry.is_in_use)
-            for entry in heapq.nsmallest(min(surplus, STEP_ENTRIES), idle, key=lambda entry: entry.last_read):
+            for entry in heapq.nsmallest(
+                min(surplus, STEP_ENTRIES), idle, key=lambda entry: (self.is_kept(entry), entry.last_read)
+            ):
                 self._evicted(self.forget(entry))
         while not self._is_handed_over and self._evict(0, self._limit_now()):  # noqa: ASYNC110 -- lets requests run
             await asyncio.sleep(0)
@@ -249,6 +255,22 @@ class ChunkCache:
     def chunks(self) -> int:
         """Number of cached chunks in all entries."""
         return sum(entry.present for entry in self._entries.values())
+
+    def keep(self, content_ids: frozenset[str]) -> None:
+        """Evict these last from now on. The cache needs its own copy of them, because containerd may delete its."""
+        self._kept = content_ids
+        for entry in self:
+            if not entry.owned and self.is_kept(entry):
+                self._remove(entry)
+
+    def is_kept(self, entry: Entry) -> bool:
+        """Whether an entry is evicted last."""
+        return bool(self._kept) and entry.meta.content_id in self._kept
+
+    @property
+    def kept_bytes(self) -> int:
+        """The part of `used_bytes` that is evicted last."""
+        return sum(entry.held_bytes for entry in self._entries.values() if self.is_kept(entry)) if self._kept else 0
 
     def advertised(self) -> Iterator[str]:
         """All keys that this node can serve, for example after a start."""
@@ -302,6 +324,8 @@ class ChunkCache:
     def adopt(self, entry: Entry) -> None:
         """Serve a complete file of containerd's store; it does not count for the quota. Deletes our own copy."""
         key = entry.meta.key
+        if self.is_kept(entry):
+            return
         if (known := self._entries.get(key)) is not None:
             self._remove(known)
         self._entries[key] = entry
@@ -339,7 +363,7 @@ class ChunkCache:
         if used + wanted <= limit:
             return 0
         goal = max(limit - wanted - int(limit * EVICT_AHEAD), used - wanted - STEP_BYTES)
-        for entry, group in victims([entry for entry in self._entries.values() if entry.owned]):
+        for entry, group in self._victims():
             if self.used_bytes <= goal:
                 break
             before = entry.held_bytes
@@ -348,6 +372,13 @@ class ChunkCache:
             if not entry.present and not entry.readers:
                 self._remove(entry)
         return used - self.used_bytes
+
+    def _victims(self) -> Iterator[tuple[Entry, range]]:
+        owned = [entry for entry in self._entries.values() if entry.owned]
+        if self._kept:
+            yield from victims([entry for entry in owned if not self.is_kept(entry)])
+            owned = list(filter(self.is_kept, owned))
+        yield from victims(owned)
 
     def _set_limit(self, disk: Disk, used: int) -> None:
         """Set `room` and `limit` from a measurement."""

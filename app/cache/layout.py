@@ -11,6 +11,7 @@
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
+        v2/kept.json                which content is evicted last (`app/keeping/holdings.py`)
         v2/trash/                   what is being deleted; emptied at start
 
 A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks is one slice.
@@ -85,6 +86,11 @@ class Meta:
         """Number of chunks."""
         return chunk_count(self.size, self.chunk_size)
 
+    @property
+    def content_id(self) -> str:
+        """Identifies the content on all nodes, before and after it is verified."""
+        return str(self.digest or self.key)
+
     def to_json(self) -> str:
         """The text of `meta.json`."""
         digest = str(self.digest) if self.digest else None
@@ -116,7 +122,7 @@ class Layout:
                 self.discard(former)
         for left_over in (self._base / "trash").iterdir():
             shutil.rmtree(left_over, ignore_errors=True)
-        for left_over in self._base.glob(f".{self.labels.name}.*"):  # Of `write_whole`.
+        for left_over in self._base.glob(".*.json.*"):  # Of `write_whole`.
             with contextlib.suppress(OSError):
                 left_over.unlink()
 
@@ -150,6 +156,11 @@ class Layout:
     def labels(self) -> Path:
         """The file with the names that clients have requested."""
         return self._base / "labels.json"
+
+    @property
+    def kept(self) -> Path:
+        """The file with what this node keeps."""
+        return self._base / "kept.json"
 
     def content(self, key: ContentKey) -> Path:
         """The folder of one entry."""

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from pydantic import BaseModel, ValidationError
 
-from app.api.models import ItemList, MemberList, Preheat, Purge, Status, TransferList
+from app.api.models import GoalList, ItemList, MemberList, Preheat, Purge, Status, TransferList
 from app.client.node import Node, NodeRefused, NodeUnreachable
 from app.content.reference import ALL_FILES, Selection
 
@@ -36,6 +36,17 @@ def items(node: Node, *, all_nodes: bool, limit: int) -> ItemList:
         if error.status != 404:
             raise
         raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list its content") from error
+
+
+def goals(node: Node, reference: str | None = None) -> GoalList | None:
+    """Return what the cluster keeps or prepares, or only for one reference; None from an older version of peerd."""
+    query = "" if reference is None else f"?reference={quote(reference, safe='')}"
+    try:
+        return _read(node, GoalList, node.get_json(f"/api/v1/goals{query}"))
+    except NodeRefused as error:
+        if error.status != 404:
+            raise
+        return None
 
 
 def start_preheat(

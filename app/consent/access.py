@@ -1,6 +1,7 @@
 """Blobs, manifests and files for clients: describes each request to the gate, and finds what the gate admits."""
 
-from collections.abc import Collection, Sequence
+import asyncio
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from enum import Enum, auto
@@ -131,13 +132,20 @@ class Access:
         """Find out whether a manifest with a digest is public, as `Gate.learn`."""
         await self.gate.learn(*self._manifest(location))
 
+    async def inherit_grants(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
+        """Record which credentials other nodes have seen accepted for the parts of an image, if it is private."""
+        scope = scope_of(image)
+        for key in map(ContentKey.of_digest, digests):
+            if await self.gate.is_refused(key, scope, image.host):
+                await self.gate.copy_grants(key, scope, image.host)
+
     # Tags
 
     async def _resolve(
         self, location: ManifestInRegistry, staleness: Staleness
     ) -> tuple[Resolution, PeerdError | None]:
         """The resolution of a tag; and if it is an old one, why. The gate still has to admit its manifest."""
-        scope = scope_of(location)
+        scope, tag = scope_of(location), Name.of_tag(location.registry, location.repository, str(location.reference))
 
         async def ask() -> tuple[Resolution, PeerdError | None]:
             try:
@@ -148,11 +156,15 @@ class Access:
                 if location.authorization is None:
                     self.gate.record_refusal(scope, None, refusal)
                 raise
+            except ContentUnknown as error:
+                if staleness is Staleness.NEVER or (kept := await self.gate.kept.resolution(tag)) is None:
+                    raise
+                return kept, error
             except (UpstreamUnavailable, SourceLied) as error:
                 raise NoAnswer(error, is_outage=isinstance(error, UpstreamDown)) from None
 
         async def last_known() -> Substitute[tuple[Resolution, PeerdError | None]] | None:
-            known = None if staleness is Staleness.NEVER else await self._manifests.last_known(location)
+            known = None if staleness is Staleness.NEVER else await self._last_known(location, tag)
             if known is None:
                 return None
 
@@ -163,6 +175,10 @@ class Access:
 
         request = self._hash.of(repr((str(location), location.authorization)))
         return await self.outages.answer(request, location, ask, last_known)
+
+    async def _last_known(self, location: ManifestInRegistry, tag: Name) -> Resolution | None:
+        found = await asyncio.gather(self._manifests.last_known(location), self.gate.kept.resolution(tag))
+        return max(filter(None, found), key=lambda one: one.seen_at, default=None)
 
     # Subjects
 

@@ -17,6 +17,7 @@ from typing import Protocol, TypeVar
 from cachetools import FIFOCache
 
 from app.concurrency.single_flight import SingleFlight
+from app.consent.kept import NOTHING_KEPT, Kept
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.records import Records
 from app.consent.rule import (
@@ -111,6 +112,11 @@ class ConsentMemory:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
         self._decisions[request] = requested_at, decision
 
+    def forget_refusal(self, request: bytes) -> None:
+        """Forget the last answer, unless it was consent."""
+        if isinstance(self.get(request), PeerdError):
+            del self._decisions[request]
+
 
 class Gate:
     """Applies the rule. With `Mode.UPSTREAM`, neither records nor other nodes count, only this node's own answers."""
@@ -127,8 +133,10 @@ class Gate:
         tally: Metrics,
         ttl_seconds: float,
         clock: Callable[[], float],
+        kept: Kept = NOTHING_KEPT,
     ) -> None:
         self.mode = mode
+        self.kept = kept
         self.ttl_seconds = ttl_seconds
         self._is_strict = mode is Mode.UPSTREAM
         self._records = records
@@ -344,11 +352,17 @@ class Gate:
         try:
             version = await authority.ask(identity)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
+            key = subject.fixed.key if subject.fixed else None
+            if isinstance(error, ContentUnknown) and key is not None and self.kept.is_deleted(key):
+                # Upstream cannot say any more who may read it, so the rule for outages applies.
+                self._memory.forget_refusal(request)
+                self._metrics.consent("unknown", "upstream")
+                raise UpstreamUnavailable(f"{error}; it is kept only for credentials that were accepted") from error
             self._metrics.consent("refused", "upstream")
             await self._withdraw(subject, authority, identity, error)
             self._memory.put(request, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
-                self.record_refusal(subject.scope, subject.fixed.key if subject.fixed else None, error)
+                self.record_refusal(subject.scope, key, error)
             raise
         except Inconclusive:
             raise

@@ -23,7 +23,7 @@ from app.hub.memory import FILES_REMEMBERED
 from app.hub.response import HubResponse
 from app.hub.source import HubSource
 from app.hub.target import Target
-from app.observability.labels import Label, Labels, content_id
+from app.observability.labels import Label, Labels
 from app.reading.library import Found, Library
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class HubFiles:
         found = await self._find(file)
         if found.entry is not None and not file.is_private:
             model, meta = f"{self._name}://{file.target.repository}@{file.target.revision}", found.entry.meta
-            self._labels.add(Label("model", model, content_id(meta), meta.size), is_anonymous=True)
+            self._labels.add(Label("model", model, meta.content_id, meta.size), is_anonymous=True)
         return found
 
     async def _find(self, file: HubFile) -> Found:

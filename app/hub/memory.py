@@ -6,7 +6,7 @@ does not decide who may read them.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import unquote
@@ -296,6 +296,12 @@ class HubMemory:
         return Stored(response)
 
     # Names and documents
+
+    def documents(self, tree: Target, files: Iterable[Target], *, is_private: bool) -> dict[str, int]:
+        """The sizes of what this node has stored to serve files of a commit without the hub, by digest."""
+        responses = [("response", target) for target in (tree, tree.description, tree.refs, *files)]
+        names = (self._name(*one, is_private=is_private) for one in (("listing", tree), *responses))
+        return {str(one.digest): one.size or 0 for one in map(self._resolver.remembered, names) if one and one.digest}
 
     def _name(self, kind: str, subject: Target | str, *, is_private: bool) -> Name:
         return Name.of_hub(self._source.url, f"{kind} {subject}", is_private=is_private)

@@ -8,6 +8,7 @@ from typing import Literal, Protocol
 
 from app.content.reference import ALL_FILES, ImageReference, Reference, Selection, full_text
 from app.errors import PeerdError
+from app.operations.puller import PullJob
 
 Reason = Literal["kept", "prepared"]
 State = Literal["waiting", "fetching", "unpacking", "ready", "failed", "skipped"]
@@ -36,6 +37,29 @@ class Goal:
         return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
 
 
+@dataclass(slots=True)
+class Progress:
+    """How far this node is with a goal.
+
+    Attributes:
+        why: the reason why it is not ready, or a remark.
+        upstream: what the last check of a kept goal found.
+        job: the download in progress.
+        unsuitable: an image that cannot be unpacked here, and why.
+        failures: the number of failed attempts in a row.
+        due_at: the time of the next attempt, on the clock of the event loop.
+    """
+
+    goal: Goal
+    state: State = "waiting"
+    why: str | None = None
+    upstream: Literal["available", "unavailable", "deleted"] = "available"
+    job: PullJob | None = None
+    unsuitable: tuple[ImageReference, str] | None = None
+    failures: int = 0
+    due_at: float = 0.0
+
+
 class Unsuitable(PeerdError):
     """A goal can never be reached on this node, for example with a lazy snapshotter. It is skipped, not retried."""
 
@@ -50,17 +74,14 @@ class GoalSource(Protocol):
 class Unpacker(Protocol):
     """Has containerd unpack images, and holds their snapshots. `image` always has a digest.
 
-    `admit` and `unpack` may be cancelled. They raise Unsuitable, or another PeerdError if a later attempt may work.
+    `unpack` may be cancelled. It raises Unsuitable, or another PeerdError if a later attempt may work.
     """
 
     def holds(self, goal: Goal, image: ImageReference) -> bool:
         """Whether a pull of the image would have nothing to unpack. From memory: the keeper asks every second."""
 
-    async def admit(self, goal: Goal, image: ImageReference) -> None:
-        """Return when the download of the image may begin. Raise an error if it could not be unpacked afterwards."""
-
     async def unpack(self, goal: Goal, image: ImageReference) -> None:
-        """Unpack an image whose blobs this node has, and give up the goal's previous image."""
+        """Unpack an image with the blobs of this node and others, and give up the goal's previous image."""
 
     async def release(self, goal: Goal) -> None:
         """Give up the snapshots of a goal, if it has any. Raises no errors."""

@@ -116,7 +116,11 @@ class ApiServer:
 
     def zone_of_node(self) -> str | None:
         """The zone label of the pod's node; None if it has none."""
-        return _check(*self._request("GET", f"{NODES}/{quote(self.node)}")).metadata.labels.get(ZONE_LABEL) or None
+        return self.labels_of_node().get(ZONE_LABEL) or None
+
+    def labels_of_node(self) -> dict[str, str]:
+        """The labels of the pod's node."""
+        return _check(*self._request("GET", f"{NODES}/{quote(self.node)}")).metadata.labels
 
     def remove_taint(self, node: str, key: str) -> bool:
         """Remove the taints with this key from a node; False if it has none."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.tasks import Tasks
+from app.keeping.kept_list import ReadLabels
 from app.kubernetes.events import Event, EventQueue, Unavailable
 from app.kubernetes.lifecycle import Facts, Lifecycle, Occurrence, is_taint_removal_due
 from app.kubernetes.pod import pod_of
@@ -71,6 +72,11 @@ class Reports:
         if self._server is None or settings.zone is not None:
             return settings
         return settings.model_copy(update={"zone": await _zone(self._server)})
+
+    @property
+    def read_labels(self) -> ReadLabels | None:
+        """Asks for the labels of the pod's node; None outside a cluster."""
+        return None if self._server is None else partial(_labels, self._server)
 
     @asynccontextmanager
     async def watching(self, node: Node) -> AsyncIterator[None]:
@@ -197,6 +203,13 @@ def _facts(node: Node) -> Facts:
     alive = frozenset(member.name for member, state in others if state is MemberState.ALIVE)
     exchanged = node.gossip.statistics().exchanged_with
     return Facts(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault)
+
+
+async def _labels(server: "ApiServer") -> Mapping[str, str]:
+    try:
+        return await _in_daemon_thread(server.labels_of_node)
+    except Unavailable as error:
+        raise ConnectionError(str(error)) from error
 
 
 async def _zone(server: "ApiServer") -> str | None:

@@ -19,7 +19,7 @@ from typing import Literal
 from cachetools import FIFOCache
 from pydantic import BaseModel
 
-from app.cache.layout import Layout, Meta, read_whole, write_whole
+from app.cache.layout import Layout, read_whole, write_whole
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class Label:
 
     Attributes:
         name: `registry/repository:tag`, `registry/repository@digest`, a URL, or `hub://repository@commit`.
-        content: see `content_id`.
+        content: see `Meta.content_id`.
         size: in bytes.
         scope: of an image: the identity of its repository (`Name.of_scope`).
     """
@@ -62,11 +62,6 @@ class _Saved(BaseModel):
 
     consent: str
     labels: list[Label]
-
-
-def content_id(meta: Meta) -> str:
-    """Identifies an entry's content on all nodes, before and after it is verified."""
-    return str(meta.digest or meta.key)
 
 
 class Labels:

@@ -4,7 +4,8 @@ Labels never contain URLs, digests or credentials. The label `self` is the node'
 dashboards continue to work.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from itertools import product
 from typing import Literal
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
@@ -20,9 +21,43 @@ _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 45
 
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
 FILTER_REFUSALS = ("claims_everything", "impostor", "index_full", "malformed", "member", "oversize", "protocol")
+GOAL_REASONS = ("kept", "prepared")
+GOAL_STATES = ("waiting", "fetching", "unpacking", "ready", "failed", "skipped")
 MIRROR_FAULTS = ("containerd", "config_path", "mirror_file")
 STALE_KINDS = ("file", "model", "tag")
 UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
+
+
+class KeepingMetrics:
+    """The metrics of what is kept or prepared."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self._goals = Gauge(
+            "peerd_goals",
+            "Images, files and models that this node should have.",
+            ["reason", "state"],
+            registry=registry,
+        )
+        self.set_goals({})
+        self.bytes = Gauge("peerd_kept_bytes", "Bytes in the chunk cache that are evicted last.", registry=registry)
+        self.missing_copies = Gauge(
+            "peerd_kept_missing_copies",
+            "Copies that the cluster lacks of entries with a number of copies, and this node of those for all nodes.",
+            registry=registry,
+        )
+        self.only_in_cluster = Gauge(
+            "peerd_kept_only_in_cluster", "Images that this node keeps and upstream has deleted.", registry=registry
+        )
+        self.faults = Gauge(
+            "peerd_keep_faults",
+            "More than 0 while the list of what is kept, or this node's labels for it, cannot be read.",
+            registry=registry,
+        )
+
+    def set_goals(self, counts: Mapping[tuple[str, str], int]) -> None:
+        """Set the number of goals by reason and state."""
+        for labels in product(GOAL_REASONS, GOAL_STATES):
+            self._goals.labels(*labels).set(counts.get(labels, 0))
 
 
 class Metrics:
@@ -196,6 +231,7 @@ class Metrics:
             registry=registry,
         )
         self.set_mirror_faults(frozenset())
+        self.keeping = KeepingMetrics(registry)
 
     def request_ended(self, handler: Literal["files", "oci"], status: int, seconds: float) -> None:
         """Record a GET request that bypassed FastAPI, which otherwise records the duration (`instrument`)."""

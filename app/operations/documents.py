@@ -76,6 +76,7 @@ class PurgeResult(_Document):
         names: number of deleted tag and URL resolutions.
         roots: digests to which the image's name was resolved.
         parts: parts that belong only to this image.
+        is_kept: whether the node keeps some of it, and so will fetch it again.
     """
 
     freed: Count = 0
@@ -83,6 +84,7 @@ class PurgeResult(_Document):
     names: Count = 0
     roots: _Digests = frozenset()
     parts: _Digests = frozenset()
+    is_kept: StrictBool = False
 
     def __bool__(self) -> bool:
         return bool(self.contents or self.names)
@@ -95,6 +97,7 @@ class PurgeResult(_Document):
             self.names + later.names,
             self.roots | later.roots,
             self.parts | later.parts,
+            self.is_kept or later.is_kept,
         )
 
 

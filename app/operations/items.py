@@ -30,7 +30,7 @@ from app.content.names import Name
 from app.errors import SourceError
 from app.hub.listing import LISTING_TYPE
 from app.hub.response import MEDIA_TYPE
-from app.observability.labels import Label, Labels, content_id
+from app.observability.labels import Label, Labels
 from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNodes
 
 log = logging.getLogger(__name__)
@@ -115,7 +115,7 @@ class Items:
             kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
             held[str(blob.digest)] = _Held(kind, "containerd", blob.size, blob.size)
         for entry in self._cache:
-            meta, content = entry.meta, content_id(entry.meta)
+            meta, content = entry.meta, entry.meta.content_id
             is_best = content not in held or entry.held_bytes >= held[content].count
             if is_best and meta.media_type not in (MEDIA_TYPE, LISTING_TYPE):
                 held[content] = _Held(meta.kind, meta.source, meta.size, entry.held_bytes, entry.last_read_wall)
@@ -146,7 +146,7 @@ class Items:
 
         def name_of(key: str) -> str | None:
             entry = self._cache.get(ContentKey(key))
-            return names.get(key.partition("@")[0] if entry is None else content_id(entry.meta))
+            return names.get(key.partition("@")[0] if entry is None else entry.meta.content_id)
 
         return name_of
 

@@ -6,7 +6,7 @@ from app.consent import Access, Staleness
 from app.content.digest import Digest
 from app.content.location import FileAtUrl, Location, ManifestInRegistry
 from app.content.names import Name
-from app.observability.labels import Label, Labels, content_id
+from app.observability.labels import Label, Labels
 from app.reading.library import Found
 from app.reading.manifests import FoundManifest
 from app.upstream import normal_registry, normal_repository
@@ -25,7 +25,7 @@ class LabellingAccess(Access):
         if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
             meta = found.entry.meta
             self._labels.add(
-                Label("file", location.name, content_id(meta), meta.size), is_anonymous=location.is_anonymous
+                Label("file", location.name, meta.content_id, meta.size), is_anonymous=location.is_anonymous
             )
         return found
 

@@ -81,6 +81,8 @@ class PullJob:
         authorization: for model hubs. It is not part of the instruction, which other nodes get.
         only: the blobs of images to download; None for all.
         private_commits, grantees: what this job has found out about private models, for the instructions of others.
+        versions: the digest, commit or content ID that each reference has led to.
+        parts: the sizes of all that belongs to the references, by `Meta.content_id`.
         done: number of bytes in complete manifests and blobs.
         total: number of bytes of the whole instruction, as soon as it is known.
     """
@@ -93,6 +95,8 @@ class PullJob:
         self.authorization = authorization
         self.private_commits: dict[str, str] = {}
         self.grantees: dict[str, tuple[str, ...]] = {}
+        self.versions: list[str] = []
+        self.parts: dict[str, int] = {}
         self.state: PullState = "waiting"
         self.total: int | None = None
         self.done = 0
@@ -176,7 +180,7 @@ class Puller:
         job.state = "running"
         positions = range(len(job.instruction.references))
         try:
-            planned = await self._plan(job)
+            planned = await self.plan(job)
             job.total = job.done + sum(one.size for one in planned)
             slots = asyncio.Semaphore(PARALLEL_DOWNLOADS)
             async with asyncio.TaskGroup() as tasks:
@@ -194,7 +198,8 @@ class Puller:
 
     # Planning
 
-    async def _plan(self, job: PullJob) -> Sequence[_Download]:
+    async def plan(self, job: PullJob) -> Sequence[_Download]:
+        """Find the versions and parts of a job, but download only manifests. Errors are recorded in its progress."""
         planned: dict[Location | ContentKey, _Download] = {}
         for position, text in enumerate(job.instruction.references):
             try:
@@ -213,8 +218,15 @@ class Puller:
             return await self._plan_model(job, text, reference)
         return await self._plan_image(job, reference)
 
+    async def file_id(self, file: FileReference) -> str:
+        """Return the content ID of the current version of a file."""
+        return _content_id((await self._access.find(self._location(file))).content)
+
+    def _location(self, file: FileReference) -> FileAtUrl:
+        return FileAtUrl(file.url, digest_in_url(file.url, registry_hosts=self._registry_hosts))
+
     async def _plan_file(self, job: PullJob, file: FileReference) -> _Download:
-        location = FileAtUrl(file.url, digest_in_url(file.url, registry_hosts=self._registry_hosts))
+        location = self._location(file)
         if job.instruction.from_members and location.digest is not None:  # Otherwise, only upstream knows the size.
             await self._wait_until_announced(ContentKey.of_digest(location.digest))
         found = await self._access.find(location)
@@ -223,6 +235,8 @@ class Puller:
                 f"{location.host} sends neither ETag nor Last-Modified, or no length, for this file, so peerd can serve it"
                 " but not cache it"
             )
+        job.versions.append(_content_id(found.content))
+        job.parts[job.versions[-1]] = found.content.size
         return _Download(location, found.content.size)
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:
@@ -238,10 +252,12 @@ class Puller:
                 job.private_commits[text] = commit
                 job.grantees[text] = await hub.grantees(tree, commit)
         selection.check(reference, len(files))
-        return [
-            _Download(hub.files.location(file), (await hub.files.find(file)).content.size, model=(hub.files, file))
-            for file in files
-        ]
+        found = [(file, (await hub.files.find(file)).content) for file in files]
+        tree = tree.at(files[0].target.revision) if files else tree
+        job.versions.append(tree.revision)
+        job.parts |= hub.memory.documents(tree, [file.target for file in files], is_private=commit is not None)
+        job.parts |= {_content_id(content): content.size for _, content in found}
+        return [_Download(hub.files.location(file), content.size, model=(hub.files, file)) for file, content in found]
 
     async def _plan_image(self, job: PullJob, image: ImageReference) -> list[_Download]:
         walk = ImageWalk(image, Platform.here())
@@ -251,7 +267,11 @@ class Puller:
             found = await self._access.find_manifest(location)
             found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
             job.done += len(found.data)
+            job.parts[str(found.digest)] = len(found.data)
+            if location == image.location:
+                job.versions.append(str(found.digest))
             walk.read(found.data, found.media_type)
+        job.parts |= {str(digest): blob.size for digest, blob in walk.blobs.items()}
         blobs = (blob for digest, blob in walk.blobs.items() if job.only is None or digest in job.only)
         return [_Download(blob.location, blob.size, blob.urls) for blob in blobs]
 
@@ -381,6 +401,10 @@ class Puller:
                 )
                 return
             await asyncio.sleep(ANNOUNCED_POLL_SECONDS)
+
+
+def _content_id(content: Content) -> str:
+    return str(content.digest or content.key)
 
 
 async def _when_announced(copy: Callable[[], Awaitable[list[HubFile]]]) -> list[HubFile]:

@@ -67,7 +67,7 @@ class Purger:
         freed = sum(self._cache.forget(entry) for entry in found)
         if found or names:
             log.info("purged %s: %d blobs, %d bytes", target, len(found), freed)
-        return PurgeResult(freed, len(found), names, roots, frozenset(parts))
+        return PurgeResult(freed, len(found), names, roots, frozenset(parts), any(map(self._cache.is_kept, found)))
 
     def _entries_of(self, key: ContentKey) -> Iterator[Entry]:
         """Find a key. A digest also matches downloads that are not verified yet."""

@@ -3,6 +3,7 @@
 import { chart } from "./chart.js";
 import { contents } from "./contents.js";
 import { errors } from "./errors.js";
+import { goals } from "./goals.js";
 import { History } from "./history.js";
 import { images } from "./images.js";
 import { listen } from "./live.js";
@@ -16,6 +17,7 @@ const histories = { cluster: new History(), node: new History() };
 const drawing = chart(histories);
 const shelf = contents();
 theme(() => drawing.recolour());
+goals();
 
 let status = null;
 let known = null;

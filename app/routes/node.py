@@ -11,6 +11,7 @@ from app.consent import Access
 from app.consent.logins import Logins
 from app.doctor.watch import MirroringFaults
 from app.hub.hub import Hub
+from app.keeping.overview import Overview
 from app.observability.copies import Copies
 from app.observability.history import History
 from app.observability.metrics import Metrics
@@ -45,6 +46,7 @@ class Node:
     preheats: Preheats
     items: Items
     cluster_items: ClusterItems
+    goals: Overview
     copies: Copies
     history: History
     loads: Loads

@@ -10,6 +10,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response, Strea
 
 from app.api.models import (
     ContentList,
+    GoalList,
     ImageList,
     ItemList,
     MemberList,
@@ -21,7 +22,7 @@ from app.api.models import (
     Status,
     TransferList,
 )
-from app.content.reference import Selection
+from app.content.reference import Selection, parse_reference
 from app.operations.jobs import TooManyJobs
 from app.operations.targets import parse_target
 from app.routes.error_responses import problem
@@ -65,6 +66,8 @@ def _refresh_gauges(node: Node) -> None:
     metrics.cache_quota.set(node.cache.quota)
     metrics.cache_limit.set(node.cache.limit)
     metrics.cache_disk_full.set(node.cache.room.spare < 0)
+    metrics.keeping.bytes.set(node.cache.kept_bytes)
+    node.goals.refresh(metrics.keeping)
     metrics.tasks.set(len(asyncio.all_tasks()))
     if node.certificates is not None:
         node.certificates.refresh()
@@ -103,6 +106,11 @@ async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemLi
     _, *others = node.gossip.members()
     expected = [member.name for member, state in others if state is not MemberState.LEFT]
     return await node.cluster_items.for_client(limit, expected)
+
+
+async def list_goals(request: Request, *, reference: str | None) -> GoalList:
+    """What is kept or prepared in the cluster."""
+    return await node_of(request).goals.of_cluster(None if reference is None else parse_reference(reference))
 
 
 async def list_contents(request: Request, *, limit: int, after: str | None) -> ContentList:

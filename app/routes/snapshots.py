@@ -215,6 +215,7 @@ def purge_of(target: str, nodes: Sequence[NodePurge]) -> Purge:
                 name=one.node,
                 forgotten_bytes=one.forgotten.freed,
                 forgotten_contents=one.forgotten.contents,
+                kept=one.forgotten.is_kept,
                 error=one.error,
             )
             for one in nodes

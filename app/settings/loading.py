@@ -23,6 +23,10 @@ from app.settings.values import Address, Notation
 log = logging.getLogger(__name__)
 
 ENVIRONMENT_PREFIX: Final = "PEERD_"
+KEEP_KEY: Final = "keep"
+"""Not an option: `app.keeping` reads this key of the file, also while the node runs."""
+
+EMPTY_VALUES: Final = ("", "~", "null")
 _COMMAND_LINE: Final = "on the command line"
 
 
@@ -133,7 +137,7 @@ def _notation_in(annotation: object) -> Notation | None:
 
 def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, RawValue]:
     config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
-    in_file = _from_file(Path(str(config))) if config else {}
+    in_file = {"keep_file": RawValue(config, "--config")} | _from_file(Path(str(config))) if config else {}
     return in_file | _from_environment(environ) | _from_command_line(command_line)
 
 
@@ -161,11 +165,12 @@ def _from_file(path: Path) -> dict[str, RawValue]:
         root = yaml.compose(path.read_bytes(), Loader=yaml.BaseLoader)
         content = None if root is None else yaml.BaseLoader("").construct_document(root)
     except (OSError, yaml.YAMLError, RecursionError) as error:
-        raise SettingsError(f"--config {path}: cannot be read: {_file_fault(error)}") from error
+        raise SettingsError(f"--config {path}: cannot be read: {file_fault(error)}") from error
     if content in (None, ""):
         return {}
     if not isinstance(root, yaml.MappingNode) or not isinstance(content, dict):
         raise SettingsError(f"--config {path}: no options found; expected lines such as `cache-size: 10GiB`")
+    content.pop(KEEP_KEY, None)
     if faults := [_unknown(key, path) for key in content if key.replace("-", "_") not in Settings.model_fields]:
         raise SettingsError("\n".join(faults))
     if faults := [_not_text(key, path) for key, value in content.items() if not _is_text(value)]:
@@ -174,7 +179,7 @@ def _from_file(path: Path) -> dict[str, RawValue]:
     return {
         key.replace("-", "_"): RawValue(value, f"key {key} in {path}")
         for key, value in content.items()
-        if value not in ("", "~", "null")
+        if value not in EMPTY_VALUES
     }
 
 
@@ -188,7 +193,7 @@ def _warn_of_repeated_keys(root: yaml.MappingNode, path: Path) -> None:
         seen.add(option)
 
 
-def _file_fault(error: Exception) -> str:
+def file_fault(error: Exception) -> str:
     """Why a file is unreadable, in one line. yaml's own messages have up to eight."""
     match error:
         case OSError():

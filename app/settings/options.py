@@ -29,6 +29,7 @@ from app.settings.values import (
     HubUrl,
     Mirrored,
     Network,
+    NodeLabel,
     NodeName,
     Pattern,
     RegistryName,
@@ -217,6 +218,25 @@ class CacheOptions(Options):
     prefetch: bool = _option(True, "Fetch the rest of a file while it is being read.")
 
 
+class KeepOptions(Options):
+    """Kept content."""
+
+    keep_file: FilePath | None = _option(
+        None,
+        "YAML file whose key `keep` lists the images, models and URLs that nodes keep. Changes are loaded without a restart.",
+        shown="the file of --config",
+    )
+    keep_interval: Seconds = _option(
+        "1m", "How often a node checks whether a tag, branch or URL that it keeps has changed or was deleted.", ge=1
+    )
+    keep_grace: Seconds = _option(
+        "1m", "How long a node that keeps a copy may be gone, as for a restart, before another takes its place.", ge=0
+    )
+    node_label: Annotated[tuple[NodeLabel, ...], _SEVERAL] = _list(
+        "Labels of this node for the selectors of that list, in addition to those of its Kubernetes Node."
+    )
+
+
 class UpstreamOptions(Options):
     """Upstreams."""
 
@@ -376,6 +396,7 @@ class Settings(
     TransferOptions,
     ContainerdOptions,
     UpstreamOptions,
+    KeepOptions,
     CacheOptions,
     TrustOptions,
     ClusterOptions,

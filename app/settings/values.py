@@ -354,6 +354,13 @@ def _parse_qualified_name(text: str) -> str:
     return text
 
 
+def _parse_node_label(text: str) -> tuple[str, str]:
+    key, equals, value = text.partition("=")
+    if not equals:
+        raise ValueError("has no =")
+    return _parse_qualified_name(key), value
+
+
 def _expanded(path: Path) -> Path:
     """Replace a leading `~`, which only a shell would do otherwise."""
     try:
@@ -438,6 +445,7 @@ TaintKey = Annotated[
     _text(_parse_qualified_name),
     Notation("KEY", "a Kubernetes qualified name, without value and effect, e.g. example.com/peerd-not-ready"),
 ]
+NodeLabel = Annotated[tuple[str, str], _text(_parse_node_label), Notation("KEY=VALUE", "KEY=VALUE, e.g. pool=gpu")]
 _Path = Annotated[Path, AfterValidator(_expanded)]
 ExistingFile = Annotated[_Path, AfterValidator(_existing), Notation("FILE", "the path of a file that exists")]
 FilePath = Annotated[_Path, Notation("FILE", "a path")]

@@ -18,6 +18,7 @@
     POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
     GET  /load                   JSON: cache size and traffic, for the status page
     POST /items                  JSON: the images, files and models of the node, for `peerd ls --cluster`
+    POST /goals                  JSON: what the node keeps or prepares, and how far it is (`app/keeping/reports.py`)
 
 The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in
 `X-MS-Peerd-Checksum`. If the request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks
@@ -100,6 +101,7 @@ PURGE_PATH = "/orders/purge"
 PULL_PATH = "/orders/bring"
 LOAD_PATH = "/load"
 ITEMS_PATH = "/items"
+GOALS_PATH = "/goals"
 
 
 class Document(BaseModel):

@@ -60,7 +60,7 @@ class ReplacedNotifier:
             async with places:
                 try:
                     await asyncio.get_running_loop().run_in_executor(
-                        self.executor, self.client.post_order, member, protocol.REPLACED_PATH, text
+                        self.executor, self.client.post_instruction, member, protocol.REPLACED_PATH, text
                     )
                 except SourceError as error:  # The node notices it itself after one aborted response.
                     log.debug("could not inform %s that a file was replaced: %s", member.name, error)

@@ -9,6 +9,7 @@ from fastapi import APIRouter, Header, Path, Query, Request, Response
 
 from app.api.models import (
     ContentList,
+    GoalList,
     ImageList,
     ItemList,
     MemberList,
@@ -60,6 +61,12 @@ async def list_items(
 ) -> ItemList | Response:
     """List images, files and models by name."""
     return await operations.list_items(request, all_nodes=all_nodes, limit=limit)
+
+
+@router.api_route("/api/v1/goals", methods=["GET", "HEAD"], response_model=GoalList)
+async def list_goals(request: Request, reference: str | None = None) -> GoalList | Response:
+    """List what is kept or prepared."""
+    return await operations.list_goals(request, reference=reference)
 
 
 @router.api_route("/api/v1/contents", methods=["GET", "HEAD"], response_model=ContentList)

@@ -1,5 +1,6 @@
 """`peerd ls`: lists the images, files and models of a node or of the cluster."""
 
+import json
 from collections import Counter
 from datetime import UTC, datetime
 
@@ -7,7 +8,8 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from app.api.models import Item, ItemList
+from app.api.models import GoalList, Item, ItemList
+from app.cli.goals import goal_name, remarks
 from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
 from app.cli.tables import name_text, new_table
@@ -44,15 +46,23 @@ _PIPE_WIDTH = 1000
 def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
     """List the images, files and models in a node's cache and in containerd's store, most recently read first.
 
+    A second table shows what the cluster keeps or prepares, if anything; with --json, the key `goals`.
+
     Content whose name is unknown or private is listed by its digest or key. With --cluster, nodes that are not
     included are named on standard error, and the exit code is 1 if one did not answer.
     """
     recognise(node)
     listed = api.items(node, all_nodes=cluster, limit=limit)
+    goals = api.goals(node) or GoalList(goals=[], unanswered=[], faults=[])
     if as_json:
-        click.echo(listed.model_dump_json(indent=2))
+        more = goals.model_dump(mode="json", include={"goals"}) if goals.goals else {}
+        click.echo(json.dumps(listed.model_dump(mode="json") | more, indent=2, ensure_ascii=False))
     else:
-        _show(listed, is_cluster=cluster)
+        _show(listed, goals, is_cluster=cluster)
+    for fault in goals.faults:
+        click.echo(name_text(fault), err=True)
+    if silent := goals.unanswered:
+        click.echo(f"Not counted as keeping or preparing, without an answer: {_names(silent, len(silent))}.", err=True)
     if cluster and (left := sorted(one.name for one in api.members(node).members if one.state == "left")):
         click.echo(f"Not included, because they have stopped or are restarting: {_names(left, len(left))}.", err=True)
     messages = {one.reason: f"{_MISSING[one.reason]}: {_names(one.names, one.count)}." for one in listed.missing}
@@ -63,13 +73,29 @@ def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
         raise Unobtainable(failure)
 
 
-def _show(listed: ItemList, *, is_cluster: bool) -> None:
+def _show(listed: ItemList, goals: GoalList, *, is_cluster: bool) -> None:
     console = Console()
     if not console.is_terminal:  # One line for each row, for grep.
         console.width = _PIPE_WIDTH
     console.print(_table(listed, is_cluster=is_cluster) if listed.items else "No images, files or models.")
     if listed.total > len(listed.items):
         click.echo(f"{len(listed.items)} of {listed.total} are shown (--limit).", err=True)
+    if goals.goals:
+        console.print("", _goals_table(goals))
+
+
+def _goals_table(goals: GoalList) -> Table:
+    table = new_table("", "", "name", "size ", "ready ", "remarks")
+    table.show_edge = False
+    for goal in goals.goals:
+        table.add_row(
+            goal.reason,
+            name_text(goal_name(goal)),
+            "?" if goal.size_bytes is None else bytes_text(goal.size_bytes),
+            f"{goal.ready_nodes} of {goal.wanted_nodes}",
+            name_text("; ".join(remarks(goal))),
+        )
+    return table
 
 
 def _names(names: list[str], count: int) -> str:

@@ -49,6 +49,10 @@ def command(*, targets: tuple[str, ...], node: Node, all_nodes: bool, as_json: b
             if len(parsed) > 1:
                 click.echo(str(target))
             Console().print(_table(purge))
+        if keeping := ", ".join(one.name for one in purge.nodes if one.kept):
+            click.echo(
+                f"{target} is kept, so it will return to {keeping} unless it is removed from the list.", err=True
+            )
         if unreachable := ", ".join(one.name for one in purge.nodes if one.error):
             errors.append(f"could not reach {unreachable}, which may still have {target}; run the command again later")
     if errors:

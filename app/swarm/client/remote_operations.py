@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Self, TypeVar
 
 from app.errors import SourceLied, SourceUnavailable
+from app.keeping.reports import Reports
 from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
 from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 from app.swarm import protocol
@@ -85,6 +86,12 @@ class RemoteNodes:
             if error.answer is not Answer.LACKS:
                 raise
             return None
+
+    async def goals(self, name: str) -> Reports:
+        """Return what a node keeps or prepares."""
+        return await self._ask(
+            name, Reports.model_validate_json, self._client.post_question, protocol.GOALS_PATH, b"{}"
+        )
 
     async def _ask(
         self, name: str, read: Callable[[bytes], Document], send: Callable[..., bytes], path: str, *body: bytes

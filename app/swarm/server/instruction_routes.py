@@ -7,6 +7,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from app.errors import BadRequest
+from app.keeping.reports import Reports
 from app.operations.documents import Load, PullInstruction, PurgeInstruction
 from app.operations.items import Items
 from app.operations.jobs import TooManyJobs
@@ -21,7 +22,10 @@ Handler = Callable[[Request], Awaitable[Response]]
 class InstructionRoutes:
     """Routes for instructions."""
 
-    def __init__(self, purger: Purger, preheats: Preheats, load: Callable[[], Load], items: Items) -> None:
+    def __init__(
+        self, purger: Purger, preheats: Preheats, load: Callable[[], Load], items: Items, goals: Callable[[], Reports]
+    ) -> None:
+        self._goals = goals
         self._items = items
         self._purger = purger
         self._preheats = preheats
@@ -36,6 +40,7 @@ class InstructionRoutes:
             Route(protocol.progress_path("{id}"), self._progress),
             Route(protocol.LOAD_PATH, self._get_load),
             Route(protocol.ITEMS_PATH, _instruction(self._list_items), methods=["POST"]),
+            Route(protocol.GOALS_PATH, self._list_goals, methods=["POST"]),
         ]
 
     async def _purge(self, request: Request) -> Response:
@@ -63,6 +68,9 @@ class InstructionRoutes:
     async def _list_items(self, request: Request) -> Response:
         asked = ItemsRequest.model_validate_json(await protocol.read_body(request.stream()))
         return _document((await self._items.for_other_node(asked)).model_dump_json().encode())
+
+    async def _list_goals(self, _request: Request) -> Response:
+        return _document(self._goals().model_dump_json().encode())
 
     def _progress_of(self, identity: str) -> Response:
         progress = self._preheats.progress(identity)

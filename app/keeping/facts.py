@@ -1,0 +1,89 @@
+"""Statements of nodes about themselves, such as "I hold this goal". Gossip spreads them, so reading one is no request.
+
+A statement is several keys in the node's Bloom filter, and counts only if all of them match. At the default rate of
+false positives that is wrong once in 10^12 lookups, and at the highest rate once in a million.
+"""
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Protocol
+
+from app.cache.advertised import HeldListener
+from peerd_gossip import Gossip, MemberState, key_hash
+
+KEYS_PER_FACT = 6
+
+SETTLE_SECONDS, ALONE_SECONDS = 2.0, 15.0
+"""How long after its start a node does not rely on its list of members: if it has found others, and if it has not."""
+
+FILTERS_SECONDS_MAX = 60.0
+"""How long it waits for the filters of all members."""
+
+
+class Statement(StrEnum):
+    """What a node says about kept content."""
+
+    GOALS = "has goals"
+    UNDECIDED = "does not know yet which entries are for it"
+    APPLIED = "has applied the list"
+    CANDIDATE = "is a candidate for the entry"
+    HOLDS = "holds the goal"
+    FAILS = "fails at the goal"
+    IRREPLACEABLE = "cannot get from upstream the goal"
+    DELETED = "keeps the deleted digest"
+
+    def about(self, subject: str) -> str:
+        """The statement about an ID or a digest."""
+        return f"{self} {subject}"
+
+
+class Facts(Protocol):
+    """The statements of all live nodes. `me` is the name of this one."""
+
+    me: str
+
+    def publish(self, topic: str, facts: Iterable[str]) -> None:
+        """Replace this node's statements about a topic."""
+
+    def nodes(self, fact: str) -> frozenset[str]:
+        """The live nodes that make a statement, including this one."""
+
+    def is_settled(self, running_seconds: float) -> bool:
+        """Whether this node knows the statements of the others, or has waited long enough for them."""
+
+
+class GossipFacts:
+    """`Facts` in Bloom filters. `gossip` is None if the node runs alone."""
+
+    def __init__(self, me: str, gossip: Gossip | None, listener: HeldListener) -> None:
+        self.me = me
+        self._gossip = gossip
+        self._listener = listener
+        self._own: dict[str, frozenset[str]] = {}
+
+    def publish(self, topic: str, facts: Iterable[str]) -> None:
+        """See `Facts`."""
+        before, self._own[topic] = self._own.get(topic, frozenset()), frozenset(facts)
+        self._listener.gone([key for fact in before - self._own[topic] for key in _keys(fact)])
+        self._listener.held([key for fact in self._own[topic] - before for key in _keys(fact)])
+
+    def nodes(self, fact: str) -> frozenset[str]:
+        """See `Facts`."""
+        own = frozenset([self.me] if any(fact in facts for facts in self._own.values()) else [])
+        if (gossip := self._gossip) is None:
+            return own
+        holders = ({member.name for member in gossip.holders(key_hash(key))} for key in _keys(fact))
+        first = next(holders)
+        return own.union(first and first.intersection(*holders))
+
+    def is_settled(self, running_seconds: float) -> bool:
+        """See `Facts`."""
+        if self._gossip is None or running_seconds >= FILTERS_SECONDS_MAX:
+            return True
+        seen = self._gossip.statistics()
+        is_alone = seen.members[MemberState.ALIVE] <= 1
+        return not seen.missing and running_seconds >= (ALONE_SECONDS if is_alone else SETTLE_SECONDS)
+
+
+def _keys(fact: str) -> list[str]:
+    return [f"fact:{number}:{fact}" for number in range(KEYS_PER_FACT)]

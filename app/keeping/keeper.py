@@ -1,0 +1,167 @@
+"""The one loop that brings this node to its goals, and records how far each one is and why not further."""
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from app.concurrency.tasks import Tasks
+from app.content.digest import Digest
+from app.content.reference import ImageReference
+from app.errors import PeerdError
+from app.keeping.facts import Facts, Statement
+from app.keeping.goal import Goal, GoalSource, Progress, Unpacker, Unsuitable
+from app.keeping.holdings import Holdings
+
+log = logging.getLogger(__name__)
+
+ROUND_SECONDS = 1.0
+"""How often the sources are asked and the goals are looked at. A round reads only memory."""
+
+RETRY_SECONDS = 2.0
+"""The pause after a failure. It doubles with each further one."""
+
+SLOW_INTERVALS = 5
+"""The longest pause, in intervals: after failures, and between the checks of a deleted image. Nodes do not share
+upstream's errors, so each one asks by itself."""
+
+
+class Keeper:
+    """Pursues the goals of its sources.
+
+    Args:
+        sources: decide the goals.
+        fetch: brings the current version of a kept goal into the cache.
+        holdings: what `fetch` has completed.
+        unpacker: for goals that ask for it.
+        facts: tells other nodes how far the goals are.
+        interval_seconds: between two checks of a kept goal at upstream.
+        rng: spreads the checks of all nodes over time.
+    """
+
+    def __init__(
+        self,
+        sources: Sequence[GoalSource],
+        fetch: Callable[[Progress], Awaitable[None]],
+        holdings: Holdings,
+        unpacker: Unpacker,
+        facts: Facts,
+        *,
+        interval_seconds: float,
+        rng: random.Random,
+    ) -> None:
+        self._progress: dict[str, Progress] = {}
+        self._sources = sources
+        self._fetch = fetch
+        self._holdings = holdings
+        self._unpacker = unpacker
+        self._facts = facts
+        self._interval_seconds = interval_seconds
+        self._rng = rng
+        self._attempts: dict[str, asyncio.Task[None]] = {}
+        self._woken = asyncio.Event()
+
+    def current(self) -> Collection[Progress]:
+        """All goals. One that has lost content since it was ready is due again."""
+        for progress in self._progress.values():
+            if progress.state == "ready" and not self._is_reached(progress):
+                progress.state, progress.due_at = "waiting", 0.0
+        return self._progress.values()
+
+    def wake(self) -> None:
+        """Begin the next round now."""
+        self._woken.set()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        clock = asyncio.get_running_loop().time
+        async with Tasks() as tasks:
+            while True:
+                self._woken.clear()
+                await self._set_goals({goal.id: goal for source in self._sources for goal in source.goals()})
+                for progress in self.current():
+                    if (identity := progress.goal.id) not in self._attempts and clock() >= progress.due_at:
+                        self._attempts[identity] = tasks.create_task(self._attempt(progress), name=f"goal {identity}")
+                self._facts.publish("progress", self._statements())
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(ROUND_SECONDS if self._sources else None):
+                        await self._woken.wait()
+
+    async def _set_goals(self, goals: dict[str, Goal]) -> None:
+        for identity, old in list(self._progress.items()):
+            if goals.get(identity) != old.goal:
+                if (attempt := self._attempts.pop(identity, None)) is not None:
+                    attempt.cancel()
+                    await asyncio.wait([attempt])
+                if old.goal.unpack:
+                    await self._unpacker.release(old.goal)
+                del self._progress[identity]
+        self._progress = {identity: self._progress.get(identity) or Progress(goal) for identity, goal in goals.items()}
+
+    def _is_reached(self, progress: Progress) -> bool:
+        goal = progress.goal
+        if goal.reason == "kept" and self._holdings.whole(goal.id) is None:
+            return False
+        return (image := self._to_unpack(progress)) is None or self._unpacker.holds(goal, image)
+
+    def _to_unpack(self, progress: Progress) -> ImageReference | None:
+        goal, held = progress.goal, self._holdings.get(progress.goal.id)
+        if not goal.unpack or not isinstance(goal.reference, ImageReference):
+            return None
+        image = goal.reference if held is None else replace(goal.reference, digest=Digest.parse(held.version))
+        return None if progress.unsuitable and progress.unsuitable[0] == image else image
+
+    async def _attempt(self, progress: Progress) -> None:
+        goal, said = progress.goal, (progress.state, progress.why)
+        try:
+            await self._reach(progress)
+            progress.failures = 0
+            intervals = SLOW_INTERVALS if progress.upstream == "deleted" else 1
+            pause = self._interval_seconds * intervals if goal.reason == "kept" else float("inf")
+        except Exception as error:
+            if not isinstance(error, PeerdError | OSError):
+                log.exception("%s (%s) failed", goal.reference, goal.reason)
+            progress.state, progress.why = "failed", str(error) or type(error).__name__
+            pause = min(RETRY_SECONDS * 2 ** min(progress.failures, 20), self._interval_seconds * SLOW_INTERVALS)
+            progress.failures += 1
+        progress.job, progress.due_at = None, asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
+        if (progress.state, progress.why) != said and progress.failures <= 1:
+            level, why = (logging.WARNING, f": {progress.why}") if progress.why else (logging.INFO, "")
+            log.log(level, "%s (%s): %s%s", goal.reference, goal.reason, progress.state, why)
+        self._attempts.pop(goal.id, None)
+        self._facts.publish("progress", self._statements())
+
+    async def _reach(self, progress: Progress) -> None:
+        goal = progress.goal
+        if goal.reason == "kept":
+            await self._fetch(progress)
+        if (image := self._to_unpack(progress)) is not None and not self._unpacker.holds(goal, image):
+            progress.state, progress.unsuitable = "unpacking", None
+            try:
+                await self._unpacker.unpack(goal, image)
+            except Unsuitable as error:
+                progress.unsuitable = image, f"not unpacked: {error}"
+        progress.state = "skipped" if progress.unsuitable and goal.reason == "prepared" else "ready"
+        progress.why = progress.unsuitable[1] if progress.unsuitable else _NOTES.get(progress.upstream)
+
+    def _statements(self) -> Iterable[str]:
+        if self._progress:
+            yield Statement.GOALS
+        for identity in self._holdings:
+            if self._holdings.whole(identity) is not None:
+                yield Statement.HOLDS.about(identity)
+        for identity, progress in self._progress.items():
+            if progress.goal.reason == "kept" and progress.failures:
+                yield Statement.FAILS.about(identity)
+            if progress.upstream != "available" and (held := self._holdings.get(identity)) is not None:
+                yield Statement.IRREPLACEABLE.about(identity)
+                if progress.upstream == "deleted":
+                    yield from map(Statement.DELETED.about, held.parts)
+
+
+_NOTES = {
+    "deleted": "upstream has deleted it, so it exists only in the cluster",
+    "unavailable": "upstream does not answer, so a newer version would not be noticed",
+}

@@ -1,0 +1,212 @@
+"""Shows what is kept or prepared, on how many of the wanted nodes, and why not: for the API and for metrics."""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from app.api.models import GoalList, GoalRemark, GoalStatus
+from app.concurrency.single_flight import SingleFlight
+from app.consent import Mode, Records
+from app.consent.rule import PUBLIC
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.reference import FileReference, ImageReference, ModelReference, Reference
+from app.errors import SourceError
+from app.keeping.entries import Entry
+from app.keeping.facts import Statement
+from app.keeping.goal import Goal, Progress, State
+from app.keeping.keeper import Keeper
+from app.keeping.kept_list import KeptList
+from app.keeping.reports import Report, Reporters, Reports, alias
+from app.observability.metrics import KeepingMetrics
+from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX, NODES_AT_ONCE
+from app.operations.loads import REQUESTS_PER_SECOND
+
+log = logging.getLogger(__name__)
+
+
+class Overview:
+    """The goals of this node and of the cluster."""
+
+    def __init__(self, keeper: Keeper, kept: KeptList, others: Reporters, records: Records, *, consent: Mode) -> None:
+        self._keeper = keeper
+        self._kept = kept
+        self._holdings = kept.holdings
+        self._facts = kept.facts
+        self._others = others
+        self._consent = consent
+        self._records = records
+        self._asking: SingleFlight[None, dict[str, Reports | None]] = SingleFlight()
+        self._answers: dict[str, Reports | None] = {}
+        self._fresh_until = 0.0
+
+    def own(self) -> Reports:
+        """The goals of this node."""
+        reports = list(map(self._report, self._keeper.current()))
+        return Reports(goals=reports, faults=list(self._kept.faults.values()))
+
+    def refresh(self, metrics: KeepingMetrics) -> None:
+        """Set the gauges, without a request."""
+        own = self._keeper.current()
+        metrics.set_goals(Counter((one.goal.reason, one.state) for one in own))
+        wanted = [entry for entry in self._kept.entries or () if entry.copies]
+        metrics.missing_copies.set(
+            sum(max(0, (entry.copies or 0) - len(self._kept.holders(entry.goal))) for entry in wanted)
+            + sum(one.state != "ready" and self._kept.is_required(one.goal) for one in own)
+        )
+        metrics.only_in_cluster.set(sum(map(self._is_deleted, own)))
+        metrics.faults.set(len(self._kept.faults))
+
+    async def of_cluster(self, reference: Reference | None) -> GoalList:
+        """The goals of all nodes, or those that a reference names."""
+        answers = {self._facts.me: self.own()} | await self._asking.ask(None, self._ask_all)
+        reports: defaultdict[str, dict[str, Report]] = defaultdict(dict)
+        reports.update({entry.goal.id: {} for entry in self._kept.entries or ()})
+        faults: dict[str, str] = {}
+        for node, answer in answers.items():
+            for report in answer.goals if answer else ():
+                reports[report.id][node] = report
+            for fault in answer.faults if answer else ():
+                faults.setdefault(fault, f"{node}: {fault}")
+        undecided = self._kept.undecided([other.name for other in self._others.live()])
+        rows, wanted = [], alias(reference) if reference else None
+        for identity, by_node in reports.items():
+            entries = self._kept.entries_of(identity)
+            aliases = [
+                *(alias(one.goal.reference) for one in entries),
+                *(a for r in by_node.values() for a in r.aliases),
+            ]
+            if wanted is None or wanted in aliases:
+                rows.append(_row(identity, self._name(entries, by_node), entries, by_node, undecided))
+        silent = sorted(node for node, answer in answers.items() if answer is None)
+        return GoalList(goals=rows, unanswered=silent, faults=list(faults.values())[:MISSING_NAMES_MAX])
+
+    async def _ask_all(self) -> dict[str, Reports | None]:
+        """The reports of the nodes that have goals. A large cluster is asked less often, whoever is watching."""
+        clock = asyncio.get_running_loop().time
+        if clock() < self._fresh_until:
+            return self._answers
+        asked = self._facts.nodes(Statement.GOALS) | self._facts.nodes(Statement.UNDECIDED)
+        answers: dict[str, Reports | None] = dict.fromkeys(asked - {self._facts.me})
+        pending = iter(list(answers))
+
+        async def ask() -> None:
+            for name in pending:
+                try:
+                    answers[name] = await self._others.goals(name)
+                except SourceError as error:
+                    log.debug("could not get the goals of %s: %s", name, error)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLUSTER_SECONDS), asyncio.TaskGroup() as tasks:
+                for _ in range(NODES_AT_ONCE):
+                    tasks.create_task(ask())
+        self._answers, self._fresh_until = answers, clock() + len(answers) / REQUESTS_PER_SECOND
+        return answers
+
+    def _report(self, progress: Progress) -> Report:
+        goal, held, job = progress.goal, self._holdings.get(progress.goal.id), progress.job
+        reference, version = goal.reference, held.version if held else None
+        size = job.total if job else sum(held.parts.values()) if held else None
+        names = [reference]
+        if isinstance(reference, ImageReference):
+            digest = Digest.parse(version) if version else reference.digest
+            version = str(digest) if digest else None
+            names += [replace(reference, digest=digest), *([replace(reference, digest=None)] if reference.tag else [])]
+        is_shown, why = self._is_shown(goal), progress.why
+        return Report(
+            id=goal.id,
+            reason=goal.reason,
+            state=progress.state,
+            why=why if why is None or is_shown else why.replace(_secret_part(reference), "…"),
+            name=str(reference) if is_shown and goal.reason == "prepared" else None,
+            aliases=list(map(alias, names)),
+            is_required=goal.reason == "prepared" or self._kept.is_required(goal),
+            is_deleted=self._is_deleted(progress),
+            is_private=held is not None and held.is_private,
+            version=version,
+            seen_at=held.seen_at if held else 0.0,
+            size=size,
+            done=job.progress.done if job else size or 0,
+        )
+
+    def _is_deleted(self, progress: Progress) -> bool:
+        return progress.upstream == "deleted" and self._holdings.whole(progress.goal.id) is not None
+
+    def _is_shown(self, goal: Goal) -> bool:
+        """Whether clients may see a name, as for the lists of content."""
+        reference, held = goal.reference, self._holdings.get(goal.id)
+        if self._consent is Mode.UPSTREAM or (held is not None and held.is_private):
+            return False
+        if self._consent is Mode.CLUSTER:
+            return True
+        if goal.reason == "prepared" and isinstance(reference, ImageReference):
+            return PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
+        return not (isinstance(reference, FileReference) and "?" in reference.url)
+
+    def _name(self, entries: Sequence[Entry], by_node: Mapping[str, Report]) -> str | None:
+        if not entries:
+            names = (report.name for report in by_node.values() if self._consent is not Mode.UPSTREAM)
+            return next(filter(None, names), None)
+        if self._is_shown(entries[0].goal) and not any(report.is_private for report in by_node.values()):
+            return str(entries[0].goal.reference)
+        return f"entry {(self._kept.entries or []).index(entries[0]) + 1} of the list"
+
+
+def _secret_part(reference: Reference) -> str:
+    """What an error must not quote of a name that is not shown."""
+    if isinstance(reference, ImageReference | ModelReference):
+        return reference.repository
+    return str(reference).removesuffix("?…").split("/", 3)[-1] or "?"
+
+
+def _row(
+    identity: str, name: str | None, entries: Sequence[Entry], by_node: Mapping[str, Report], undecided: frozenset[str]
+) -> GoalStatus:
+    """Combine the reports about one goal. A node is ready only with the newest version that any node has."""
+    newest = max(by_node.values(), key=lambda report: (report.seen_at, report.version is not None), default=None)
+    version = newest.version if newest else None
+    ready = {node for node, report in by_node.items() if report.state == "ready" and report.version == version}
+    required = {node for node, report in by_node.items() if report.is_required and report.state != "skipped"}
+    undecided = undecided.difference(by_node) if any(entry.copies is None for entry in entries) else frozenset()
+    wanted = max([len(required | undecided), *(entry.copies or 0 for entry in entries)])
+    if not entries:  # Of another node's list, so the number of copies is unknown.
+        wanted = sum(report.state != "skipped" for report in by_node.values())
+    ready_count = min(len(ready), wanted - len((required | undecided) - ready))
+    size = max(filter(None, (report.size for report in by_node.values())), default=None)
+    groups: defaultdict[tuple[State, str | None], list[str]] = defaultdict(list)
+    for node, state, why in _remarks(by_node, ready, undecided):
+        groups[state, why].append(node)
+    if len(by_node) + len(undecided) < max(1, wanted):
+        groups["waiting", "too few live nodes have the entry and match its selector, or a holder is restarting"] = []
+    partial = sum(report.done for report in by_node.values() if report.state in ("fetching", "unpacking"))
+    return GoalStatus(
+        id=identity,
+        name=name,
+        reason=newest.reason if newest else "kept",
+        version=version,
+        size_bytes=size,
+        wanted_nodes=wanted,
+        ready_nodes=ready_count,
+        done_bytes=min(ready_count * (size or 0) + partial, wanted * (size or 0)),
+        only_in_cluster=any(report.is_deleted for report in by_node.values()),
+        remarks=[
+            GoalRemark(state=state, why=why, count=len(nodes), names=sorted(nodes)[:MISSING_NAMES_MAX])
+            for (state, why), nodes in sorted(groups.items(), key=lambda group: -len(group[1]))[:MISSING_NAMES_MAX]
+        ],
+    )
+
+
+def _remarks(
+    by_node: Mapping[str, Report], ready: set[str], undecided: frozenset[str]
+) -> Iterator[tuple[str, State, str | None]]:
+    for node, report in by_node.items():
+        if report.state == "ready" and node not in ready:
+            yield node, "waiting", "it has an older version"
+        elif report.state != "ready" or report.why is not None:
+            yield node, report.state, report.why
+    for node in undecided:
+        yield node, "waiting", "it has not applied this list yet"

@@ -1,0 +1,51 @@
+// What the cluster keeps or prepares. The node asks other nodes for it, so it is not an event. Hidden if there is nothing.
+
+import { byId, make, renew, setText } from "./dom.js";
+import { bytes, shortName } from "./format.js";
+
+const PAUSE_MS = 3000;
+const NAMES_MAX = 3;
+
+export async function goals() {
+  try {
+    const answer = document.hidden ? null : await fetch("api/v1/goals");
+    if (answer?.ok) show(await answer.json());
+  } catch {
+    // The node is unreachable, as the top of the page shows.
+  }
+  setTimeout(goals, PAUSE_MS);
+}
+
+function show({ goals: list, unanswered, faults }) {
+  const notes = [...faults, ...(unanswered.length > 0 ? [`No answer from ${nodes(unanswered, unanswered.length)}.`] : [])];
+  const ready = list.filter((one) => one.ready_nodes === one.wanted_nodes).length;
+  byId("goals-panel").hidden = list.length + notes.length === 0;
+  byId("goals-notes").hidden = notes.length === 0;
+  setText(byId("goals-notes"), notes.join(" "));
+  setText(byId("goals-count"), `${ready} of ${list.length} complete`);
+  renew(byId("goals"), list, (one) => one.id, create, update);
+}
+
+function nodes(names, count) {
+  const shown = names.slice(0, NAMES_MAX);
+  return shown.join(", ") + (count > shown.length ? ` and ${count - shown.length} more` : "");
+}
+
+function remark({ state, why, count, names }) {
+  return [count > 0 ? `${state} on ${nodes(names, count)}` : null, why].filter(Boolean).join(": ");
+}
+
+function create(one) {
+  const name = make("th", { scope: "row" }, make("code"), make("span", { className: "kind" }, one.reason));
+  const cells = ["Size", "Ready", "Remarks"].map((label) => make("td", { dataset: { label } }));
+  cells.slice(0, 2).forEach((cell) => cell.classList.add("number"));
+  return make("tr", {}, name, ...cells);
+}
+
+function update(element, one) {
+  const [name, size, ready, remarks] = element.children;
+  setText(name.firstElementChild, shortName(one.name ?? one.version ?? one.id));
+  setText(size, one.size_bytes === null ? "unknown" : bytes(one.size_bytes));
+  setText(ready, `${one.ready_nodes} of ${one.wanted_nodes}`);
+  setText(remarks, one.remarks.map(remark).join("; ") || "–");
+}

@@ -1,0 +1,44 @@
+"""The syntax of the list."""
+
+import pytest
+
+from app.keeping.entries import parse_list
+
+
+@pytest.mark.parametrize("text", ["", "cache-size: 1GiB", "keep:", "keep: null", "keep: []"])
+def test_empty_list(text: str) -> None:
+    assert parse_list(text.encode()) == ()
+
+
+def test_spellings_of_one_goal_have_one_id() -> None:
+    short, long = parse_list(b"keep: [alpine, {image: 'docker.io/library/alpine:latest', copies: 2, unpack: true}]")
+    assert short.goal.id == long.goal.id
+    assert (short.copies, short.goal.unpack, long.copies, long.goal.unpack) == (None, False, 2, True)
+
+
+def test_selector_needs_all_labels_with_one_of_their_values() -> None:
+    [entry] = parse_list(b"keep: [{image: a, node-selector: {gpu: true, pool: [x, y]}}]")
+    assert entry.matches({"gpu": "true", "pool": "y", "other": "1"})
+    assert not entry.matches({"gpu": "true", "pool": "z"})
+    assert not entry.matches({"pool": "x"})
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("keep: alpine", "expected the key keep with a list"),
+        ("- alpine", "expected the key keep with a list"),
+        ("keep: [", "line 1, column 8"),
+        ("keep: [a, {copies: 2}]", "entry 2: expected exactly one of"),
+        ("keep: [{image: a, copies: 0}]", "entry 1: copies: .* 1"),
+        ("keep: [{image: a, replicas: 2}]", "entry 1: replicas"),
+        ("keep: [{image: a, include: b}]", "only for models"),
+        ("keep: [{model: 'hf://a/b', unpack: true}]", "only an image"),
+        ("keep: [{model: org/name}]", "not valid for the key model"),
+        ("keep: [{image: 'https://host/file?sig=secret'}]", r"file\?… is not valid for the key image"),
+        ("keep: ['a b']", "entry 1: invalid image reference"),
+    ],
+)
+def test_invalid_list_names_the_fault(text: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        parse_list(text.encode())

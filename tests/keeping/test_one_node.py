@@ -1,0 +1,162 @@
+"""What one real node does for its list: following changes, eviction, purges, and the reasons that it gives."""
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from app.demo.image import Image
+from app.demo.registry import serving
+from tests.keeping.lists import QUICK, STORAGE_OF_HUB, goals, peerd, wait, write_list
+from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.support.disks import memory_disk
+from tests.support.hub import Hub, running_hub
+from tests.support.made import content
+from tests.support.nodes import Node, running_alone
+from tests.support.origin import Origin, file
+
+pytestmark = [pytest.mark.system]
+
+
+@pytest.fixture(scope="module")
+def images() -> Iterator[GatedRegistry]:
+    registry = GatedRegistry()
+    with serving(registry):
+        yield registry
+
+
+@pytest.fixture(scope="module")
+def hub() -> Iterator[Hub]:
+    with running_hub() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("one") / "peerd.yaml"
+
+
+@pytest.fixture(scope="module")
+def node(config: Path, images: GatedRegistry, hub: Hub) -> Iterator[Node]:
+    auth = config.with_name("auth.json")
+    auth.write_text(json.dumps({"auths": {hub.url: {"username": "any", "password": "of-node"}}}))
+    options = (
+        "--registry",
+        f"{NAME}=http://127.0.0.1:{images.port}",
+        "--hub",
+        f"hf={hub.url}",
+        "--cache-size",
+        "32MiB",
+    )
+    more = ("--registry-auth", str(auth), "--node-label", "pool=gpu", *STORAGE_OF_HUB)
+    with running_alone(config.parent, *write_list(config, []), *QUICK, *options, *more) as running:
+        yield running
+
+
+def pushed(images: GatedRegistry, repository: str, size: int, seed: str = "") -> Image:
+    built = image(repository + seed, [layer(repository + seed, size)])
+    images.push(repository, "1", built)
+    return built
+
+
+def read_layer(node: Node, repository: str, built: Image) -> None:
+    assert node.ask(f"/v2/{repository}/blobs/{built.blobs[1].digest}?ns={NAME}").body == built.blobs[1].data
+
+
+def reasons(node: Node, name: str) -> str:
+    return " ".join(remark["why"] or "" for remark in goals(node).get(name, {}).get("remarks", ()))
+
+
+def test_kept_image_outlasts_other_pulls_and_a_restart(node: Node, config: Path, images: GatedRegistry) -> None:
+    kept, other = pushed(images, "kept", 8 * MIB), pushed(images, "other", 40 * MIB)
+    write_list(config, [f"{NAME}/kept:1"])
+    assert wait(node, f"{NAME}/kept:1") == f"{NAME}/kept:1: kept on 1 of 1 nodes\n"
+    node.program.end()
+    config.write_text("keep: [{image: 1, typo: 2}]")
+    node.program.start_again()
+
+    read_layer(node, "other", other)
+
+    assert node.metric("peerd_kept_bytes") == kept.size
+    assert node.metric("peerd_keep_faults") == 1
+    assert "entry 1: typo" in peerd(node, "ls").stderr
+    read_layer(node, "kept", kept)
+    assert images.copies_of(kept) == 1
+    write_list(config, [])
+    node.program.wait_until(lambda: node.metric("peerd_kept_bytes") == 0, "giving the image up")
+    assert node.metric("peerd_keep_faults") == 0
+
+
+def test_tag_branch_and_url_are_followed(
+    node: Node, config: Path, images: GatedRegistry, hub: Hub, origin: Origin
+) -> None:
+    repository, url = hub.repository("org/moving"), f"{origin.url}/moving"
+    write_list(config, [f"{NAME}/moving:1", "hf://org/moving", url])
+    for size in (3 * MIB, MIB):
+        built, commit = pushed(images, "moving", size, str(size)), repository.push({"a.bin": content("a", size)})
+        origin.at("/moving", file(bytes(size), ETag=f'"{size}"'))
+        wait(node, f"{NAME}/moving@{built.index.digest}")
+        node.program.wait_until(lambda c=commit: goals(node)["hf://org/moving@main"]["version"] == c, "at the commit")
+        node.program.wait_until(lambda s=size: goals(node)[url]["size_bytes"] == s, "at the new file")
+        wait(node, "hf://org/moving", url)
+        assert 3 * size < node.metric("peerd_kept_bytes") < 3 * size + 50_000
+
+
+def test_purged_image_returns(node: Node, config: Path, images: GatedRegistry) -> None:
+    built = pushed(images, "purged", MIB)
+    write_list(config, [f"{NAME}/purged:1"])
+    wait(node, f"{NAME}/purged:1")
+    assert "is kept, so it will return to node-1" in peerd(node, "purge", f"{NAME}/purged:1").stderr
+    wait(node, f"{NAME}/purged:1")
+    assert images.copies_of(built) == 2
+
+
+def test_gated_model_uses_the_token_of_the_node_only_to_keep_it(node: Node, config: Path, hub: Hub) -> None:
+    weights = content("gated", MIB)
+    hub.repository("org/gated", tokens=frozenset({"of-node"})).push({"model.bin": weights})
+    write_list(config, ["hf://org/gated"])
+    wait(node, "hf://org/gated")
+    assert list(goals(node)) == ["entry 1 of the list"]
+    assert node.ask("/hf/org/gated/resolve/main/model.bin").status in (401, 403)
+    assert node.ask("/hf/org/gated/resolve/main/model.bin", headers={"Authorization": "Bearer of-node"}).body == weights
+    assert hub.copies(weights) == pytest.approx(1, abs=0.001)
+
+
+def test_reasons_are_named(node: Node, config: Path, images: GatedRegistry) -> None:
+    large = pushed(images, "large", 25 * MIB)
+    pushed(images, "few", MIB)
+    expected = {"absent": "404", "large": "raise --cache-size", "few": "too few", "elsewhere": "too few"}
+    more = {"few": {"copies": 2, "node-selector": {"pool": ["gpu", "tpu"]}}, "elsewhere": {"nodeSelector": {"a": "b"}}}
+    write_list(config, [{"image": f"{NAME}/{name}:1", **more.get(name, {})} for name in expected])
+    for name, why in expected.items():
+        node.program.wait_until(lambda n=name, w=why: w in reasons(node, f"{NAME}/{n}:1"), f"saying {why!r}")
+    node.program.wait_until(lambda: goals(node)[f"{NAME}/few:1"]["ready_nodes"] == 1, "keeping one copy")
+
+    ran = peerd(node, "wait", "--timeout", "0", f"{NAME}/large:1", f"{NAME}/few:1", f"{NAME}/elsewhere:1", "unlisted")
+
+    assert (ran.returncode, ran.stdout) == (1, "")
+    for text in ("failed on node-1: no room", "kept on 1 of 2 nodes", "0 of 0", "no node keeps or prepares it"):
+        assert text in ran.stderr
+    assert node.metric("peerd_kept_missing_copies") == 3
+    assert node.metric("peerd_kept_only_in_cluster") == images.copies_of(large) == 0
+
+
+def test_kept_content_yields_to_the_reserve_and_returns(tmp_path: Path, images: GatedRegistry) -> None:
+    built, name = pushed(images, "yielding", 24 * MIB), f"{NAME}/yielding:1"
+    (tmp_path / "disk").mkdir()
+    with memory_disk(tmp_path / "disk", 100 * MIB) as disk:
+        options = ("--cache-dir", f"{disk}/cache", "--cache-min-free", "16%", *QUICK)
+        registry = ("--registry", f"{NAME}=http://127.0.0.1:{images.port}")
+        with running_alone(tmp_path, *write_list(tmp_path / "peerd.yaml", [name]), *options, *registry) as node:
+            wait(node, name)
+            (disk / "other").write_bytes(bytes(72 * MIB))
+
+            node.program.wait_until(lambda: "free space on its disk" in reasons(node, name), "out of room")
+
+            free = os.statvfs(disk)
+            assert free.f_bavail / free.f_blocks >= 0.15, "the kubelet's threshold"
+            assert images.copies_of(built) == 1
+            (disk / "other").unlink()
+            wait(node, name)

@@ -1,0 +1,188 @@
+"""The real lists, placement and keepers of a whole cluster on virtual time. Only gossip and downloads are simulated."""
+
+import asyncio
+import random
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Container, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, cast
+
+import pytest
+
+from app.concurrency.tasks import Tasks
+from app.errors import ContentError
+from app.keeping.entries import parse_list
+from app.keeping.facts import SETTLE_SECONDS
+from app.keeping.goal import Progress
+from app.keeping.keeper import Keeper
+from app.keeping.kept_list import KeptList
+from app.keeping.placement import FAILING_MAX
+from tests.support.seeds import SEED
+from tests.support.virtual_time import in_virtual_time
+
+GOSSIP_SECONDS, DOWNLOAD_SECONDS, GRACE_SECONDS, INTERVAL_SECONDS = 1.0, 2.0, 8.0, 10.0
+
+
+class Node:
+    """One incarnation. It is its own `Facts` and `Holdings`; `disk` has the IDs of its goals, and survives it."""
+
+    def __init__(self, cluster: "Cluster", me: str, disk: set[str]) -> None:
+        self.me, self.disk, self.cluster = me, disk, cluster
+        self.said: dict[str, frozenset[str]] = defaultdict(frozenset)
+
+    def publish(self, topic: str, facts: Iterable[str]) -> None:
+        before, self.said[topic] = self.said[topic], frozenset(facts)
+        if before != self.said[topic]:
+            self.cluster.spread(self.me, self.said[topic] - before, before - self.said[topic])
+
+    def nodes(self, fact: str) -> frozenset[str]:
+        known, is_said = self.cluster.facts[fact], any(fact in facts for facts in self.said.values())
+        return known if is_said == (self.me in known) else known ^ {self.me}
+
+    def is_settled(self, running_seconds: float) -> bool:
+        return running_seconds >= SETTLE_SECONDS
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.disk)
+
+    def whole(self, goal_id: str) -> object:
+        return goal_id if goal_id in self.disk else None
+
+    get = whole
+
+    def keep_only(self, goal_ids: Container[str]) -> None:
+        self.disk -= {one for one in self.disk if one not in goal_ids}
+
+    async def fetch(self, progress: Progress) -> None:
+        self.cluster.counts["checks"] += 1
+        if self.me in self.cluster.full:
+            raise ContentError("no room")
+        if progress.goal.id not in self.disk:
+            self.cluster.counts["downloads"] += 1
+            await asyncio.sleep(DOWNLOAD_SECONDS)
+            self.disk.add(progress.goal.id)
+
+
+class Cluster:
+    """Nodes whose number ends with 0 or 1 have the label of seeds. Those in `full` fail."""
+
+    def __init__(self, entries: Sequence[str], tasks: Tasks) -> None:
+        self.entries = parse_list(f"keep: [{', '.join(entries)}]".encode())
+        self.facts: dict[str, frozenset[str]] = defaultdict(frozenset)
+        self.counts: Counter[str] = Counter()
+        self.full: set[str] = set()
+        self.nodes: dict[str, tuple[Node, Keeper, asyncio.Task[None]]] = {}
+        self.rng = random.Random(SEED)
+        self._tasks = tasks
+
+    def spread(self, name: str, added: Iterable[str], removed: Iterable[str]) -> None:
+        def arrive() -> None:
+            for fact in removed:
+                self.facts[fact] -= {name}
+            for fact in added:
+                self.facts[fact] |= {name}
+
+        self.counts["gossip"] += 1
+        asyncio.get_running_loop().call_later(GOSSIP_SECONDS + self.counts["gossip"] * 1e-7, arrive)
+
+    def start(self, name: str, disk: set[str] | None = None) -> None:
+        node = cast("Any", Node(self, name, disk or set()))
+        kept = KeptList(node, node, {"seed": str(name[-1] in "01")}, grace_seconds=GRACE_SECONDS)
+        kept.set_entries(self.entries)
+        keeper = Keeper([kept], node.fetch, node, node, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
+        self.nodes[name] = node, keeper, self._tasks.create_task(keeper.run(), name=name)
+
+    def stop(self, name: str) -> set[str]:
+        """Returns the node's disk."""
+        node, _, task = self.nodes.pop(name)
+        task.cancel()
+        self.spread(name, (), frozenset().union(*node.said.values()))
+        return node.disk
+
+    def holders(self) -> list[set[str]]:
+        """For each entry."""
+        return [{name for name, (node, *_) in self.nodes.items() if one.goal.id in node.disk} for one in self.entries]
+
+    async def counted(self, seconds: float) -> Counter[str]:
+        """Let time pass. Returns what has happened meanwhile."""
+        before = self.counts.copy()
+        await asyncio.sleep(seconds)
+        return self.counts - before
+
+
+@asynccontextmanager
+async def running(count: int, *entries: str, full: Iterable[str] = ()) -> AsyncIterator[Cluster]:
+    async with Tasks() as tasks:
+        cluster = Cluster(entries, tasks)
+        cluster.full.update(full)
+        for number in range(count):
+            cluster.start(f"node-{number}")
+        await asyncio.sleep(8)
+        yield cluster
+
+
+@pytest.mark.slow
+@in_virtual_time
+async def test_thousand_nodes_replace_lost_copies_and_are_silent_when_idle() -> None:
+    seeds = "node-selector: {seed: True}"
+    entries = ("{image: a, copies: 2}", "{image: b, copies: 50}", f"{{image: c, copies: 3, {seeds}}}")
+    async with running(1000, *entries, f"{{image: d, {seeds}}}") as cluster:
+        before = cluster.holders()
+        assert list(map(len, before)) == [2, 50, 3, 200]
+        gone = {min(before[0]), min(before[2])}
+        gone.update(cluster.rng.sample(sorted(cluster.nodes.keys() - gone), 100 - len(gone)))
+        for name in gone:
+            cluster.stop(name)
+
+        repair = await cluster.counted(GRACE_SECONDS + 10)
+
+        after = cluster.holders()
+        assert list(map(len, after)) == [2, 50, 3, len(before[3] - gone)]
+        assert all(name[-1] in "01" for name in after[2])
+        assert all(old - gone <= new for old, new in zip(before, after, strict=True))
+        assert repair["downloads"] == sum(len(old & gone) for old in before[:3])
+        idle = await cluster.counted(INTERVAL_SECONDS * 0.9)
+        assert idle.keys() == {"checks"}
+        assert idle["checks"] <= sum(map(len, after))
+
+
+@in_virtual_time
+async def test_restarts_move_nothing() -> None:
+    async with running(6, *(f"{{image: app{number}, copies: 2}}" for number in range(8))) as cluster:
+        before, downloads = cluster.holders(), cluster.counts["downloads"]
+        for name in list(cluster.nodes):
+            disk = cluster.stop(name)
+            await asyncio.sleep(GRACE_SECONDS / 2)
+            cluster.start(name, disk)
+            await asyncio.sleep(3)
+        await asyncio.sleep(2 * GRACE_SECONDS)
+        assert (cluster.holders(), cluster.counts["downloads"]) == (before, downloads)
+
+
+@in_virtual_time
+async def test_joining_node_takes_its_part_before_others_give_it_up() -> None:
+    async with running(3, "all", *(f"{{image: app{number}, copies: 2}}" for number in range(40))) as cluster:
+        before = cluster.holders()
+        cluster.start("new")
+        for _ in range(40):
+            await asyncio.sleep(0.25)
+            assert min(map(len, cluster.holders())) >= 2
+        after = cluster.holders()
+        assert list(map(len, after)) == [4, *[2] * 40]
+        assert all(new - old <= {"new"} for old, new in zip(before, after, strict=True))
+        assert 10 < len(cluster.nodes["new"][0].disk) < 30
+
+
+@in_virtual_time
+async def test_failing_nodes_are_passed_over() -> None:
+    async with running(6, "{image: app, copies: 2}", full=[f"node-{number}" for number in range(3)]) as cluster:
+        await asyncio.sleep(20)
+        [holders] = cluster.holders()
+        assert len(holders) == 2
+
+
+@in_virtual_time
+async def test_wrong_reference_is_tried_by_few_nodes() -> None:
+    async with running(20, "{image: app, copies: 2}", full=[f"node-{number}" for number in range(20)]) as cluster:
+        await asyncio.sleep(30)
+        assert sum(bool(keeper.current()) for _, keeper, _ in cluster.nodes.values()) == 2 + FAILING_MAX
