@@ -1131,9 +1131,9 @@ paths:
                 forgotten_bytes: 34
                 forgotten_contents: 2
                 nodes:
-                  - { name: node-a, forgotten_bytes: 17, forgotten_contents: 1, error: null }
-                  - { name: node-b, forgotten_bytes: 17, forgotten_contents: 1, error: null }
-                  - { name: node-c, forgotten_bytes: 0, forgotten_contents: 0, error: "node-c:5001 did not answer within 5 s" }
+                  - { name: node-a, forgotten_bytes: 17, forgotten_contents: 1, kept: false, error: null }
+                  - { name: node-b, forgotten_bytes: 17, forgotten_contents: 1, kept: false, error: null }
+                  - { name: node-c, forgotten_bytes: 0, forgotten_contents: 0, kept: false, error: "node-c:5001 did not answer within 5 s" }
         "400": { $ref: "#/components/responses/BadReference" }
         "404": { $ref: "#/components/responses/ContentNotFound" }
         "422": { $ref: "#/components/responses/Unprocessable" }

@@ -85,7 +85,7 @@ class Overview:
         return GoalList(goals=rows, unanswered=silent, faults=list(faults.values())[:MISSING_NAMES_MAX])
 
     async def _ask_all(self) -> dict[str, Reports | None]:
-        """The reports of the nodes that have goals. A large cluster is asked less often, whoever is watching."""
+        """The reports of the nodes that have goals. A large cluster is asked less often, however many clients watch."""
         clock = asyncio.get_running_loop().time
         if clock() < self._fresh_until:
             return self._answers

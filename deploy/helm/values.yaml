@@ -43,6 +43,16 @@ peerd:
     - https://gcr.io
     - https://public.ecr.aws
 
+  # Images, models and URLs that nodes keep (docs/keeping.md). A change restarts no pod. For example:
+  #   - image: ghcr.io/org/app:v1
+  #     nodeSelector: { pool: system }
+  #     copies: 2
+  keep: []
+  # --keep-interval: how often nodes check the tags, branches and URLs that they keep. Empty: 1m.
+  keepInterval: null
+  # --keep-grace: how long a node that keeps a copy may be gone before another takes its place. Empty: 1m.
+  keepGrace: null
+
   # --prepare: unpack the next version of an image when another node has pulled it (docs/keeping.md). true for all repositories, or
   # a list of patterns, e.g. [ghcr.io/acme/*].
   prepare: null

@@ -349,6 +349,42 @@ tests:
               description: Any host that can connect to it can read and fetch everything that the node can.
               runbook_url: docs/operations.md#peerdnodedoorexposed
 
+  - name: kept content
+    interval: 1m
+    input_series:
+      - { series: 'peerd_kept_missing_copies{job="peerd",instance="ill"}', values: 2x40 }
+      - { series: 'peerd_kept_missing_copies{job="peerd",instance="well"}', values: 0x40 }
+      - { series: 'peerd_kept_only_in_cluster{job="peerd",instance="ill"}', values: 1x40 }
+      - { series: 'peerd_keep_faults{job="peerd",instance="ill"}', values: 1x40 }
+    alert_rule_test:
+      - { eval_time: 29m, alertname: PeerdKeptShortfall, exp_alerts: [] }
+      - { eval_time: 4m, alertname: PeerdKeptOnlyInCluster, exp_alerts: [] }
+      - { eval_time: 4m, alertname: PeerdKeepListUnusable, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: PeerdKeptShortfall
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd }
+            exp_annotations:
+              summary: Kept content of peerd has too few copies
+              description: At least 2 copies have been missing for 30 minutes. `peerd ls` says where and why.
+              runbook_url: docs/operations.md#peerdkeptshortfall
+      - eval_time: 5m
+        alertname: PeerdKeptOnlyInCluster
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd }
+            exp_annotations:
+              summary: Upstream has deleted an image that peerd keeps
+              description: It exists only in the cluster, and is lost with its last copy. `peerd ls` names it.
+              runbook_url: docs/operations.md#peerdkeptonlyincluster
+      - eval_time: 5m
+        alertname: PeerdKeepListUnusable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd }
+            exp_annotations:
+              summary: Nodes of peerd cannot apply the list of kept content
+              description: The list is invalid, or they cannot read their labels. `peerd ls` names the fault.
+              runbook_url: docs/operations.md#peerdkeeplistunusable
+
   # Time begins at 0 here: 864000 is in ten days. 0 is a node without a certificate.
   - name: certificates that end
     interval: 1m

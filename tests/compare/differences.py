@@ -223,6 +223,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Outages": _outage,
     "No pull secret during an outage": _no_secret_in_outage,
     "Public content that is blocked later": _blocked_later,
+    "Kept images that are deleted": None,
     "A wrong password for a public image": _wrong_password_for_public,
     "Another image for anonymous clients": None,
     "Links that work once": None,

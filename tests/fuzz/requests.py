@@ -50,6 +50,7 @@ TARGETS = {
         "/api/v1/transfers",
         "/api/v1/images",
         "/api/v1/items",
+        "/api/v1/goals",
         f"/api/v1/contents/{digest_of(FILE)}",
         "/api/v1/contents/http%3A%2F%2FORIGIN%2Ffile?all_nodes=true",
         "/api/v1/preheat",

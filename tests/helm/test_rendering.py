@@ -15,6 +15,7 @@ import yaml
 
 from app import __version__
 from app.cli import main
+from app.keeping.entries import parse_list
 from app.settings import Settings, load_settings
 from tests.helm.chart import CHART, Document, environment, helm, peerd_of, render, serve_of, volumes
 from tests.helm.conftest import Rendered
@@ -155,9 +156,9 @@ def test_options_are_valid(values: str, rendered: Rendered, tmp_path: Path) -> N
 
 
 def test_all_options_can_be_set(rendered: Rendered) -> None:
-    """All but the one that disables TLS."""
+    """All but the one that disables TLS, and the labels, which come from the Node."""
     given = {one["name"] for values in MATRIX for one in serve_of(rendered(values))["env"]}
-    assert OPTION_VARIABLES - given == {"PEERD_INSECURE_PEERS"}
+    assert OPTION_VARIABLES - given == {"PEERD_INSECURE_PEERS", "PEERD_NODE_LABEL"}
 
 
 def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
@@ -180,6 +181,16 @@ def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
     assert (settings.download_limit, settings.cluster_upstream_limit) == (200 * 2**20, 100 * 2**20)
     assert (str(settings.cache_min_free), settings.trust_peer_tags) == ("25%", False)
     assert [str(one) for one in settings.hub_allow] == ["10.244.0.0/16", "2001:db8::/32"]
+
+
+def test_list_of_kept_content_reaches_the_node_without_a_restart(rendered: Rendered, tmp_path: Path) -> None:
+    documents = rendered("kept content")
+    path = settings_of(documents, tmp_path).keep_file
+    assert path is not None
+    everywhere, seeds = parse_list(path.read_bytes())
+    assert (str(everywhere.goal.reference), everywhere.copies) == ("docker.io/library/alpine:3.20", None)
+    assert (seeds.copies, seeds.goal.selection.include, seeds.matches({"gpu": "true"})) == (2, ("*.json",), True)
+    assert peerd_of(documents) == peerd_of(rendered("defaults"))
 
 
 def test_min_free_can_be_zero() -> None:

@@ -20,7 +20,15 @@ MATRIX: dict[str, dict[str, Any]] = {
     "external certificates": {
         "peerd": {"tls": {"volume": {"hostPath": {"path": "/etc/peerd/tls", "type": "Directory"}}}}
     },
-    "take-over": {"peerd": {"takeOver": True}},
+    "kept content": {
+        "peerd": {
+            "keep": [
+                "alpine:3.20",
+                {"model": "hf://org/model", "include": ["*.json"], "nodeSelector": {"gpu": True}, "copies": 2},
+            ]
+        }
+    },
+    "take-over": {"peerd": {"takeOver": True, "keepInterval": "5m", "keepGrace": "2m", "prepare": True}},
     "startup taint": {"peerd": {"startupTaint": {"key": "example.com/peerd"}, "tolerations": []}},
     "members by DNS": {"peerd": {"membership": "dns"}},
     "a list of members": {"peerd": {"membership": "static", "join": ["10.0.0.7:5002", "10.0.0.8:5002"]}},

@@ -15,12 +15,15 @@ import pytest
 
 from app.cache.advertised import name
 from app.content.names import Name
+from app.demo.registry import serving
 from tests.containerd.fleet import HostedNode
 from tests.containerd.network import network
 from tests.docs.markdown import Page
+from tests.keeping.lists import QUICK, write_list
 from tests.metrics.dashboard import DASHBOARD, queries
 from tests.metrics.liar import running_liar
 from tests.metrics.prometheus import FASTER, Prometheus, alerts, running_prometheus
+from tests.operations.images import NAME, GatedRegistry, image
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.forked import forked_peerd
@@ -68,6 +71,7 @@ EXPOSED_LISTENER_ALERTS = {"PeerdNodeDoorExposed"}
 UNUSED_MIRROR_ALERTS = {"PeerdNotAsked"}
 ABSENT_ALERTS = {"PeerdAbsent", "PeerdNodeDown"}
 LIAR_ALERTS = {"PeerdFalsePositivesHigh"}
+KEEPING_ALERTS = {"PeerdKeepListUnusable", "PeerdKeptOnlyInCluster", "PeerdKeptShortfall"}
 FREEZING_ALERTS = {"PeerdHedgedRequestsHigh"}
 
 
@@ -82,6 +86,7 @@ def test_every_alert_is_tested() -> None:
         | ABSENT_ALERTS
         | LIAR_ALERTS
         | FREEZING_ALERTS
+        | KEEPING_ALERTS
     )
 
 
@@ -250,6 +255,21 @@ def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, 
         prometheus.scrape("peerd-small", [node])
         read = read_chunks(node, blob_store)
         wait_for_alerts(prometheus, "peerd-small", SMALL_CACHE_ALERTS, lambda: [next(read) for _ in range(5)])
+
+
+def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
+    folder, images = new_folder(), GatedRegistry()
+    images.push("app", "1", image("app", []))
+    config = write_list(folder / "peerd.yaml", [{"image": f"{NAME}/app:1", "copies": 2}])
+    with (
+        serving(images),
+        running_alone(folder, *config, *QUICK, "--registry", f"{NAME}=http://127.0.0.1:{images.port}") as node,
+    ):
+        prometheus.scrape("peerd-keeping", [node])
+        node.program.wait_until(lambda: node.metric("peerd_goals", state="ready") == 1, "keeping the image")
+        images.delete("app")
+        (folder / "peerd.yaml").write_text("keep: app")
+        wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
 
 
 def test_alert_for_a_full_disk(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:

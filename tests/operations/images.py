@@ -40,6 +40,10 @@ class GatedRegistry(Registry):
         """Open the gate for all requests."""
         self._open.set()
 
+    def delete(self, repository: str) -> None:
+        """Delete all tags and manifests of a repository."""
+        self._manifests = {name: one for name, one in self._manifests.items() if name[0] != repository}
+
     def wait_for_request(self) -> None:
         """Wait until a request waits for the gate."""
         assert self._waiting.wait(30), "no node asked the registry for a layer"

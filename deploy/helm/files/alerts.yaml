@@ -210,6 +210,33 @@ groups:
           description: Any host that can connect to it can read and fetch everything that the node can.
           runbook_url: docs/operations.md#peerdnodedoorexposed
 
+      - alert: PeerdKeptShortfall
+        expr: max by (job) (peerd_kept_missing_copies) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Kept content of {{ $labels.job }} has too few copies"
+          description: "At least {{ $value }} copies have been missing for 30 minutes. `peerd ls` says where and why."
+          runbook_url: docs/operations.md#peerdkeptshortfall
+
+      - alert: PeerdKeptOnlyInCluster
+        expr: max by (job) (peerd_kept_only_in_cluster) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Upstream has deleted an image that {{ $labels.job }} keeps"
+          description: It exists only in the cluster, and is lost with its last copy. `peerd ls` names it.
+          runbook_url: docs/operations.md#peerdkeptonlyincluster
+
+      - alert: PeerdKeepListUnusable
+        expr: max by (job) (peerd_keep_faults) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes of {{ $labels.job }} cannot apply the list of kept content"
+          description: The list is invalid, or they cannot read their labels. `peerd ls` names the fault.
+          runbook_url: docs/operations.md#peerdkeeplistunusable
+
       - alert: PeerdCertificateExpiring
         expr: (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         for: 10m

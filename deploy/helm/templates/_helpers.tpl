@@ -341,6 +341,9 @@ Empty ones are omitted.
   "PEERD_CACHE_MIN_FREE" $p.cache.minFree
   "PEERD_CHUNK_SIZE" $p.cache.chunkSize
   "PEERD_PREFETCH" $p.cache.prefetch
+  "PEERD_KEEP_FILE" "/run/peerd/keep/keep.yaml"
+  "PEERD_KEEP_INTERVAL" $p.keepInterval
+  "PEERD_KEEP_GRACE" $p.keepGrace
   "PEERD_DEFAULT_REGISTRY" $p.upstream.defaultRegistry
   "PEERD_TAG_TTL" $p.upstream.tagTTL
   "PEERD_TRUST_PEER_TAGS" $p.upstream.trustPeerTags

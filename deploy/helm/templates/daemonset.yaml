@@ -207,6 +207,9 @@ spec:
               mountPath: /run/peerd/upstream
               readOnly: true
             {{- end }}
+            - name: keep
+              mountPath: /run/peerd/keep
+              readOnly: true
             - name: cache
               mountPath: /var/lib/peerd
             - name: tmp
@@ -268,6 +271,9 @@ spec:
               - key: ca.crt
                 path: ca.crt
         {{- end }}
+        - name: keep
+          configMap:
+            name: {{ printf "%s-keep" (include "peerd.fullname" .) | quote }}
         - name: cache
           {{- if $p.cache.hostPath }}
           hostPath:

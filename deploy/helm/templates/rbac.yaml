@@ -44,7 +44,7 @@ subjects:
     name: {{ include "peerd.serviceAccount" . | quote }}
     namespace: {{ include "peerd.namespace" . | quote }}
 ---
-# To read the zone and the taints of its node.
+# To read the labels and the taints of its node.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
