@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 import uvicorn
-import yaml
 from fastapi import FastAPI
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
 import app.api
 import app.routes
+from tests.support import yaml_texts
 
 ROOT = Path(__file__).parents[2]
 FAKED = ("mirror", "files", "hub", "operations", "page", "unsupported")
@@ -32,7 +32,7 @@ def root() -> Path:
 @pytest.fixture(scope="session")
 def document() -> dict[str, Any]:
     """The API description, parsed from YAML."""
-    loaded: dict[str, Any] = yaml.safe_load((ROOT / "openapi" / "peerd.yaml").read_text())
+    loaded: dict[str, Any] = yaml_texts.parse((ROOT / "openapi" / "peerd.yaml").read_text())
     return loaded
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 from openapi_spec_validator import OpenAPIV31SpecValidator
 from pydantic import BaseModel, TypeAdapter
@@ -15,8 +14,9 @@ from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
 from app.api import models
+from tests.support import yaml_texts
 
-DOCUMENT: dict[str, Any] = yaml.safe_load((Path(__file__).parents[2] / "openapi" / "peerd.yaml").read_text())
+DOCUMENT: dict[str, Any] = yaml_texts.parse((Path(__file__).parents[2] / "openapi" / "peerd.yaml").read_text())
 METHODS = {"get", "head", "post", "put", "patch", "delete"}
 
 READ = {"get", "head"}

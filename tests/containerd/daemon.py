@@ -97,7 +97,7 @@ class Containerd:
                 env=self.programs.environ,
             )
         deadline = time.monotonic() + START_SECONDS_MAX
-        while self.ctr("version", check=False).returncode != 0:
+        while not self.socket.exists() or self.ctr("version", check=False).returncode != 0:
             if time.monotonic() > deadline or self._process.poll() is not None:
                 pytest.fail(f"containerd did not start; its log says:\n{self.log()}")
             time.sleep(0.05)

@@ -1,6 +1,6 @@
 """No fault of peerd or its peers makes a pull fail that would succeed without peerd.
 
-At the end, a table shows the duration of the pull with each fault, and of the same pull directly from the registry.
+At the end, a table shows the duration of the pull with each fault.
 """
 
 import os
@@ -73,12 +73,9 @@ def note(request: pytest.FixtureRequest, image: OciImage, figures: Figures) -> N
     """`note(machine, seconds)` checks the pulled image, and adds this test to the table."""
     fault = request.node.name.removeprefix("test_").replace("_", " ")
 
-    def note(machine: Machine, seconds: float, *options: str) -> None:
+    def note(machine: Machine, seconds: float) -> None:
         assert machine.has(image)
-        machine.containerd.remove_images()
-        plain = machine.pull(NAME, *options, mirrored=False)
-        cells = {"fault": fault, "with peerd": f"{seconds:.1f}", "without": f"{plain:.1f}"}
-        figures("Seconds of a pull of 40 MiB", cells)
+        figures("A pull of 40 MiB", {"fault": fault, "seconds": f"{seconds:.1f}"})
 
     return note
 
@@ -194,7 +191,7 @@ def test_registry_requires_password(new_folder: NewFolder, image: OciImage, note
         (a,) = fleet.machines
         seconds = a.pull(NAME, "--user", CREDENTIALS)
         assert a.served()["upstream"] >= 2 * LAYER_BYTES, "containerd sent the password to the node"
-        note(a, seconds, "--user", CREDENTIALS)
+        note(a, seconds)
 
 
 @pytest.fixture

@@ -22,8 +22,6 @@ MANIFEST = b'{"schemaVersion": 2, "mediaType": "%s", "config": {}, "layers": []}
 SLACK = {"files": 8, "sockets": 24, "threads": 16, "tasks": 0}
 """Allowed growth: the pools of connections and threads fill up to their limits."""
 
-"""Seed of all random data."""
-
 CASES = int(os.environ.get("PEERD_FUZZ_CASES") or 1500)
 """Number of connections to all listeners together; 10,000 with `make soak`."""
 

@@ -1,14 +1,14 @@
 """Nodes behave as the API description says. schemathesis generates valid and invalid requests from it."""
 
+from functools import cache
 from pathlib import Path
 
 import pytest
 import schemathesis
-import yaml
 from hypothesis import HealthCheck, given, seed, settings
 from schemathesis import Case, GenerationMode
 from schemathesis.checks import not_a_server_error
-from schemathesis.schemas import APIOperation
+from schemathesis.schemas import BaseSchema
 from schemathesis.specs.openapi.checks import (
     allow_header_conformance,
     content_type_conformance,
@@ -20,6 +20,7 @@ from schemathesis.specs.openapi.checks import (
 
 from tests.fuzz.answers import SOURCES
 from tests.fuzz.conftest import CASES, FILE, MANIFEST, REGISTRY_NAME, Fuzzed
+from tests.support import yaml_texts
 from tests.support.made import digest_of
 from tests.support.seeds import SEED
 
@@ -27,7 +28,7 @@ TEXT = (Path(__file__).parents[2] / "openapi" / "peerd.yaml").read_text()
 ENDLESS = "/api/v1/events"
 OPERATIONS = [
     f"{method.upper()} {path}"
-    for path, operations in yaml.safe_load(TEXT)["paths"].items()
+    for path, operations in yaml_texts.parse(TEXT)["paths"].items()
     for method in operations
     if path != ENDLESS
 ]
@@ -60,14 +61,14 @@ EXAMPLES = {
 """Replacements for the examples in the description, which schemathesis uses in requests."""
 
 
-def operation_of(label: str, origin: str) -> APIOperation:
-    """An operation of the description, with examples that exist in this test."""
+@cache
+def description(origin: str) -> BaseSchema:
+    """The description, with examples that exist in this test."""
     text = TEXT
     for example, replacement in EXAMPLES.items():
         assert example in text
         text = text.replace(example, replacement.replace("ORIGIN", origin))
-    method, path = label.split(" ")
-    return schemathesis.openapi.from_dict(yaml.safe_load(text))[path][method]
+    return schemathesis.openapi.from_dict(yaml_texts.parse(text))
 
 
 def send_and_check(fuzzed: Fuzzed, case: Case) -> None:
@@ -81,10 +82,11 @@ def send_and_check(fuzzed: Fuzzed, case: Case) -> None:
 
 def check_operation(fuzzed: Fuzzed, label: str, mode: GenerationMode) -> None:
     """Generate and check requests for one operation."""
+    method, path = label.split(" ")
 
     @seed(SEED)
     @settings(max_examples=CASES_EACH, deadline=None, suppress_health_check=list(HealthCheck))
-    @given(operation_of(label, fuzzed.origin).as_strategy(mode))
+    @given(description(fuzzed.origin)[path][method].as_strategy(mode))
     def check(case: Case) -> None:
         send_and_check(fuzzed, case)
 

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-import yaml
 from hypothesis import HealthCheck, given, seed, settings
 
 from tests.fuzz.answers import SOURCES, Answer, answers
 from tests.fuzz.conftest import CASES, Fuzzed
 from tests.fuzz.requests import Conversation, conversations
+from tests.support import yaml_texts
 from tests.support.seeds import SEED
 
 ANSWERED_WITHIN_SECONDS = 20.0
@@ -19,7 +19,7 @@ QUIET_SECONDS = 0.05
 """How long to wait for a response if the request may be incomplete."""
 
 SHARES = {"node": 0.6, "metrics": 0.15, "peer": 0.25}
-DESCRIPTION = yaml.safe_load((Path(__file__).parents[2] / "openapi" / "peerd.yaml").read_text())
+DESCRIPTION = yaml_texts.parse((Path(__file__).parents[2] / "openapi" / "peerd.yaml").read_text())
 UNREADABLE = {400, 405, 431}
 """Statuses of all listeners for invalid HTTP, unsupported methods and headers that are too large."""
 

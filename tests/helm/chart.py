@@ -12,6 +12,8 @@ from typing import Any
 
 import yaml
 
+from tests.support import yaml_texts
+
 ROOT = Path(__file__).parents[2]
 CHART = ROOT / "deploy" / "helm"
 _CACHE = Path.home() / ".cache" / "peerd-tests" / "helm"
@@ -66,7 +68,7 @@ def render(values: Values | None = None, *arguments: str) -> list[Document]:
     """The documents of `helm template peerd deploy/helm`, hooks among them."""
     run = helm("template", "peerd", CHART, *arguments, values=values or {})
     assert run.returncode == 0, run.stderr
-    return [document for document in yaml.safe_load_all(run.stdout) if document]
+    return yaml_texts.parse_all(run.stdout)
 
 
 def refusal(values: Values | None = None, *arguments: str) -> str:

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 
 from tests.helm.api_server import ADMINISTRATOR, ApiServer
 from tests.helm.chart import CHART, Document, environment, helm, only, peerd_of, pod_specs, render
 from tests.helm.scheduling import CORDONED, FULL, UNREACHABLE, can_be_scheduled
+from tests.support import yaml_texts
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def render_with_server(api: ApiServer, folder: Path, *arguments: str) -> list[Do
     kubeconfig = api.kubeconfig(folder / "kubeconfig", ADMINISTRATOR)
     run = helm("template", "peerd", CHART, "--dry-run=server", "--kubeconfig", kubeconfig, *arguments)
     assert run.returncode == 0, run.stderr
-    return [document for document in yaml.safe_load_all(run.stdout) if document]
+    return yaml_texts.parse_all(run.stdout)
 
 
 def namespace(**annotations: str) -> Document:

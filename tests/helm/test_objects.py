@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 import pytest
-import yaml
 
 from app import __version__
 from app.cli import main, overdue
@@ -30,6 +29,7 @@ from tests.helm.chart import (
 from tests.helm.conftest import Rendered
 from tests.helm.scheduling import CORDONED, FULL, NOT_READY, UNREACHABLE, can_be_scheduled
 from tests.helm.values import EXISTING_CONFIG_MAPS, EXISTING_SECRETS, MATRIX
+from tests.support import yaml_texts
 
 WITH_ALL_VALUES = pytest.mark.parametrize("values", MATRIX)
 CONTROL_PLANE = {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}
@@ -444,7 +444,7 @@ class TestMonitoring:
         original = ROOT / "deploy" / "prometheus" / "alerts.yaml"
         assert (CHART / "files" / "alerts.yaml").read_bytes() == original.read_bytes()
         rule = only(rendered("all monitoring objects"), "PrometheusRule", "peerd")
-        assert rule["spec"] == yaml.safe_load(original.read_text())
+        assert rule["spec"] == yaml_texts.parse(original.read_text())
         assert rule["metadata"]["labels"]["role"] == "alert-rules"
         assert "PrometheusRule" not in {one["kind"] for one in render()}
 

@@ -11,7 +11,6 @@ import click
 import jsonschema
 import kubernetes_validate
 import pytest
-import yaml
 
 from app import __version__
 from app.cli import main
@@ -21,12 +20,13 @@ from tests.helm.chart import CHART, Document, environment, helm, peerd_of, rende
 from tests.helm.conftest import Rendered
 from tests.helm.kubelet import Node
 from tests.helm.values import EXISTING_CONFIG_MAPS, EXISTING_SECRETS, MATRIX, NULL_VALUES
+from tests.support import yaml_texts
 
 WITH_ALL_VALUES = pytest.mark.parametrize("values", MATRIX)
 CUSTOM_KINDS = {"PodMonitor", "PrometheusRule", "ServiceMonitor"}
 """Kinds that are not part of Kubernetes itself."""
 KUBERNETES = (
-    re.findall(r"[\d.]+\d", yaml.safe_load((CHART / "Chart.yaml").read_text())["kubeVersion"])[0],
+    re.findall(r"[\d.]+\d", yaml_texts.parse((CHART / "Chart.yaml").read_text())["kubeVersion"])[0],
     kubernetes_validate.latest_version(),
 )
 """The oldest version that the chart supports, and the newest one with a schema."""
@@ -96,7 +96,7 @@ def test_null_removes_default() -> None:
 def test_numeric_names_are_strings() -> None:
     names = "peerd.namespace.k8s=2024,peerd.tls.existingSecret=1e3,peerd.image.pullSecrets[0]=7"
     run = helm("template", "2024", CHART, "--set-string", names)
-    for document in yaml.safe_load_all(run.stdout):
+    for document in yaml_texts.parse_all(run.stdout):
         kubernetes_validate.validate(document, KUBERNETES[1], strict=True)
 
 
@@ -289,7 +289,7 @@ def test_length_of_name() -> None:
 
 
 def test_version_of_chart() -> None:
-    chart: dict[str, Any] = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    chart: dict[str, Any] = yaml_texts.parse((CHART / "Chart.yaml").read_text())
     assert chart["appVersion"] == __version__
 
 

@@ -5,11 +5,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
-import yaml
 
 from tests.helm.chart import CHART, ROOT, Document, environment, helm, peerd_of
 from tests.helm.cluster import Cluster, becomes_true, running_cluster
 from tests.helm.test_release import members
+from tests.support import yaml_texts
 from tests.support.needs import installed
 
 RELEASED = "7d9460c"
@@ -57,7 +57,7 @@ def test_reused_values_of_released_chart(tmp_path: Path, released: Path) -> None
     shutil.copy(released / "deploy/helm/values.yaml", chart)
     run = helm("template", "peerd", chart, values={"peerd": {"serf": {"rpcAddr": "127.0.0.1:7373"}}})
     assert run.returncode == 0, run.stderr
-    daemon_set = peerd_of([document for document in yaml.safe_load_all(run.stdout) if document])
+    daemon_set = peerd_of(yaml_texts.parse_all(run.stdout))
     secrets = [one["secret"] for one in daemon_set["spec"]["template"]["spec"]["volumes"] if "secret" in one]
     assert {secret["secretName"] for secret in secrets} == {"peerd-ca"}
 
@@ -72,7 +72,7 @@ def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> Non
     def documents_of(folder: Path, *arguments: str) -> list[Document]:
         run = helm("template", "peerd", folder, *arguments)
         assert run.returncode == 0, run.stderr
-        return [document for document in yaml.safe_load_all(run.stdout) if document]
+        return yaml_texts.parse_all(run.stdout)
 
     before, after = documents_of(released / "deploy/helm"), documents_of(chart)
     assert environment(after) == environment(before)
@@ -114,4 +114,4 @@ def dry_run_upgrade(cluster: Cluster, *arguments: str) -> list[Document]:
     """The objects after an upgrade with these options."""
     run = cluster.helm("upgrade", "peerd", CHART, "--dry-run=server", *arguments)
     manifest = run.stdout.partition("\nMANIFEST:\n")[2].partition("\nNOTES:\n")[0]
-    return [document for document in yaml.safe_load_all(manifest) if document]
+    return yaml_texts.parse_all(manifest)

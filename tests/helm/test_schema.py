@@ -11,9 +11,10 @@ import yaml
 
 from app import __version__
 from tests.helm.chart import CHART, environment, helm, refusal
+from tests.support import yaml_texts
 
 SCHEMA: dict[str, Any] = json.loads((CHART / "values.schema.json").read_text())
-VALUES: dict[str, Any] = yaml.safe_load((CHART / "values.yaml").read_text())
+VALUES: dict[str, Any] = yaml_texts.parse((CHART / "values.yaml").read_text())
 
 
 @pytest.mark.parametrize(
@@ -78,7 +79,7 @@ def test_chart_as_dependency(enabled: bool, tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts" / "peerd")
     run = helm("template", "platform", tmp_path, values={"peerd": {"enabled": enabled, "peerd": {"hosts": "ghcr.io"}}})
     assert run.returncode == 0, run.stderr
-    documents = [document for document in yaml.safe_load_all(run.stdout) if document]
+    documents = yaml_texts.parse_all(run.stdout)
     assert bool(documents) is enabled
     if enabled:
         assert environment(documents)["PEERD_HOSTS"] == "ghcr.io"

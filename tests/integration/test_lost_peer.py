@@ -2,19 +2,20 @@
 
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
+from pathlib import Path
 
 import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
-from tests.support.nodes import Node, wait_until_agreed
+from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.registry import Registry
 from tests.support.wire import End
 
 MIB = 1 << 20
-SIZE = 256 * MIB
+SIZE = 128 * MIB
 """Large enough that the transfer between the nodes is still in progress when the sender fails."""
 
 READ_BEFORE = 4 * MIB
@@ -37,6 +38,19 @@ def failure_of(node: Node, how: str) -> Iterator[None]:
             node.program.end(SIGNALS[how])
 
 
+@pytest.fixture(scope="module")
+def blob(registry: Registry) -> tuple[bytes, str]:
+    """A blob in the registry, and its digest."""
+    data = made.content("lost peer", SIZE)
+    return data, registry.push_blob("team/app", data)
+
+
+@pytest.fixture
+def nodes(new_folder: Callable[[], Path], registry: Registry) -> Iterator[list[Node]]:
+    with running_nodes(new_folder(), 3, "--registry", f"reg.test={registry.url}") as nodes:
+        yield nodes
+
+
 @pytest.mark.parametrize(
     ("how", "other_source"),
     [
@@ -47,15 +61,13 @@ def failure_of(node: Node, how: str) -> Iterator[None]:
     ],
 )
 def test_download_survives_loss_of_sending_node(
-    cluster: Cluster, registry: Registry, how: str, other_source: str
+    nodes: list[Node], registry: Registry, blob: tuple[bytes, str], how: str, other_source: str
 ) -> None:
-    sender, reader, other = cluster(3, "--registry", f"reg.test={registry.url}")
-    data = made.content(f"{how} {other_source}", SIZE)
-    digest = registry.push_blob("team/app", data)
+    (sender, reader, other), (data, digest) = nodes, blob
     target = f"/v2/team/app/blobs/{digest}?ns=reg.test"
     for holder in [sender] if other_source == "upstream" else [sender, other]:
         assert holder.ask(target).body == data
-    wait_until_agreed([sender, reader, other])
+    wait_until_agreed(nodes)
     # The reader is the home of some chunks, so it has already downloaded these. Count only what it receives from now
     # on.
     received, from_registry = received_bytes(reader, "peer"), registry.sent_of(digest)

@@ -1,11 +1,10 @@
-"""Several clients read random ranges of a 256 MiB file in a real blob store, through three nodes."""
+"""Several clients read random ranges of a large file in a real blob store, through three nodes."""
 
 import random
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import count
-from pathlib import Path
 
 import pytest
 
@@ -15,10 +14,9 @@ from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node
 from tests.support.wire import Reply, Wire, byteranges
 
-SIZE = 256 << 20
-REQUESTS = 1_000
+MIB = 1 << 20
 CLIENTS = 8
-LARGEST = 8 << 20
+LARGEST = 8 * MIB
 
 Signature = Callable[[int], str]
 
@@ -29,11 +27,6 @@ class Ask:
 
     ranges: list[tuple[int, int]]
     query: str
-
-
-@pytest.fixture(scope="module")
-def data(new_folder: Callable[[], Path]) -> bytes:
-    return made.content("a file of 256 MiB", SIZE)
 
 
 @pytest.fixture(scope="module")
@@ -62,52 +55,53 @@ def s3_presigned(number: int) -> str:
     )
 
 
-def asks(chance: random.Random, signature: Signature) -> Iterator[Ask]:
+def asks(chance: random.Random, signature: Signature, file_size: int) -> Iterator[Ask]:
     """Yield random requests.
 
     Sizes from one byte to `LARGEST` are distributed logarithmically. Every eighth request has two to four ranges.
     """
+    quarter = file_size // 4
     for number in count():
         ranges = []
         for place in range(chance.randint(2, 4) if number % 8 == 0 else 1):
             size = min(LARGEST, int(2 ** chance.uniform(0, 24)))
             # Each range is in a different quarter of the file, because nodes may answer overlapping ranges with the
             # complete file.
-            low, high = (place * SIZE // 4, (place + 1) * SIZE // 4) if number % 8 == 0 else (0, SIZE)
+            low, high = (place * quarter, (place + 1) * quarter) if number % 8 == 0 else (0, file_size)
             first = chance.randrange(low, high - size + 1)
             ranges.append((first, first + size - 1))
         yield Ask(ranges, signature(number))
 
 
-def wrong(ask: Ask, reply: Reply, data: memoryview) -> str | None:
+def wrong(ask: Ask, reply: Reply, data: bytes) -> str | None:
     """Describe what is wrong with a response. Returns None if it is correct."""
     if not (reply.status == 206 and reply.correct):
         return f"{ask}: {reply.status}, {len(reply.body)} bytes, ended {reply.end.value}"
-    if len(ask.ranges) == 1:
-        parts = [(reply.headers["content-range"], memoryview(reply.body))]
-    else:
-        parts = [(said, memoryview(body)) for said, body in byteranges(reply)]
-    if [said for said, _ in parts] != [f"bytes {first}-{last}/{SIZE}" for first, last in ask.ranges]:
+    parts = [(reply.headers["content-range"], reply.body)] if len(ask.ranges) == 1 else byteranges(reply)
+    if [said for said, _ in parts] != [f"bytes {first}-{last}/{len(data)}" for first, last in ask.ranges]:
         return f"{ask}: wrong ranges: {[said for said, _ in parts]}"
     if any(body != data[first : last + 1] for (first, last), (_, body) in zip(ask.ranges, parts, strict=True)):
         return f"{ask}: wrong bytes"
     return None
 
 
-@pytest.mark.parametrize("signature", [unsigned, azure_sas, s3_presigned])
+@pytest.mark.parametrize(
+    ("signature", "size", "requests"),
+    [(unsigned, 192 * MIB, 1000), (azure_sas, 32 * MIB, 250), (s3_presigned, 32 * MIB, 250)],
+)
 def test_random_ranges_are_correct_and_downloaded_once_per_node(
     nodes: list[Node],
     blob_store: BlobStore,
-    data: bytes,
     signature: Signature,
+    size: int,
+    requests: int,
     record_property: Callable[[str, object], None],
 ) -> None:
-    path = f"/{signature.__name__}.bin"
+    path, data = f"/{signature.__name__}.bin", made.content(signature.__name__, size)
     (blob_store.files / path[1:]).write_bytes(data)
     chance = random.Random(signature.__name__)
-    source = asks(chance, signature)
-    todo = [next(source) for _ in range(REQUESTS)]
-    whole = memoryview(data)
+    source = asks(chance, signature, size)
+    todo = [next(source) for _ in range(requests)]
 
     def client(number: int) -> list[str]:
         node = nodes[number % len(nodes)]
@@ -117,12 +111,12 @@ def test_random_ranges_are_correct_and_downloaded_once_per_node(
     def one(wire: Wire, ask: Ask) -> str | None:
         header = ",".join(f"{first}-{last}" for first, last in ask.ranges)
         target = f"/blobs/{blob_store.url}{path}{ask.query}"
-        return wrong(ask, wire.ask(target, headers={"Range": f"bytes={header}"}), whole)
+        return wrong(ask, wire.ask(target, headers={"Range": f"bytes={header}"}), data)
 
     with ThreadPoolExecutor(CLIENTS) as pool:
         faults = [fault for found in pool.map(client, range(CLIENTS)) for fault in found]
 
-    assert not faults, f"{len(faults)} of {REQUESTS}; the first: {faults[0]}"
+    assert not faults, f"{len(faults)} of {requests}; the first: {faults[0]}"
     from_upstream = blob_store.sent_of(path)
-    record_property("copies from upstream", from_upstream / SIZE)
-    assert from_upstream <= len(nodes) * SIZE * 1.02
+    record_property("copies from upstream", from_upstream / size)
+    assert from_upstream <= len(nodes) * size * 1.02

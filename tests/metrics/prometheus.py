@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from tests.containerd.network import Host
+from tests.support import yaml_texts
 from tests.support.needs import installed
 from tests.support.nodes import Node
 from tests.support.ports import free_port
@@ -38,7 +38,7 @@ _SECONDS = {"m": 60, "h": 3600}
 
 def rules() -> list[dict[str, Any]]:
     """The recording rules and alerts of all groups."""
-    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+    return [rule for group in yaml_texts.parse(RULES.read_text())["groups"] for rule in group["rules"]]
 
 
 def alerts() -> dict[str, dict[str, Any]]:
@@ -55,7 +55,7 @@ def accelerated_rules() -> dict[str, Any]:
         assert not rest, match[0]
         return f"{count}s"
 
-    accelerated: dict[str, Any] = yaml.safe_load(RULES.read_text())
+    accelerated: dict[str, Any] = yaml_texts.parse(RULES.read_text())
     for group in accelerated["groups"]:
         for rule in group["rules"]:
             rule["expr"] = _WINDOW.sub(lambda match: f"[{seconds(match)}]", rule["expr"])

@@ -3,11 +3,11 @@
 import re
 
 import pytest
-import yaml
 
 from app.observability.metrics import Metrics
 from tests.metrics.dashboard import DASHBOARD, queries
 from tests.metrics.prometheus import RULES, accelerated_rules, alerts, promtool, rules
+from tests.support import yaml_texts
 
 TEST = RULES.with_name("alerts_test.yaml")
 SUFFIXES = {"counter": ["_total"], "histogram": ["_bucket", "_count", "_sum"]}
@@ -28,7 +28,7 @@ def test_rules_pass_their_unit_tests() -> None:
 
 def test_unit_tests_cover_each_alert_with_and_without_fault() -> None:
     outcomes: dict[str, set[bool]] = {}
-    for case in yaml.safe_load(TEST.read_text())["tests"]:
+    for case in yaml_texts.parse(TEST.read_text())["tests"]:
         for one in case["alert_rule_test"]:
             outcomes.setdefault(one["alertname"], set()).add(bool(one["exp_alerts"]))
     assert outcomes == {name: {True, False} for name in alerts()}

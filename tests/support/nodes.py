@@ -58,10 +58,10 @@ class Node:
 
     def metric(self, name: str, **labels: str) -> float:
         """The sum of a metric over all samples with these labels."""
-        text = self.ask("/metrics/prometheus").body.decode()
+        lines = self.ask("/metrics/prometheus").body.decode().splitlines()
         return sum(
             sample.value
-            for family in text_string_to_metric_families(text)
+            for family in text_string_to_metric_families("\n".join(line for line in lines if line.startswith(name)))
             for sample in family.samples
             if sample.name == name and labels.items() <= sample.labels.items()
         )

@@ -82,7 +82,7 @@ class Program:
             waited = time.monotonic() - began
             if waited > READY_WITHIN_SECONDS:
                 pytest.fail(f"{self.name}: not {what} within {READY_WITHIN_SECONDS:.0f} s\n{self.tail()}")
-            time.sleep(0.02 if waited < 2 else 0.1)  # A look at a node's metrics takes 20 ms of CPU time.
+            time.sleep(0.02 if waited < 2 else 0.1)  # A look at a node's metrics takes 10 ms of CPU time.
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal to the process, if it runs."""
