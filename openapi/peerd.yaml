@@ -930,6 +930,7 @@ paths:
                     gossip_address: "10.1.0.4:5002"
                     version: 0.3.0
                     keys: 138
+                    filter_version: "1767225600000.2.17"
                     round_trip_seconds: null
                     load:
                       cache_used_bytes: 134217728
@@ -945,6 +946,7 @@ paths:
                     gossip_address: "10.1.0.5:5002"
                     version: 0.3.0
                     keys: 4211
+                    filter_version: "1767225590000.5.3"
                     round_trip_seconds: 0.0011
                     load: null
         "500": { $ref: "#/components/responses/InternalError" }
@@ -2294,6 +2296,12 @@ components:
         gossip_address: { type: [string, "null"], description: "Host and port for gossip, if known." }
         version: { type: [string, "null"], description: "Its version of peerd, if known." }
         keys: { type: integer, minimum: 0, description: Number of keys in its filter. }
+        filter_version:
+          type: [string, "null"]
+          default: null
+          description: >-
+            The version of its filter that this node has. If the member itself reports the same text, this node knows all that it holds.
+            Null until the filter arrives, and for this node while it has changes to announce.
         round_trip_seconds:
           type: [number, "null"]
           minimum: 0

@@ -157,6 +157,16 @@ class Gossip:
         bloom = self._index.bloom(member.id)
         return bloom.keys if bloom is not None else 0
 
+    def filter_version(self, member: Member) -> str | None:
+        """Return a text that is equal on all members that have the same version of the member's filter.
+
+        None until the filter arrives, and for this member while it has changes that are not published yet.
+        """
+        stamp = self._replica.versions().get(member.id)
+        if stamp is None or (member.id == self._me.id and self._replica.has_unpublished_changes):
+            return None
+        return f"{member.life}.{stamp.epoch}.{stamp.version}"
+
     def member(self, name: str) -> Member | None:
         """Return the latest incarnation of the member with this name, alive or not."""
         return self._roster.get(name)

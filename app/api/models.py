@@ -388,6 +388,12 @@ class Member(BaseModel):
     gossip_address: Annotated[str | None, Field(description="Host and port for gossip, if known.")]
     version: Annotated[str | None, Field(description="Its version of peerd, if known.")]
     keys: Annotated[int, Field(description="Number of keys in its filter.", ge=0)]
+    filter_version: Annotated[
+        str | None,
+        Field(
+            description="The version of its filter that this node has. If the member itself reports the same text, this node knows all that it holds. Null until the filter arrives, and for this node while it has changes to announce."
+        ),
+    ] = None
     round_trip_seconds: Annotated[
         float | None,
         Field(description="The latest round-trip time; null for this node and before the first measurement.", ge=0.0),

@@ -132,6 +132,7 @@ async def members_of(node: Node) -> MemberList:
                 gossip_address=member.gossip_addr or None,
                 version=member.version or None,
                 keys=gossip.keys_held_by(member),
+                filter_version=gossip.filter_version(member),
                 round_trip_seconds=round_trips.get(member.name),
                 load=own if me else member_load_of(known) if known is not None else None,
             )

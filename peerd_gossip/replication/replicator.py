@@ -412,6 +412,11 @@ class Replica:
         return self._publisher.keys
 
     @property
+    def has_unpublished_changes(self) -> bool:
+        """Whether this member's keys have changed since the latest version of its filter."""
+        return self._publisher.pending
+
+    @property
     def missing(self) -> int:
         """Number of live members whose filter is missing."""
         return len(self._missing)

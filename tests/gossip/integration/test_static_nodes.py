@@ -135,3 +135,17 @@ async def test_exception_in_the_context_is_raised_unchanged() -> None:
     with pytest.raises(LookupError, match="mine"):
         async with node("127.0.0.1"):
             raise LookupError("mine")
+
+
+async def test_equal_filter_versions_mean_equal_keys(until: Until) -> None:
+    old, new = key_hash("sha256:1"), key_hash("sha256:2")
+    async with three_nodes(until) as (a, b, _):
+        versions = set()
+        for added, withdrawn in ((old, new), (new, old)):
+            a.advertise([added])
+            a.withdraw([withdrawn])
+            assert a.filter_version(a.me) is None
+            await until(lambda: a.filter_version(a.me) == b.filter_version(a.me))
+            assert (b.holders(added), b.holders(withdrawn)) == ([a.me], [])
+            versions.add(b.filter_version(a.me))
+        assert len(versions) == 2
