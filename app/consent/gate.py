@@ -353,7 +353,7 @@ class Gate:
             version = await authority.ask(identity)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
             key = subject.fixed.key if subject.fixed else None
-            if isinstance(error, ContentUnknown) and key is not None and self.kept.is_deleted(key):
+            if isinstance(error, ContentUnknown) and key is not None and self.kept.is_deleted(key, subject.scope):
                 # Upstream cannot say any more who may read it, so the rule for outages applies.
                 self._memory.forget_refusal(request)
                 self._metrics.consent("unknown", "upstream")

@@ -12,15 +12,15 @@ class Kept(Protocol):
     async def resolution(self, tag: Name) -> Resolution | None:
         """The version that nodes keep of a tag; None if it is not kept."""
 
-    def is_deleted(self, key: ContentKey) -> bool:
-        """Whether this is part of an image whose holders, with their own credentials, have found it deleted."""
+    def is_deleted(self, key: ContentKey, scope: Name) -> bool:
+        """Whether this is part of an image in a repository, and a holder has found that image deleted."""
 
 
 class _NothingKept:
     async def resolution(self, tag: Name) -> None:
         """Nothing is kept."""
 
-    def is_deleted(self, key: ContentKey) -> bool:  # noqa: ARG002
+    def is_deleted(self, key: ContentKey, scope: Name) -> bool:  # noqa: ARG002
         """Nothing is kept."""
         return False
 

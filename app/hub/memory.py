@@ -301,7 +301,19 @@ class HubMemory:
         """The sizes of what this node has stored to serve files of a commit without the hub, by digest."""
         responses = [("response", target) for target in (tree, tree.description, tree.refs, *files)]
         names = (self._name(*one, is_private=is_private) for one in (("listing", tree), *responses))
-        return {str(one.digest): one.size or 0 for one in map(self._resolver.remembered, names) if one and one.digest}
+        sizes: dict[str, int] = {}
+        for found in map(self._resolver.remembered, names):
+            if found is None or (digest := found.digest) is None:
+                continue
+            key, remembered = (
+                self._key(digest, is_private=is_private),
+                self._files.get(digest, self._listings.get(digest)),
+            )
+            if self._cache.get(key) is None and remembered is not None:  # Other nodes cannot get it from memory.
+                self._keep(remembered.to_bytes(), found.media_type or MEDIA_TYPE, is_private=is_private)
+            if (entry := self._cache.get(key)) is not None and entry.whole:
+                sizes[str(digest)] = entry.meta.size
+        return sizes
 
     def _name(self, kind: str, subject: Target | str, *, is_private: bool) -> Name:
         return Name.of_hub(self._source.url, f"{kind} {subject}", is_private=is_private)

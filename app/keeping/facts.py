@@ -32,9 +32,9 @@ class Statement(StrEnum):
     IRREPLACEABLE = "cannot get from upstream the goal"
     DELETED = "keeps the deleted digest"
 
-    def about(self, subject: str) -> str:
-        """The statement about an ID or a digest."""
-        return f"{self} {subject}"
+    def about(self, *subject: str) -> str:
+        """The statement about an ID, or about a digest in a repository."""
+        return " ".join((self, *subject))
 
 
 class Facts(Protocol):

@@ -119,7 +119,8 @@ class Fetcher:
                 progress.state, progress.job = "fetching", PullJob(instruction, token)
                 await self._puller.pull(job := progress.job)
                 _check(job, reference)
-                if isinstance(reference, ImageReference) and progress.upstream != "available":
+                is_inherited = progress.upstream != "available" or self._versions.list.is_irreplaceable(goal)
+                if isinstance(reference, ImageReference) and is_inherited:
                     await self._access.inherit_grants(reference.location, map(Digest.parse, job.parts))
                 self._holdings.put(goal.id, job.versions[0], seen_at, job.parts, is_private=bool(job.private_commits))
 

@@ -102,13 +102,15 @@ class Holdings:
             self._protect()
 
     def put(self, goal_id: str, version: str, seen_at: float, parts: dict[str, int], *, is_private: bool) -> None:
-        """Record a version that was just downloaded, in place of the previous one."""
-        keys = [
-            entry.meta.key.text
+        """Record a version that was just downloaded, in place of the previous one. Raises ContentError."""
+        keys = {
+            entry.meta.content_id: entry.meta.key.text
             for entry in self._cache
             if entry.meta.content_id in parts and entry.owned and advertised.is_whole(entry)
-        ]
-        self._replace(self._held | {goal_id: Holding(version, seen_at, parts, tuple(keys), is_private)})
+        }
+        if missing := parts.keys() - keys:
+            raise ContentError(f"{min(missing)} did not stay in the cache; free space on its disk")
+        self._replace(self._held | {goal_id: Holding(version, seen_at, parts, tuple(keys.values()), is_private)})
 
     def keep_only(self, goal_ids: Container[str]) -> None:
         """Give up all other goals. Their content stays in the cache, until it is evicted like any other."""

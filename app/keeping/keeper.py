@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from app.concurrency.tasks import Tasks
+from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.reference import ImageReference
 from app.errors import PeerdError
@@ -157,8 +158,9 @@ class Keeper:
                 yield Statement.FAILS.about(identity)
             if progress.upstream != "available" and (held := self._holdings.get(identity)) is not None:
                 yield Statement.IRREPLACEABLE.about(identity)
-                if progress.upstream == "deleted":
-                    yield from map(Statement.DELETED.about, held.parts)
+                if progress.upstream == "deleted" and isinstance(image := progress.goal.reference, ImageReference):
+                    scope = scope_of(image.location).identity
+                    yield from (Statement.DELETED.about(part, scope) for part in held.parts)
 
 
 _NOTES = {

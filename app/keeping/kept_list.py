@@ -4,7 +4,6 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 from app.keeping.entries import Entry, parse_list
@@ -49,7 +48,7 @@ class KeptList:
         self._given_labels = labels
         self._labels: Mapping[str, str] | None = labels
         self._grace_seconds = grace_seconds
-        self._placements: dict[tuple[str, int | None], Placement] = {}
+        self._placements: dict[str, Placement] = {}
         self._goals: dict[str, Goal] = {}
         self._started_at = self._due_at = asyncio.get_running_loop().time()
         self._is_settled = False
@@ -67,7 +66,7 @@ class KeptList:
         for entry in self.entries:
             if self._is_mine(entry, now):
                 known = self._goals.get(entry.goal.id, entry.goal)
-                self._goals[entry.goal.id] = replace(known, unpack=True) if entry.goal.unpack > known.unpack else known
+                self._goals[known.id] = entry.goal if entry.goal.unpack else known
         self.holdings.keep_only(self._goals)
         return self._goals.values()
 
@@ -89,6 +88,10 @@ class KeptList:
     def holders(self, goal: Goal) -> frozenset[str]:
         """The live nodes that have a complete copy."""
         return self.facts.nodes(Statement.HOLDS.about(goal.id))
+
+    def is_irreplaceable(self, goal: Goal) -> bool:
+        """Whether a holder has found that upstream does not provide a goal."""
+        return bool(self.facts.nodes(Statement.IRREPLACEABLE.about(goal.id)))
 
     def is_first_holder(self, goal: Goal) -> bool:
         """Whether this node comes first among the holders."""
@@ -120,20 +123,21 @@ class KeptList:
             facts.nodes(Statement.CANDIDATE.about(entry.id)),
             self.holders(goal),
             facts.nodes(Statement.FAILS.about(goal.id)),
-            bool(facts.nodes(Statement.IRREPLACEABLE.about(goal.id))),
+            self.is_irreplaceable(goal),
         )
         self._due_at += len(view.candidates) / LOOKUPS_PER_SECOND
-        return self._placements[entry.id, entry.copies].is_mine(entry.copies, view, now=now)
+        return self._placements[entry.id].is_mine(entry.copies, view, now=now)
 
     def set_entries(self, entries: Sequence[Entry]) -> None:
         """Replace the list."""
+        now = asyncio.get_running_loop().time()
         if self.entries is not None:
-            self._spread_at = asyncio.get_running_loop().time() + SPREAD_SECONDS
+            self._spread_at = now + SPREAD_SECONDS
         self.entries, self._due_at = entries, 0.0
         self._list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
         self._placements = {
-            (one.id, one.copies): self._placements.get((one.id, one.copies))
-            or Placement(self.facts.me, one.goal.id, grace_seconds=self._grace_seconds)
+            one.id: self._placements.get(one.id)
+            or Placement(self.facts.me, one.goal.id, grace_seconds=self._grace_seconds, now=now)
             for one in entries
         }
         self._changed.set()
@@ -154,7 +158,9 @@ class KeptList:
                 previous = text
             except (OSError, ValueError) as error:
                 why = error.strerror if isinstance(error, OSError) else error
-                self._fault("list", f"the list in {path} cannot be used, so nothing changes: {why}")
+                # A file of options without a list may be deleted after the start.
+                if self.entries != () or isinstance(error, ValueError):
+                    self._fault("list", f"the list in {path} cannot be used, so nothing changes: {why}")
             await asyncio.sleep(POLL_SECONDS)
 
     async def follow_labels(self, read: ReadLabels) -> None:

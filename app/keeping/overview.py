@@ -55,7 +55,7 @@ class Overview:
         wanted = [entry for entry in self._kept.entries or () if entry.copies]
         metrics.missing_copies.set(
             sum(max(0, (entry.copies or 0) - len(self._kept.holders(entry.goal))) for entry in wanted)
-            + sum(one.state != "ready" and self._kept.is_required(one.goal) for one in own)
+            + sum(map(self._is_lacking, own))
         )
         metrics.only_in_cluster.set(sum(map(self._is_deleted, own)))
         metrics.faults.set(len(self._kept.faults))
@@ -132,6 +132,11 @@ class Overview:
             size=size,
             done=job.progress.done if job else size or 0,
         )
+
+    def _is_lacking(self, progress: Progress) -> bool:
+        """Whether this node lacks a goal that it must have, or has a copy that it fails to check or update."""
+        is_useless = progress.state == "failed" and self._holdings.whole(progress.goal.id) is not None
+        return is_useless or (progress.state != "ready" and self._kept.is_required(progress.goal))
 
     def _is_deleted(self, progress: Progress) -> bool:
         return progress.upstream == "deleted" and self._holdings.whole(progress.goal.id) is not None

@@ -1,8 +1,9 @@
 """Decides which nodes keep the copies of a goal. It does no I/O: each node decides for itself, by what gossip says.
 
 The candidates are ranked by rendezvous hashing, so all nodes agree, goals spread evenly, and a node that joins or
-leaves moves only its own part. Three rules refine that:
+leaves moves only its own part. Four rules refine that:
 
+- A node takes on a new entry only when the other candidates have had time to announce themselves.
 - A holder gives its copy up only when all chosen nodes have theirs.
 - A holder that disappears keeps its place for a while, so that a restart moves nothing.
 - A node that fails keeps trying, but does not count. So the next one is chosen too.
@@ -11,6 +12,9 @@ leaves moves only its own part. Three rules refine that:
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import blake2b
+
+ANNOUNCED_SECONDS = 3.0
+"""Gossip reaches 99 % of a thousand nodes within two seconds."""
 
 FAILING_MAX = 3
 """How many nodes are tried in addition while none has a copy. The reference may be wrong, and upstream must not get it
@@ -37,7 +41,8 @@ class View:
 class Placement:
     """The decisions of the node `me` about one goal. Times are monotonic, in seconds."""
 
-    def __init__(self, me: str, goal_id: str, *, grace_seconds: float) -> None:
+    def __init__(self, me: str, goal_id: str, *, grace_seconds: float, now: float) -> None:
+        self._announced_at = now + ANNOUNCED_SECONDS
         self._me = me
         self._goal_id = goal_id
         self._grace_seconds = grace_seconds
@@ -47,6 +52,8 @@ class Placement:
     def is_mine(self, copies: int, view: View, *, now: float) -> bool:
         """Whether this node should have a copy. It must be called regularly, to notice holders that disappear."""
         chosen = self._chosen(copies, view, self._away(view, now))
+        if now < self._announced_at:
+            return self._me in view.holders
         if self._me in chosen:
             return True
         return self._me in view.holders and len(view.holders.intersection(chosen)) < copies

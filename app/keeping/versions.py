@@ -34,9 +34,9 @@ class KeptVersions:
                 return Resolution(None, image.digest) if image.digest else await self.of_image(entry.goal)
         return None
 
-    def is_deleted(self, key: ContentKey) -> bool:
+    def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """See `Kept`."""
-        return bool(self.list.entries and self.list.facts.nodes(Statement.DELETED.about(key.text)))
+        return bool(self.list.entries and self.list.facts.nodes(Statement.DELETED.about(key.text, scope.identity)))
 
     async def of_image(self, goal: Goal) -> Resolution | None:
         """The digest that this node or another one keeps for an image; None if no holder answers."""

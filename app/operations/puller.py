@@ -320,6 +320,7 @@ class Puller:
         reason = skipped_layer(planned.location.digest, errors)
         log.warning("skipping the %s", reason)
         job.skip(planned.size, reason)
+        job.parts.pop(str(planned.location.digest), None)
 
     async def _fetch_from_nodes(self, job: PullJob, planned: _Download) -> bool:
         """Download a blob from other nodes; returns False if they repeatedly fail to send it.

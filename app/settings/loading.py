@@ -137,7 +137,9 @@ def _notation_in(annotation: object) -> Notation | None:
 
 def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, RawValue]:
     config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
-    in_file = {"keep_file": RawValue(config, "--config")} | _from_file(Path(str(config))) if config else {}
+    in_file = _from_file(Path(str(config))) if config else {}
+    if config and Path(str(config)).is_file():  # A pipe cannot be read again.
+        in_file.setdefault("keep_file", RawValue(config, "--config"))
     return in_file | _from_environment(environ) | _from_command_line(command_line)
 
 

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.system]
 
 PUBLIC, PRIVATE, MODEL = "open.test/app:1", "closed.test/app:1", "hf://org/model"
 IMAGES = {name: image(name, [layer(name, 2 * MIB)]) for name in (PUBLIC, PRIVATE, "open.test/other:1")}
-FILES = {"config.json": b"{}", "model.safetensors": content("weights", 2 * MIB)}
+FILES = {"__init__.py": b"", "config.json": b"{}", "model.safetensors": content("weights", 2 * MIB)}
 
 
 @dataclass

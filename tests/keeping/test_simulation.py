@@ -73,6 +73,7 @@ class Cluster:
         self.full: set[str] = set()
         self.nodes: dict[str, tuple[Node, Keeper, asyncio.Task[None]]] = {}
         self.rng = random.Random(SEED)
+        self.lists: list[KeptList] = []
         self._tasks = tasks
 
     def spread(self, name: str, added: Iterable[str], removed: Iterable[str]) -> None:
@@ -89,6 +90,7 @@ class Cluster:
         node = cast("Any", Node(self, name, disk or set()))
         kept = KeptList(node, node, {"seed": str(name[-1] in "01")}, grace_seconds=GRACE_SECONDS)
         kept.set_entries(self.entries)
+        self.lists.append(kept)
         keeper = Keeper([kept], node.fetch, node, node, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
         self.nodes[name] = node, keeper, self._tasks.create_task(keeper.run(), name=name)
 
@@ -171,6 +173,38 @@ async def test_joining_node_takes_its_part_before_others_give_it_up() -> None:
         assert list(map(len, after)) == [4, *[2] * 40]
         assert all(new - old <= {"new"} for old, new in zip(before, after, strict=True))
         assert 10 < len(cluster.nodes["new"][0].disk) < 30
+
+
+@in_virtual_time
+async def test_new_entry_is_fetched_only_by_its_holders() -> None:
+    async with running(50, "old") as cluster:
+        for kept in cluster.lists:
+            kept.set_entries(parse_list(b"keep: [old, {image: new, copies: 2}]"))
+        assert (await cluster.counted(10))["downloads"] == 2
+
+
+@in_virtual_time
+async def test_labels_are_read_only_for_a_while_and_only_for_selectors() -> None:
+    answers: list[dict[str, str] | None] = [None, {}, {"gpu": "yes"}]
+
+    async def read() -> dict[str, str]:
+        cluster.counts["labels"] += 1
+        if (labels := answers.pop(0) if len(answers) > 1 else answers[0]) is None:
+            raise ConnectionError("no answer")
+        return labels
+
+    async with running(1, "all") as cluster, Tasks() as tasks:
+        [kept] = cluster.lists
+        tasks.create_task(kept.follow_labels(read), name="labels")
+        assert "labels" not in await cluster.counted(60)
+        cluster.entries = parse_list(b"keep: [{image: late, node-selector: {gpu: yes}}]")
+        kept.set_entries(cluster.entries)
+        await asyncio.sleep(5)
+        assert (list(kept.faults), kept.undecided([])) == (["labels"], {"node-0"})
+        await asyncio.sleep(60)
+        assert (kept.faults, cluster.holders()) == ({}, [{"node-0"}])
+        await asyncio.sleep(2000)
+        assert "labels" not in await cluster.counted(2000)
 
 
 @in_virtual_time

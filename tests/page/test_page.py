@@ -13,11 +13,12 @@ import pytest
 
 from app.demo.image import Image
 from tests.conftest import Cluster
+from tests.keeping.lists import write_list
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
 from tests.page.browser import WIDE, Browser, Screen
 from tests.support.blob_store import BlobStore
 from tests.support.hub import Hub
-from tests.support.nodes import Node
+from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 
 SCREENS = [
@@ -50,6 +51,7 @@ def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: Ga
     blob = built.blobs[1].digest
     row = f'#transfers li:has(code[title^="{blob}"])'
     assert page.text(row) == ""
+    assert page.run("document.getElementById('goals-panel').hidden"), "nothing is kept"
     with images.shut(), downloading(nodes[0], f"/v2/watched/blobs/{blob}?ns={NAME}") as outcome:
         # The node forwards partial chunks at once.
         page.wait_until(lambda: "256 KiB of 3.00 MiB" in page.text(row), "showing a quarter of a chunk")
@@ -99,6 +101,16 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
         return colours.size;
     })()"""
     page.wait_until(lambda: int(page.run(painted)) > 3, "drawing the chart")
+
+
+def test_kept_content(browser: Browser, origin: Origin, tmp_path: Path) -> None:
+    url = origin.at("/kept.bin", file(bytes(MIB), ETag='"1"'))
+    with running_alone(tmp_path, *write_list(tmp_path / "peerd.yaml", [url, {"url": url + "2", "copies": 2}])) as node:
+        browser.open(f"http://{node.netloc}/")
+        browser.wait_until(lambda: "failed on node-1" in browser.text("#goals tr:last-child"), "showing a reason")
+        assert browser.text("#goals tr:first-child").split()[-6:] == ["1.00", "MiB", "1", "of", "1", "–"]
+        assert browser.text("#goals-count") == "1 of 2 complete"
+        browser.open("about:blank")
 
 
 def test_chart_begins_before_the_page_was_opened(browser: Browser, cluster: Cluster, origin: Origin) -> None:
