@@ -17,6 +17,7 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
 from app.consent import Access, Gate, Mode, Outages, Records
+from app.consent.at_nodes import AccessAtNodes
 from app.consent.kept import Kept
 from app.consent.pulled import PulledImages
 from app.containerd.mirrors import kept_mirrors
@@ -35,11 +36,13 @@ from app.fetching.scattered import Scattered
 from app.hub.hub import Hub, open_hubs
 from app.keeping.facts import GossipFacts
 from app.keeping.fetcher import Fetcher
-from app.keeping.goal import GoalSource, Unsuitable
+from app.keeping.goal import GoalSource
 from app.keeping.holdings import Holdings, parts_of, stored_holdings
 from app.keeping.keeper import Keeper as GoalKeeper
 from app.keeping.kept_list import KeptList, ReadLabels
+from app.keeping.next_versions import NextVersions
 from app.keeping.overview import Overview
+from app.keeping.unpacking import AtNodes, LeasingUnpacker
 from app.keeping.versions import KeptVersions
 from app.observability.copies import NAMES, Copies
 from app.observability.history import History
@@ -76,6 +79,7 @@ from app.swarm.client import PeerClient, Peers, RemoteNodes
 from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.guides import find_guide
 from app.swarm.joining import joined
+from app.swarm.notices import NoticeSender, notice_route
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking
 from app.swarm.replaced import ReplacedNotifier, replaced_route
 from app.swarm.server import InstructionRoutes, MembersOnly, PeerListener
@@ -146,6 +150,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             shared.changed(change)
             core.items.changed(change)
             core.pulled.changed()
+            next_versions.changed(change)
 
         store = store_for(settings, threads.upstream, store_changed)
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
@@ -153,6 +158,10 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         registry_hosts = RegistryNames(config).origins()
         others = await stack.enter_async_context(RemoteNodes(gossip, client))
         kept = _kept(settings, gossip, advertiser, Holdings(cache, held), others)
+        notices = NoticeSender(gossip, client, threads.peers)
+        next_versions: NextVersions = NextVersions(
+            settings.prepare, store.images, kept.list.facts, notices.send, tasks=tasks
+        )
         core: _Core = _core(
             settings,
             cache,
@@ -180,7 +189,27 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         )
         # It ends before what it uses, and before a handover.
         keeping = await until_handover.enter_async_context(await stack.enter_async_context(Tasks()))
-        goals = _keeping(settings, core, kept, puller, upstream, others, read_labels=read_labels, tasks=keeping)
+        transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
+        unpacker = LeasingUnpacker(
+            settings,
+            cache,
+            core.at_nodes,
+            kept.list.facts,
+            is_pulled=next_versions.is_pulled,
+            has_clients=lambda: bool(transfers),
+        )
+        goals = _keeping(
+            settings,
+            core,
+            kept,
+            puller,
+            upstream,
+            others,
+            next_versions=next_versions,
+            unpacker=unpacker,
+            read_labels=read_labels,
+            tasks=keeping,
+        )
         preheats = Preheats(
             OtherNode(settings.node_name, settings.zone or ""),
             puller,
@@ -188,7 +217,6 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             tasks=await stack.enter_async_context(Tasks()),
             rng=_RANDOM,
         )
-        transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
         node = Node(
             settings=settings,
             version=__version__,
@@ -228,6 +256,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             InstructionRoutes(
                 purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items, goals.own
             ),
+            next_versions=next_versions,
         )
         drained = partial(serve_clients, drain_seconds=settings.drain_timeout)
         opening = {  # Metrics first, so that this listener closes last.
@@ -277,6 +306,7 @@ class _Core:
     pulled: PulledImages
     access: Access
     own_access: Access
+    at_nodes: AtNodes
     hubs: Mapping[str, Hub]
     delegate: NameDelegate | NoDelegate
     leases: Leases
@@ -385,6 +415,18 @@ def _core(
 
     access = gated(mode)
     own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else access
+
+    def from_nodes_only(prefetches: Tasks) -> AtNodes:
+        ahead = Prefetcher(cache, flights, asker, tasks=prefetches, enabled=False, pause=pause)
+        own = (cache, Reader(cache, flights, proofs, ahead, scattered, replaced), *parts[2:])
+        blobs = Library(
+            *own, delegate=NoDelegate(), known_sizes=sizes, pull_through=False, count_received=metrics.count_received
+        )
+        documents = Manifests(*own, delegate=NoDelegate(), known_sizes=sizes, pull_through=False)
+        copier = AccessAtNodes(own_access.gate, outages, blobs, documents, upstream, registry_hosts=registry_hosts)
+        puller = Puller(cache, copier, {}, registry_hosts=registry_hosts, is_announced=_announced_in(gossip))
+        return AtNodes(copier, puller, prefetches)
+
     pulled = PulledImages(records, store.images, access.learn)
     if mode is Mode.AUTO and through:
         tasks.create_task(pulled.run(), name="finding public images")
@@ -400,6 +442,7 @@ def _core(
         pulled,
         access,
         own_access,
+        from_nodes_only(Tasks()),
         hubs,
         delegate,
         leases,
@@ -424,12 +467,14 @@ def _keeping(
     upstream: UpstreamSource,
     others: RemoteNodes,
     *,
+    next_versions: NextVersions,
+    unpacker: LeasingUnpacker,
     read_labels: ReadLabels | None,
     tasks: Tasks,
 ) -> Overview:
     """Start to pursue this node's goals."""
     kept = versions.list
-    sources: list[GoalSource] = []
+    sources: list[GoalSource] = [next_versions] if settings.prepare else []
     if settings.keep_file is None:
         kept.holdings.keep_only(())
     else:
@@ -449,24 +494,14 @@ def _keeping(
         sources,
         fetcher.fetch,
         kept.holdings,
-        _NoUnpacker(),
+        unpacker,
         kept.facts,
         interval_seconds=settings.keep_interval,
         rng=_RANDOM,
     )
+    tasks.create_task(unpacker.run(), name="leases of snapshots")
     tasks.create_task(keeper.run(), name="goals")
     return Overview(keeper, kept, others, core.records, consent=Mode(settings.consent))
-
-
-class _NoUnpacker:
-    def holds(self, *_: object, **__: object) -> bool:
-        return False
-
-    async def unpack(self, *_: object, **__: object) -> None:
-        raise Unsuitable("this node cannot unpack images")
-
-    async def release(self, *_: object, **__: object) -> None:
-        pass
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:
@@ -484,7 +519,13 @@ def _announced_in(gossip: Gossip | None) -> Callable[[str], bool]:
 
 
 def _peer_listener(
-    node: Node, core: _Core, threads: Threads, store: SharedBlobs, instructions: InstructionRoutes
+    node: Node,
+    core: _Core,
+    threads: Threads,
+    store: SharedBlobs,
+    instructions: InstructionRoutes,
+    *,
+    next_versions: NextVersions,
 ) -> Callable[..., Any]:
     def zone_of(name: str) -> str | None:
         member = node.gossip.member(name) if node.gossip else None
@@ -508,6 +549,6 @@ def _peer_listener(
         me=node.settings.node_name,
         zone=node.settings.zone or "",
         store=store,
-        more=[*names, *instructions.routes, schedule_route(core.schedule)],
+        more=[*names, *instructions.routes, schedule_route(core.schedule), notice_route(next_versions.receive)],
     )
     return MembersOnly(listener, lambda name: zone_of(name) is not None)

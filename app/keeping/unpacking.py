@@ -1,0 +1,301 @@
+"""Has containerd unpack images before a pull, and holds their snapshots.
+
+A pull skips each layer whose snapshot exists. No image is created, so the kubelet still pulls, and the registry still
+checks the pull secret. A lease holds the snapshots, and the blobs too, so that the pull leaves what it would without
+this. The kubelet cannot free leased space. So leases are short and renewed, and are given up when the disk needs it.
+"""
+
+import asyncio
+import logging
+import os
+import time
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from app.cache.chunk_cache import ChunkCache
+from app.cache.layout import Layout
+from app.cache.room import Disk
+from app.concurrency.tasks import Tasks
+from app.consent import Access
+from app.containerd.store.api import ContainerdUnavailable
+from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
+from app.content.byte_range import ByteRange
+from app.content.image_walk import ImageWalk
+from app.content.location import BlobInRegistry
+from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
+from app.content.reference import ImageReference
+from app.errors import DigestMismatch, Unobtainable
+from app.keeping.facts import Facts
+from app.keeping.goal import Goal, Unsuitable
+from app.keeping.layers import layers_of, needed_bytes, spare_bytes
+from app.keeping.turns import Turns
+from app.operations.documents import PullInstruction
+from app.operations.puller import Puller, PullJob
+from app.settings import Settings
+
+log = logging.getLogger(__name__)
+
+LEASE_SECONDS, RENEW_SECONDS = 900.0, 300.0
+
+WORK_SECONDS = 3600.0
+"""The lease of the layers in progress, which cannot be renewed."""
+
+INHERITED_SECONDS = 120.0
+"""How long the leases of an earlier incarnation stay, so that goals that still exist find their snapshots."""
+
+_PIECE_BYTES = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class AtNodes:
+    """Downloads from other nodes only. `prefetches` continue a download that was cancelled, until they are too."""
+
+    access: Access
+    puller: Puller
+    prefetches: Tasks
+
+
+@dataclass(slots=True, eq=False)
+class _Holding:
+    """The lease of one goal's image."""
+
+    goal: Goal
+    image: ImageReference
+    layers: list[Layer]
+    lease: str
+    renew_at: float
+    is_complete: bool = False
+
+
+class LeasingUnpacker:
+    """An `Unpacker` that works on one image at a time. `run` must be started first.
+
+    Args:
+        settings: name containerd, and the reserve.
+        cache: may share the disk with containerd.
+        at_nodes: gets the blobs.
+        facts: tell other nodes of pulls.
+        is_pulled: whether containerd has an image.
+        has_clients: whether clients of this node are downloading.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        cache: ChunkCache,
+        at_nodes: AtNodes,
+        facts: Facts,
+        *,
+        is_pulled: Callable[[ImageReference], bool],
+        has_clients: Callable[[], bool],
+    ) -> None:
+        self._settings = settings
+        self._cache = cache
+        self._at_nodes = at_nodes
+        self._facts = facts
+        self._is_pulled = is_pulled
+        self._has_clients = has_clients
+        self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace)
+        self._folder = settings.containerd_content_dir
+        self._holdings: list[_Holding] = []
+        self._obsolete: dict[str, float] = {}  # Leases, and from when they may be deleted.
+        self._has_leases = asyncio.Event()
+        self._one_at_a_time = asyncio.Lock()
+
+    def holds(self, goal: Goal, image: ImageReference) -> bool:
+        """See `Unpacker`."""
+        return self._is_taken_over(goal, image) or any(
+            one.is_complete and (one.goal, one.image) == (goal, image) for one in self._holdings
+        )
+
+    async def release(self, goal: Goal) -> None:
+        """See `Unpacker`."""
+        self._give_up(lambda one: one.goal == goal)
+
+    async def unpack(self, goal: Goal, image: ImageReference) -> None:
+        """See `Unpacker`."""
+        pulled_by = f"pulling {image.digest}"
+        async with self._one_at_a_time, self._connect() as containerd:
+            await self._find_folder(containerd)
+            turns = Turns(
+                containerd.is_pulling,
+                lambda is_pulling: self._facts.publish("pulling", {pulled_by} if is_pulling else set()),
+                lambda: self._has_clients() or bool(self._facts.nodes(pulled_by) - {self._facts.me}),
+            )
+            try:
+                await turns.wait(downloads=goal.reason == "prepared")
+                if not self._is_taken_over(goal, image):
+                    await self._unpack(containerd, turns, goal, image)
+            except (NotAnImage, DigestMismatch) as error:
+                raise Unsuitable(str(error)) from error
+            except OSError as error:
+                raise Unobtainable(f"the cache cannot be read: {error}") from error
+            finally:
+                turns.publish(False)
+                self._give_up(lambda one: not one.is_complete)
+
+    async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
+        async with self._at_nodes.prefetches:
+            layers = await self._layers(image)
+        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, layers)
+        holding = _Holding(goal, image, layers, lease, time.monotonic() + RENEW_SECONDS)
+        self._holdings.append(holding)
+        self._has_leases.set()
+
+        async def missing() -> list[Layer]:
+            found = layers[await containerd.unpacked(layers) :]
+            if (needed := needed_bytes(found)) > (spare := await self._spare_bytes()):
+                raise Unobtainable(
+                    f"unpacking needs about {needed >> 20} MiB, but containerd's disk can spare {max(0, spare) >> 20}"
+                    " MiB above --cache-min-free"
+                )
+            return found
+
+        async def is_pulling() -> bool:
+            if holding not in self._holdings:
+                raise Unobtainable("unpacking was stopped, because containerd's disk fell to --cache-min-free")
+            return await containerd.is_pulling()
+
+        async def download() -> None:
+            needed = {layer.blob.digest for layer in await missing()}
+            job = PullJob(PullInstruction(goal.id, (str(image),), from_members=True), only=needed)
+            async with self._at_nodes.prefetches:
+                await self._at_nodes.puller.pull(job)
+            if job.progress.error is not None:
+                raise Unobtainable(job.progress.error.removeprefix(f"{image}: "))
+
+        async def extract() -> None:
+            work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
+            try:
+                for layer in await missing():
+                    async with self._at_nodes.prefetches, aclosing(self._pieces(image, layer.blob)) as pieces:
+                        await containerd.write(layer.blob, pieces, work)
+                    await containerd.unpack(layer, work)
+            finally:
+                self._discard(work)
+
+        turns.is_pulling = is_pulling
+        await turns.run(download, downloads=True)
+        await turns.run(extract, downloads=False)
+        holding.is_complete = True
+        self._give_up(lambda one: one.goal == goal and one is not holding)
+
+    # Reading the image
+
+    async def _layers(self, image: ImageReference) -> list[Layer]:
+        walk = ImageWalk(image, Platform.here())
+        for location, _ in walk:
+            found = await self._at_nodes.access.find_manifest(location)
+            walk.read(found.data, found.media_type)
+        configuration, *blobs = children(found.data, found.media_type)
+        if not 0 < configuration.size <= DOCUMENT_SIZE_MAX:
+            raise Unsuitable(f"its configuration has {configuration.size} bytes")
+        data = b"".join([piece async for piece in self._pieces(image, configuration)])
+        return layers_of(blobs, data, Platform.here())
+
+    async def _pieces(self, image: ImageReference, blob: BlobDescriptor) -> AsyncGenerator[bytes, None]:
+        """The bytes of a blob; the last ones only if all match its digest."""
+        access = self._at_nodes.access
+        found = await access.find(BlobInRegistry(image.registry, image.repository, blob.digest))
+        if found.content.size != blob.size or not blob.size:
+            raise Unsuitable(f"its manifest gives {blob.digest} {blob.size} bytes, which is wrong")
+        async with (
+            access.reading(found, [ByteRange(0, blob.size)]) as readable,
+            aclosing(readable.slices(None)) as slices,
+        ):
+            async for part in slices:
+                for start in range(0, part.count, _PIECE_BYTES):
+                    piece = replace(part, offset=part.offset + start, count=min(_PIECE_BYTES, part.count - start))
+                    yield await asyncio.to_thread(piece.read)
+
+    # The disk
+
+    async def _find_folder(self, containerd: Snapshots) -> None:
+        """Check the snapshotter, and find a folder on its disk. In a pod, only the content folder is mounted."""
+        folder = await containerd.folder()
+        if folder.name != f"io.containerd.snapshotter.v1.{SNAPSHOTTER}":
+            raise Unsuitable(
+                f"containerd keeps images in {folder}, and peerd unpacks only for the snapshotter {SNAPSHOTTER}"
+            )
+        self._folder = folder if await asyncio.to_thread(os.path.isdir, folder) else self._folder
+        if self._folder is None:
+            raise Unsuitable(f"peerd cannot see {folder} to measure its free space; set --containerd-content-dir")
+
+    async def _spare_bytes(self) -> int:
+        """As `spare_bytes`; 0 while containerd's disk is unknown."""
+        if (folder := self._folder) is None:
+            return 0
+        evictable = self._cache.used_bytes - self._cache.kept_bytes
+        try:
+            disk, is_shared = await asyncio.to_thread(_measure, folder, self._cache.layout.root)
+        except OSError:
+            return -1
+        return spare_bytes(disk, self._settings.cache_min_free, evictable=evictable if is_shared else 0)
+
+    # Leases
+
+    async def run(self) -> None:
+        """Renew and delete leases, forever. Without any, this does nothing."""
+        with suppress(ContainerdUnavailable):  # Then they expire.
+            async with self._one_at_a_time, self._connect() as containerd:
+                for lease in await containerd.leases(self._settings.node_name):
+                    self._discard(lease, INHERITED_SECONDS)
+        while True:
+            await self._has_leases.wait()
+            try:
+                async with self._connect() as containerd:
+                    while self._holdings or self._obsolete:
+                        await self._tend(containerd)
+                    self._has_leases.clear()
+            except ContainerdUnavailable as error:
+                log.debug("leases are not renewed or deleted now: %s", error)
+                await asyncio.sleep(1.0)
+
+    async def _tend(self, containerd: Snapshots) -> None:
+        self._give_up(lambda one: one.is_complete and self._is_taken_over(one.goal, one.image))
+        now, is_short = time.monotonic(), await self._spare_bytes() < 0
+        if is_short and self._holdings and not self._obsolete:
+            # Prepared images before kept ones, and the latest first.
+            victim = max(reversed(self._holdings), key=lambda one: one.goal.reason == "prepared")
+            log.warning("containerd's disk fell to --cache-min-free: the snapshots of an image are deleted")
+            self._give_up(lambda one: one is victim)
+        due = [lease for lease, at in self._obsolete.items() if is_short or at <= now]
+        # A pull waits while containerd deletes snapshots.
+        if due and (is_short or not await containerd.is_pulling()):
+            await containerd.release(due[0])
+            del self._obsolete[due[0]]
+        elif holding := next((one for one in self._holdings if one.renew_at <= now), None):
+            await self._renew(containerd, holding)
+        else:
+            await asyncio.sleep(self._cache.room.watch_seconds)
+
+    async def _renew(self, containerd: Snapshots, holding: _Holding) -> None:
+        """Replace a lease, because containerd cannot change one."""
+        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, holding.layers)
+        self._discard(holding.lease)
+        holding.lease, holding.renew_at = lease, time.monotonic() + RENEW_SECONDS
+        if holding not in self._holdings:
+            self._discard(lease)
+        elif holding.is_complete and await containerd.unpacked(holding.layers) < len(holding.layers):
+            self._give_up(lambda one: one is holding)  # The lease had expired, or was deleted.
+
+    def _is_taken_over(self, goal: Goal, image: ImageReference) -> bool:
+        """Whether the pull that an image was prepared for has happened."""
+        return goal.reason == "prepared" and self._is_pulled(image)
+
+    def _give_up(self, is_chosen: Callable[[_Holding], bool]) -> None:
+        for holding in [one for one in self._holdings if is_chosen(one)]:
+            self._holdings.remove(holding)
+            self._discard(holding.lease)
+
+    def _discard(self, lease: str, after_seconds: float = 0.0) -> None:
+        self._obsolete[lease] = time.monotonic() + after_seconds
+        self._has_leases.set()
+
+
+def _measure(folder: Path, cache_folder: Path) -> tuple[Disk, bool]:
+    """The disk of a folder, and whether the cache is on it. Blocks."""
+    return Layout(folder).disk(), folder.stat().st_dev == cache_folder.stat().st_dev

@@ -1,0 +1,128 @@
+"""Tests of `next_versions`: which nodes hear of a new image, and for how long they want it."""
+
+import asyncio
+from collections.abc import Iterable
+
+from app.concurrency.tasks import Tasks
+from app.containerd.store.inventory import Change, HeldImage
+from app.content.digest import Digest
+from app.content.names import Name
+from app.content.reference import ImageReference
+from app.errors import SourceUnavailable
+from app.keeping.next_versions import NEW_SECONDS, PREPARED_MAX, WANTED_SECONDS, NextVersions
+from tests.support.virtual_time import in_virtual_time
+
+APP = "registry.test/acme/app"
+
+
+def version(tag: object, repository: str = APP) -> ImageReference:
+    return ImageReference.parse(f"{repository}:{tag}@{Digest.of(str(tag).encode())}")
+
+
+class Node:
+    """A node with its containerd, and its `Facts`. All nodes of `cluster` see its facts at once."""
+
+    def __init__(self, cluster: list["Node"], *patterns: str) -> None:
+        self.me, self.cluster = str(len(cluster)), cluster
+        self.facts: set[str] = set()
+        self.images: dict[ImageReference, HeldImage] = {}
+        self.notices = self.failures = 0
+        self.now = asyncio.get_running_loop().time
+        self.versions = NextVersions(
+            patterns, lambda: {Name(""): list(self.images.values())}, self, self.send, tasks=Tasks(), clock=self.now
+        )
+        cluster.append(self)
+
+    def publish(self, topic: str, facts: Iterable[str]) -> None:
+        self.facts = set(facts)
+
+    def nodes(self, fact: str) -> frozenset[str]:
+        return frozenset(node.me for node in self.cluster if fact in node.facts)
+
+    def is_settled(self, running_seconds: float) -> bool:
+        return True
+
+    async def send(self, name: str, image: ImageReference) -> None:
+        await asyncio.sleep(0.01)
+        node = self.cluster[int(name)]
+        node.notices += 1
+        if node.notices <= node.failures:
+            raise SourceUnavailable("busy")
+        node.versions.receive(image)
+
+    def pull(self, image: ImageReference, *, age: float = 0.0, is_imported: bool = False) -> None:
+        assert image.digest is not None
+        location = ImageReference(image.registry, image.repository, None, image.digest).location
+        self.images[image] = HeldImage(location, image.digest, frozenset(), is_imported, self.now() - age)
+        self.versions.changed(Change(tags_added={str(image).partition("@")[0]: image.digest}))
+
+    @property
+    def wanted(self) -> list[object]:
+        return [goal.reference for goal in self.versions.goals()]
+
+
+def cluster_of(count: int) -> list[Node]:
+    """Nodes that have had version 1 for long."""
+    cluster: list[Node] = []
+    for _ in range(count):
+        Node(cluster, "*/acme/*").pull(version(1), age=NEW_SECONDS)
+    return cluster
+
+
+@in_virtual_time
+async def test_an_update_costs_one_notice_for_each_node_that_uses_the_repository() -> None:
+    cluster = cluster_of(100)
+    users = list(cluster)
+    Node(cluster).pull(version(1))
+    Node(cluster, "docker.io/*").pull(version(1))
+    Node(cluster, "*").pull(version(1, "registry.test/acme/other"))
+    for node in users:
+        node.pull(version(2))
+        await asyncio.sleep(10)
+    assert [node.notices for node in cluster] == [0, *[1] * 99, 0, 0, 0]
+    assert [node.wanted for node in cluster] == [[version(2)]] * 100 + [[]] * 3
+
+
+@in_virtual_time
+async def test_nodes_that_pull_at_the_same_time_share_the_notices() -> None:
+    cluster = cluster_of(200)
+    for node in cluster[:10]:
+        node.pull(version(2))
+    await asyncio.sleep(10)
+    assert all(node.wanted == [version(2)] for node in cluster[10:])
+    assert sum(node.notices for node in cluster) < 3 * 190
+
+
+@in_virtual_time
+async def test_old_and_imported_images_are_no_news_and_a_failed_notice_is_repeated() -> None:
+    first, second = cluster_of(2)
+    second.failures = 1
+    first.pull(version(2), age=NEW_SECONDS)
+    first.pull(version(3), is_imported=True)
+    first.pull(version(4))
+    await asyncio.sleep(10)
+    assert second.wanted == [version(4)]
+
+
+@in_virtual_time
+async def test_only_the_latest_images_are_wanted_and_only_for_a_while() -> None:
+    (node,) = cluster_of(1)
+    node.versions.receive(version(2, "registry.test/acme/unused"))
+    node.versions.receive(ImageReference.parse(f"{APP}:no-digest"))
+    assert node.wanted == []
+    for tag in range(2, 12):
+        node.versions.receive(version(tag))
+    assert node.wanted == [version(tag) for tag in range(12 - PREPARED_MAX, 12)]
+    await asyncio.sleep(WANTED_SECONDS)
+    assert node.wanted == []
+
+
+@in_virtual_time
+async def test_an_image_that_the_kubelet_has_removed_is_not_prepared_again() -> None:
+    (node,) = cluster_of(1)
+    node.versions.receive(version(2))
+    node.pull(version(2))
+    assert node.versions.is_pulled(version(2))
+    del node.images[version(2)]
+    node.versions.changed(Change())
+    assert node.wanted == []

@@ -1,0 +1,192 @@
+"""Tests of `unpacking` with real containerd: leases, the disk, and pulls in progress. Blobs come from memory."""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from app.cache.advertised import NO_LISTENER
+from app.cache.chunk_cache import ChunkCache
+from app.cache.open_file import OpenFile, Slice
+from app.concurrency.tasks import Tasks
+from app.concurrency.threads import Threads
+from app.containerd.store.snapshots import Snapshots
+from app.content.reference import ImageReference
+from app.content.source import SourceKind
+from app.errors import Unobtainable
+from app.keeping import turns, unpacking
+from app.keeping.facts import GossipFacts
+from app.keeping.goal import Goal, Reason, Unsuitable
+from app.keeping.unpacking import AtNodes, LeasingUnpacker
+from app.settings import load_settings
+from tests.containerd.daemon import Containerd
+from tests.containerd.oci import OciImage, build_image
+from tests.containerd.releases import containerd_2
+
+MIB = 1 << 20
+DISK, RESERVE = 100 * MIB, 20 * MIB
+
+
+class Images:
+    """In place of `Access` and `Puller`."""
+
+    def __init__(self) -> None:
+        self.blobs: dict[Any, bytes] = {}
+
+    def add(self, image: OciImage, reason: Reason = "prepared") -> tuple[Goal, ImageReference]:
+        self.blobs |= image.blobs
+        reference = ImageReference("registry.test", "app", None, image.target)
+        return Goal(reference, reason, unpack=True), reference
+
+    async def find_manifest(self, location: Any) -> Any:
+        return SimpleNamespace(data=self.blobs[location.reference], media_type="")
+
+    async def find(self, location: Any) -> Any:
+        return SimpleNamespace(content=SimpleNamespace(size=len(self.blobs[location.digest])), digest=location.digest)
+
+    @asynccontextmanager
+    async def reading(self, found: Any, _wanted: object) -> AsyncIterator[Any]:
+        async def slices(_wanted: object) -> AsyncIterator[Slice]:
+            with tempfile.TemporaryFile(buffering=0) as file:
+                size = file.write(self.blobs[found.digest])
+                yield Slice(OpenFile(os.dup(file.fileno())), 0, size, SourceKind.PEER)
+
+        yield SimpleNamespace(slices=slices)
+
+    async def pull(self, _job: object) -> None:
+        pass
+
+
+@dataclass
+class Node:
+    unpacker: LeasingUnpacker
+    images: Images
+    facts: GossipFacts
+
+
+@pytest.fixture
+def containerd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Containerd]:
+    """One that has a small disk, and has not been started."""
+    monkeypatch.setattr(turns, "QUIET_SECONDS", 0.01)
+    monkeypatch.setattr(turns, "POLL_SECONDS", 0.01)
+    containerd = Containerd(hosts_dir=tmp_path, programs=containerd_2())
+    root = containerd.folder / "root"
+    root.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK}", "tmpfs", root], check=True)
+    yield containerd
+    subprocess.run(["umount", "--lazy", root], check=True)
+    containerd.close()
+
+
+@asynccontextmanager
+async def running(containerd: Containerd, folder: Path) -> AsyncIterator[Node]:
+    options = {"node_name": "a", "containerd_socket": str(containerd.socket), "cache_min_free": str(RESERVE)}
+    images, facts = Images(), GossipFacts("a", None, NO_LISTENER)
+    async with (
+        Threads() as threads,
+        ChunkCache.open(folder / "cache", quota=MIB, chunk_size=MIB, threads=threads) as cache,
+        Tasks() as tasks,
+    ):
+        at_nodes = AtNodes(cast("Any", images), cast("Any", images), Tasks())
+        unpacker = LeasingUnpacker(
+            load_settings(options, {}), cache, at_nodes, facts, is_pulled=lambda _: False, has_clients=lambda: False
+        )
+        tasks.create_task(unpacker.run(), name="leases")
+        await asyncio.sleep(0)
+        yield Node(unpacker, images, facts)
+
+
+async def until(holds: Callable[[], object]) -> None:
+    async with asyncio.timeout(30):
+        while not holds():
+            await asyncio.sleep(0.05)
+
+
+def snapshots(containerd: Containerd) -> int:
+    return len(containerd.ctr("snapshots", "ls").stdout.splitlines()) - 1
+
+
+def leases(containerd: Containerd) -> set[str]:
+    return set(containerd.ctr("leases", "ls", "-q").stdout.split())
+
+
+async def test_leases_are_renewed_until_the_goal_or_the_node_ends(
+    containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(unpacking, "RENEW_SECONDS", 0.3)
+    monkeypatch.setattr(unpacking, "INHERITED_SECONDS", 0.0)
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        goal, first = node.images.add(build_image(seed=1), "kept")
+        _, second = node.images.add(build_image(seed=2, layers=3))
+        await node.unpacker.unpack(goal, first)
+        earlier = leases(containerd)
+        await until(lambda: not earlier & leases(containerd))
+        assert (snapshots(containerd), node.unpacker.holds(goal, first)) == (2, True)
+
+        await node.unpacker.unpack(goal, second)  # The tag has moved.
+        await until(lambda: snapshots(containerd) == 3)
+        assert (node.unpacker.holds(goal, first), node.unpacker.holds(goal, second)) == (False, True)
+        await node.unpacker.release(goal)
+        await until(lambda: not snapshots(containerd))
+        await node.unpacker.unpack(goal, first)
+    assert snapshots(containerd) == 2
+    assert all("gc.expire" in line for line in containerd.ctr("leases", "ls").stdout.splitlines()[1:])
+    async with running(containerd, tmp_path):
+        await until(lambda: not (leases(containerd) or snapshots(containerd) or containerd.blobs()))
+
+
+async def test_snapshots_stay_within_the_reserve_and_prepared_ones_go_first(
+    containerd: Containerd, tmp_path: Path
+) -> None:
+    def leave(free: int, name: str) -> None:
+        root = containerd.folder / "root"
+        (root / name).write_bytes(bytes(shutil.disk_usage(root).free - free))
+
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        prepared = node.images.add(build_image(seed=1, layers=1, layer_size=3 * MIB))
+        kept = node.images.add(build_image(seed=2, layers=1, layer_size=3 * MIB), "kept")
+        for one in (prepared, kept):
+            await node.unpacker.unpack(*one)
+        leave(RESERVE, "first")
+        await until(lambda: snapshots(containerd) == 1)
+        with pytest.raises(Unobtainable, match=r"needs about 12 MiB, but containerd's disk can spare [45] MiB"):
+            await node.unpacker.unpack(*prepared)
+        assert (node.unpacker.holds(*prepared), node.unpacker.holds(*kept)) == (False, True)
+        leave(RESERVE, "second")
+        await until(lambda: not (leases(containerd) or snapshots(containerd) or containerd.blobs()))
+        assert not node.unpacker.holds(*kept)
+
+
+async def test_nothing_is_unpacked_during_a_pull(containerd: Containerd, tmp_path: Path) -> None:
+    containerd.start()
+    containerd.ctr("snapshots", "prepare", "extract-1 sha256:0")
+    async with running(containerd, tmp_path) as node, Snapshots(containerd.socket, containerd.namespace) as api:
+        goal, image = node.images.add(build_image())
+        work = asyncio.create_task(node.unpacker.unpack(goal, image))
+        await until(lambda: node.facts.nodes(f"pulling {image.digest}"))
+        assert not (await asyncio.wait([work], timeout=0.3))[0]
+        assert await api.leases("a") == []
+        containerd.ctr("snapshots", "rm", "extract-1 sha256:0")
+        await work
+        assert node.unpacker.holds(goal, image)
+        assert not node.facts.nodes(f"pulling {image.digest}")
+
+
+async def test_another_snapshotter_is_left_alone(containerd: Containerd, tmp_path: Path) -> None:
+    containerd.config.write_text(containerd.config.read_text().replace("overlayfs", "native"))
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        with pytest.raises(Unsuitable, match=r"snapshotter\.v1\.native, and peerd unpacks only for the snapshotter"):
+            await node.unpacker.unpack(*node.images.add(build_image()))
+    assert not leases(containerd)
