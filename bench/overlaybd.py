@@ -38,12 +38,12 @@ from bench import replay
 from bench.long_link import long_link
 from bench.replay import MIB, Player, Trace
 from bench.report import check, print_table
+from bench.servers import wait_for_gossip
 from tests.containerd.fleet import REGISTRY_NAME, HostedNode
 from tests.containerd.network import Host, network
 from tests.support import made
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.hosted import DOOR, running_hosted_nodes
-from tests.support.nodes import wait_until_agreed
 
 DIRECT, COLD, PEER, CROWD = "direct", "cold", "from a peer", "all at once"
 COPIES_MAX = 1.2
@@ -172,7 +172,7 @@ def measure(case: Case, store: BlobStore, nodes: Sequence[HostedNode], seed: str
     lines = {CROWD: nodes} if case.crowd else {COLD: nodes[:1], PEER: nodes[1:]}
     results = {DIRECT: start(case.trace, layer, store, nodes[: case.crowd or 1], is_direct=True)}
     for line, starting in lines.items():
-        wait_until_agreed(nodes)
+        wait_for_gossip()
         results[line] = start(case.trace, layer, store, starting, is_direct=False)
     file.unlink()
     for node in nodes:

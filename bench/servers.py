@@ -88,6 +88,11 @@ def running_node(
         yield process
 
 
+def wait_for_gossip() -> None:
+    """Give nodes several rounds to announce their keys. Versions before 0.3.0 do not show when they have."""
+    time.sleep(1.5)
+
+
 def cpu_seconds(*pids: int) -> float:
     """Return the CPU time of these processes and their children (proc(5), /proc/pid/stat: utime and stime)."""
     ticks = 0

@@ -28,11 +28,10 @@ from bench.client import Load, load
 from bench.dataplane import MIB, iter_once, make_file, prepare_memory
 from bench.long_link import long_link
 from bench.report import check, print_table
-from bench.servers import cpu_seconds, peak_mib, running_nginx, written_bytes
+from bench.servers import cpu_seconds, peak_mib, running_nginx, wait_for_gossip, written_bytes
 from tests.containerd.fleet import REGISTRY_NAME, HostedNode, certificates
 from tests.containerd.network import Host, network
 from tests.support.hosted import running_hosted_nodes
-from tests.support.nodes import wait_until_agreed
 
 CASES = {
     "peer": "a peer, mutual TLS",
@@ -153,7 +152,7 @@ def measure(world: World, case: str, program: Path | None) -> Result:
         receiver, peer = nodes["receiver"], nodes.get("peer")
         if peer:
             world.pull(peer)
-            wait_until_agreed([receiver, peer])
+            wait_for_gossip()
         prepare_memory(world.folder)
 
         pid, sender = receiver.program.pid, peer.program.pid if peer else nginx.pid
