@@ -103,7 +103,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
     *,
     inherited: Inherited,
     handover: Handover,
-    read_labels: ReadLabels | None,
+    read_labels: ReadLabels | None = None,
 ) -> AsyncIterator[Node]:
     """Run one node until it has drained or handed over. `application` creates the API for `--http-addr`.
 
