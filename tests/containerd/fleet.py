@@ -21,7 +21,7 @@ from tests.containerd.network import Host, network
 from tests.containerd.oci import OciImage
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
-from tests.support.nodes import Node, end_node, is_ready
+from tests.support.nodes import Node, end_node, is_ready, wait_until_agreed
 from tests.support.ports import listens
 from tests.support.program import Program
 from tests.support.registry import HTPASSWD, PASSWORD, USER, Registry
@@ -159,16 +159,8 @@ class Fleet:
     machines: Sequence[Machine]
 
     def wait_until_advertised(self) -> None:
-        """Wait until each node knows as many keys of every other node as that node has."""
-
-        def is_consistent() -> bool:
-            views = [machine.node.members() for machine in self.machines]
-            key_counts = {name: member["keys"] for view in views for name, member in view.items() if member["me"]}
-            return all(
-                name in view and view[name]["keys"] == keys for view in views for name, keys in key_counts.items()
-            )
-
-        self.machines[0].node.program.wait_until(is_consistent, "informed of all keys")
+        """Wait until each node has the current filter of every other node."""
+        wait_until_agreed([machine.node for machine in self.machines])
 
     def forget(self) -> None:
         """Remove all images and content from all machines."""

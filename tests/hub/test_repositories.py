@@ -3,6 +3,7 @@
 import json
 import random
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 
 from app.consent.outages import SILENT_SECONDS
+from app.routes.responses.shortcut import PLAN_SECONDS
 from tests.hub.conftest import options
 from tests.support.forked import forked_peerd
 from tests.support.hub import Hub, running_hub
@@ -33,6 +35,7 @@ def nodes(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[N
 @contextmanager
 def outage(hub: Hub, nodes: list[Node]) -> Iterator[None]:
     wait_until_agreed(nodes)
+    time.sleep(PLAN_SECONDS)  # Until then, a node repeats its responses without a new decision.
     hub.stop()
     try:
         yield

@@ -1,7 +1,6 @@
 """Runs nodes like users do: each is a `peerd serve` process with its own addresses."""
 
 import json
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -23,8 +22,6 @@ NO_HUB = ("--hub", "hf=http://127.0.0.1:9")
 """An unreachable model hub, so that tests send no requests to the real one."""
 NO_CONTAINERD = ("--containerd-socket", "/nonexistent/containerd.sock")
 """So that nodes do not share the images of this machine's own containerd."""
-SETTLED_SECONDS = 1.0
-"""Several times the interval at which a node announces changes of its cache to the others."""
 
 
 @dataclass(frozen=True)
@@ -112,22 +109,18 @@ def running_alone(folder: Path, *options: str, around: Sequence[str] = ()) -> It
 
 
 def wait_until_agreed(nodes: Sequence[Node]) -> None:
-    """Wait until each node knows how many keys every other has, and these numbers stay for `SETTLED_SECONDS`.
+    """Wait until each node has the current filter of every other node."""
+    before: list[dict[str, str | None]] = []
 
-    The delay is needed because the number does not show all changes: the key of a verified blob replaces that of the
-    unverified one.
-    """
-    last: list[dict[str, int]] = []
-    since = time.monotonic()
+    def is_agreed() -> bool:
+        nonlocal before
+        views = [{name: member["filter_version"] for name, member in node.members().items()} for node in nodes]
+        # Nodes are asked one after the other, so only two equal rounds show the state of one moment.
+        is_unchanged, before = views == before, views
+        versions = [{view.get(node.name) for view in views} for node in nodes]
+        return is_unchanged and all(len(known) == 1 and None not in known for known in versions)
 
-    def settled() -> bool:
-        nonlocal last, since
-        views = [{name: member["keys"] for name, member in node.members().items()} for node in nodes]
-        if views != last:
-            last, since = views, time.monotonic()
-        return all(view == views[0] for view in views) and time.monotonic() - since > SETTLED_SECONDS
-
-    nodes[0].program.wait_until(settled, "aware of all nodes' keys")
+    nodes[0].program.wait_until(is_agreed, "informed of all nodes' keys")
 
 
 def joining(seed: Node, membership: str) -> list[str]:
