@@ -35,5 +35,6 @@ class AccessAtNodes(Access):
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
         if isinstance(digest, str):
             raise TypeError(f"{location} names no digest")
-        if not await self.gate.admit_copy(ContentKey.of_digest(digest), scope_of(location), location.host):
+        key, is_trusted = ContentKey.of_digest(digest), self._upstream.is_trusted(location.registry)
+        if not await self.gate.admit_copy(key, scope_of(location), location.host, is_trusted=is_trusted):
             raise ContentUnknown(f"no node has {digest} as a part of this repository")

@@ -198,7 +198,7 @@ class Gate:
             return True
         return (await self._report(key, scope, host)).is_shared_with_host(size)
 
-    async def admit_copy(self, key: ContentKey, scope: Name, host: str) -> bool:
+    async def admit_copy(self, key: ContentKey, scope: Name, host: str, *, is_trusted: bool) -> bool:
         """Whether nodes know content to be a part of the scope, so that this node may copy it without upstream.
 
         The copy counts as private unless it is known to be public, because it may outlast the other nodes' records.
@@ -206,11 +206,13 @@ class Gate:
         if self.mode is Mode.CLUSTER:
             return True
         report = self._records.report(key, scope, host)
-        if not report.is_part_of(scope, _grantee(scope)):
+        if not report.is_part_of(scope, _grantee(scope), is_trusted=is_trusted):
             report = await self._report(key, scope, host)
-            if not report.is_part_of(scope, _grantee(scope)):
+            if not report.is_part_of(scope, _grantee(scope), is_trusted=is_trusted):
                 return False
-        copy = Record(is_private=PUBLIC not in report.content.grants, grants={copied_in(scope): None})
+        grants = report.content.grants
+        public = Record(grants={PUBLIC: grants[PUBLIC]}) if PUBLIC in grants else None
+        copy = public or Record(is_private=True, grants={copied_in(scope): None})
         self._records.put(key, self._records.get(key) | copy)
         return True
 

@@ -136,10 +136,15 @@ class Report(BaseModel):
         """Whether a containerd has the content in any image of the repository."""
         return self.is_in_scope or self.is_in_closed_image
 
-    def is_part_of(self, scope: Name, anonymous: str) -> bool:
-        """Whether clients with access to the scope may have the content. `anonymous` is its grantee without a login."""
-        proofs = {PUBLIC, anonymous, copied_in(scope), *self.scope.grants}
-        return self.is_in_repository or not proofs.isdisjoint(self.content.grants)
+    def is_part_of(self, scope: Name, anonymous: str, *, is_trusted: bool) -> bool:
+        """Whether clients with access to the scope may have the content. `anonymous` is its grantee without a login.
+
+        A host that is not trusted can consent to any digest, so its consent counts only for what came from it.
+        """
+        if self.is_in_repository or not self.content.grants.keys().isdisjoint({PUBLIC, copied_in(scope)}):
+            return True
+        has_consent = not self.content.grants.keys().isdisjoint({anonymous, *self.scope.grants})
+        return has_consent and (is_trusted or self.is_from_host)
 
     def is_shared_with_host(self, size: int | None) -> bool:
         """Whether the host may vouch for what nodes have, with this size, even if any client may have set it up."""

@@ -140,10 +140,6 @@ class LeasingUnpacker:
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
         async with self._at_nodes.prefetches:
             layers = await self._layers(image)
-        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, layers)
-        holding = _Holding(goal, image, layers, lease, time.monotonic() + RENEW_SECONDS)
-        self._holdings.append(holding)
-        self._has_leases.set()
 
         async def missing() -> list[Layer]:
             found = layers[await containerd.unpacked(layers) :]
@@ -177,6 +173,11 @@ class LeasingUnpacker:
             finally:
                 self._discard(work)
 
+        await missing()  # Without room, a lease would only be deleted again.
+        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, layers)
+        holding = _Holding(goal, image, layers, lease, time.monotonic() + RENEW_SECONDS)
+        self._holdings.append(holding)
+        self._has_leases.set()
         turns.is_pulling = is_pulling
         await turns.run(download, downloads=True)
         await turns.run(extract, downloads=False)

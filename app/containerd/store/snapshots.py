@@ -4,6 +4,7 @@ These are the only calls that write to containerd. All that they create belongs 
 collector deletes it when the lease is deleted or has expired (containerd's docs/garbage-collection.md).
 """
 
+import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
@@ -121,7 +122,8 @@ class Snapshots:
         call = stub(self._channel, content_pb2, "Content", "Write")(metadata=self._leased(lease))
 
         async def send(request: content_pb2.WriteContentRequest) -> None:
-            await call.write(request)
+            with suppress(asyncio.InvalidStateError):  # The call has ended, and reading raises the reason.
+                await call.write(request)
             await call.read()
 
         try:

@@ -1,0 +1,46 @@
+"""Tests of `Gate.admit_copy`: what a node may copy from others without upstream, and what it records about that."""
+
+import time
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from app.cache.chunk_cache import ChunkCache
+from app.concurrency.threads import Threads
+from app.consent import Gate, Mode, Records, Report
+from app.consent.rule import PUBLIC, Record, copied_in
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.names import Name
+
+KEY, SCOPE = ContentKey.of_digest(Digest.of(b"layer")), Name.of_scope("registry.test/app")
+GRANTED = Record(is_private=True, grants={"login": 5})
+OPEN, PRIVATE = Record(grants={PUBLIC: 5}), Record(is_private=True, grants={copied_in(SCOPE): None})
+ELSEWHERE = Record(grants={copied_in(Name.of_scope("registry.test/other")): None})
+
+
+@pytest.mark.parametrize(
+    ("report", "is_trusted", "recorded"),
+    [
+        pytest.param(Report(content=OPEN), False, OPEN, id="public"),
+        pytest.param(Report(is_in_closed_image=True), False, PRIVATE, id="in an image of the repository"),
+        pytest.param(Report(content=PRIVATE), False, PRIVATE, id="another node's copy"),
+        pytest.param(Report(content=GRANTED, scope=GRANTED), True, PRIVATE, id="granted in the repository"),
+        pytest.param(Report(content=GRANTED, scope=GRANTED), False, None, id="claimed by an unknown host"),
+        pytest.param(Report(content=GRANTED, scope=GRANTED, is_from_host=True), False, PRIVATE, id="sent by it"),
+        pytest.param(Report(content=GRANTED | ELSEWHERE, is_from_host=True), True, None, id="of another repository"),
+    ],
+)
+async def test_a_copy_needs_a_proof(tmp_path: Path, report: Report, is_trusted: bool, recorded: Record | None) -> None:
+    class Witnesses:
+        async def reports(self, *_: object, **__: object) -> list[Report]:
+            return [report]
+
+    async with Threads() as threads, ChunkCache.open(tmp_path, quota=1, chunk_size=1, threads=threads) as cache:
+        records, unused = Records(cache, dict), cast("Any", None)
+        others: dict[str, Any] = dict.fromkeys(("delegate", "fingerprints", "tally", "kept"), unused)
+        gate = Gate(Mode.AUTO, records, unused, witnesses=Witnesses(), ttl_seconds=1, clock=time.monotonic, **others)
+        for _ in range(2):
+            assert await gate.admit_copy(KEY, SCOPE, "registry.test", is_trusted=is_trusted) is (recorded is not None)
+            assert records.get(KEY) == (recorded or Record())
