@@ -30,6 +30,7 @@ BENCHMARKS = {
     "crowds": "up to 40 nodes that pull the same image, and are short of CPU time",
     "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
+    "rollout": "a rolling update in which nodes unpack the next version in advance",
     "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
     "models": "eight nodes that load a model at the same time",
     "topspeed": "one cold node that reads a large blob from a peer and from upstream",
