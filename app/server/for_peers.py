@@ -42,10 +42,10 @@ HANDSHAKES_MAX = 1024
 REQUEST_BYTES_MAX = 2 << 20
 """Of a request with its body, which is read before the application runs. Instructions have 1 MiB at most."""
 
-TAKE_BYTES = 1 << 20
+TAKE_BYTES = 256 << 10
 TAKE_SECONDS = 10.0
 """A node that does not receive TAKE_BYTES within this time is disconnected: it may be gone, and others wait for its
-place.
+place. A live one on a full link can take far longer than that for a chunk.
 
 Progress is only visible when buffers become free, so a node that receives twice as many bytes is never disconnected.
 """
@@ -346,14 +346,14 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
             while offset < stop:
                 buffer[: len(head)] = head
                 try:
-                    count = os.preadv(
-                        part.file.fileno(), [buffer[len(head) :][: min(TAKE_BYTES, stop - offset)]], offset
-                    )
+                    count = os.preadv(part.file.fileno(), [buffer[len(head) :][: stop - offset]], offset)
                 except OSError as error:
                     raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
                 if not count:
                     raise BodyBrokenOff("the cache's file is too short")
-                wire.sendall(buffer[: len(head) + count])
+                filled = buffer[: len(head) + count]
+                for start in range(0, len(filled), TAKE_BYTES):
+                    wire.sendall(filled[start : start + TAKE_BYTES])
                 head, offset = b"", offset + count
     finally:
         wire.setblocking(False)

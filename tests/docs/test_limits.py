@@ -31,7 +31,7 @@ CONSTANTS = {
     "concurrent TLS handshakes on `--peer-addr`": "app.server.for_peers:HANDSHAKES_MAX",
     "time for a TLS handshake on `--peer-addr`": "app.server.for_peers:HANDSHAKE_SECONDS",
     "size of a peer's request, with its body": "app.server.for_peers:REQUEST_BYTES_MAX",
-    "time that a peer may take to read 1 MiB": "app.server.for_peers:TAKE_SECONDS",
+    "time that a peer may take to read 256 KiB": "app.server.for_peers:TAKE_SECONDS",
     "connections to `--gossip-addr`, also before TLS": "peerd_gossip.transport.grpc_transport:CONNECTIONS_MAX",
     "time for a TLS handshake on `--gossip-addr`": "peerd_gossip.transport.channels:CONNECT_S",
     "concurrent gossip calls": "peerd_gossip.transport.grpc_transport:CALLS_MAX",
