@@ -20,7 +20,7 @@ MARGIN = 0.01
 WRITE_RATE = 1 << 30
 """Bytes per second that other programs are assumed to write at most."""
 
-WATCH_SECONDS_MIN, WATCH_SECONDS_MAX = 0.05, 0.25
+WATCH_SECONDS_MIN, WATCH_SECONDS_MAX = 0.05, 1.0
 
 INODES_PER_ENTRY = 4
 """Its folder and three files."""
