@@ -114,3 +114,11 @@ def test_a_stall_between_rare_checks_is_found_in_time(stops_at: float) -> None:
 
 def test_a_request_that_slows_down_near_its_end_is_hedged() -> None:
     assert next(now for now, verdict in checks(0.01, lambda now: 0.99 + now / 500) if verdict is Verdict.SLOW) <= 0.5
+
+
+def test_checks_are_rarer_where_time_outs_have_grown() -> None:
+    watch, timeout, now, checks = Watch(SIZE, None, 0.0), 20.0, 0.0, 1
+    while watch.check(None, now := now + watch.interval, timeout) is not Verdict.STALLED and checks < 1000:
+        checks += 1
+    assert timeout <= now <= 1.2 * timeout
+    assert checks <= 12

@@ -25,6 +25,9 @@ CHECK_SECONDS_MAX = 0.5
 """Longest interval. It must be much shorter than STALL_SECONDS: only the next check can see that no byte has arrived in
 between."""
 
+CHECKS_PER_TIMEOUT = 10
+"""Where time-outs have grown, because links or processors are overloaded, the intervals grow with them."""
+
 STALL_SECONDS = 1.0
 """A node that sends no byte for this time, within a chunk, has stalled."""
 
@@ -119,7 +122,7 @@ class Watch:
         self._received = received
         self._sending += 0.0 if received is None else elapsed
         until_late = 0.0 if self._silent else self._slow_after - self.waited
-        self.interval = min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX)
+        self.interval = max(min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
         stall_after = (
             self._answer_seconds if received is None else min(max(STALL_SECONDS, self._slow_after), STALL_SECONDS_MAX)
         )
