@@ -131,9 +131,9 @@ class Exchange:
         if body := message.get("body"):
             await self._ready()
             await self._send({"type": "http.response.body", "body": body, "more_body": True})
+        self._wire.write(b"")  # The head, if there was no body.
         if message.get("more_body"):
             return
-        self._wire.write(b"")  # The head, if there was no body.
         # Closing while the client sends would reset the connection, and it could lose the response (RFC 9112, section
         # 9.6). If the connection stays open, uvicorn would keep the unread part of the request in memory.
         while not self._is_received:

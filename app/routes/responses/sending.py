@@ -1,6 +1,7 @@
 """Sends content, or ranges of it, as an HTTP response.
 
-Owns the response's head (200, 206, multipart). A response reports success only when the first bytes are available.
+Owns the response's head (200, 206, multipart). A response reports success only when the first bytes are available,
+or have been making progress for a long time.
 """
 
 import asyncio
@@ -30,6 +31,10 @@ from app.server.messages import BodyBrokenOff, Send, send_slice
 
 log = logging.getLogger(__name__)
 
+HEAD_SECONDS = 20.0
+"""When a client that can fall back gets the head, although the first bytes are still in flight. containerd waits 30 s
+for a head, but minutes within a body. In an overloaded crowd, many would otherwise ask the registry at once."""
+
 CACHE_STATUS = {
     SourceKind.CACHE: "peerd; hit",
     SourceKind.CONTAINERD: "peerd; fwd=miss; detail=containerd",
@@ -42,7 +47,7 @@ class ContentAnswer(Response):
     """A response whose body comes from slices of files.
 
     `parts` are sent in order, and each is taken when the one before was sent. A part is either bytes (the text around
-    the ranges of a multipart body) or the slices of one range. `first` is the first slice of the first range, which is
+    the ranges of a multipart body) or the slices of one range. `first` is the first slice of the first range, if it is
     available already. `life` is closed when the response has ended.
     """
 
@@ -71,6 +76,8 @@ class ContentAnswer(Response):
         async with self._life:
             try:
                 await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+                if self._first is None:  # The listener would keep the head for the first bytes.
+                    await send({"type": "http.response.body", "body": b"", "more_body": True})
                 for part in self._parts:
                     if isinstance(part, bytes):
                         await send({"type": "http.response.body", "body": part, "more_body": True})
@@ -104,17 +111,23 @@ def broken_off(transfer: Transfer, error: Exception) -> BodyBrokenOff:
 async def first_slice(
     slices: AsyncGenerator[Slice, None], progress: Callable[[], int], timeout_seconds: float | None
 ) -> Slice | None:
-    """Wait for the first bytes. Raises Unobtainable if there is no progress for `timeout_seconds`."""
+    """Wait for the first bytes. Raises Unobtainable if there is no progress for `timeout_seconds`.
+
+    Returns None, and ends `slices`, if there are no bytes, or if progress has brought none within HEAD_SECONDS.
+    """
     if timeout_seconds is None:
         return await anext(slices, None)
+    head_seconds = HEAD_SECONDS if timeout_seconds < HEAD_SECONDS else None
     try:
-        async with asyncio.timeout(None) as limit:
+        async with asyncio.timeout(head_seconds) as head, asyncio.timeout(None) as limit:
             with _ProgressTimeout(limit, progress, timeout_seconds).extended():
                 return await anext(slices, None)
     except TimeoutError as error:
-        if not limit.expired():
-            raise
-        raise Unobtainable(f"no source made progress for {timeout_seconds:g} s") from error
+        if limit.expired():
+            raise Unobtainable(f"no source made progress for {timeout_seconds:g} s") from error
+        if head.expired():
+            return None
+        raise
 
 
 class _ProgressTimeout:
@@ -244,7 +257,8 @@ async def _answer(
     if wanted:
         slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
         first = await first_slice(slices, readable.progress, timeout_seconds)
-        parts = itertools.chain([slices], (readable.slices(part) for part in wanted[1:]))
+        begun = [] if first is None else [slices]
+        parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
     if isinstance(readable, Reading) and readable.is_streamed:
         # Like upstream. After a 206, containerd would request later parts in parallel, and give up waiting for them.
         headers.pop("Accept-Ranges", None)
