@@ -44,9 +44,15 @@ def main() -> int:
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="crowds to measure (default: all)")
     parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     arguments = parser.parse_args()
-    rows, is_met = [], True
+    rows: list[tuple[str, ...]] = []
+    is_met = True
     for case in (CASES[name] for name in arguments.cases or CASES):
-        result = measure(case, None)
+        try:
+            result = measure(case, None)
+        except RuntimeError as error:
+            rows.append((title(case), str(error), "", "", ""))
+            is_met = False
+            continue
         rows.append(row(case, result))
         print("peerd:", *rows[-1], sep="  ", flush=True)
         if case.link is not None:
@@ -77,18 +83,16 @@ def multiple(case: Case, result: Crowd) -> float:
     return result.slowest / (case.size * MIB * 8 / 1e6) * (case.link or 0)
 
 
+def title(case: Case) -> str:
+    """Return the first column of a crowd's row."""
+    return f"{case.nodes}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
+
+
 def row(case: Case, result: Crowd) -> tuple[str, ...]:
     """Return the row of a crowd in the table."""
-    link = f"{case.link} Mbit/s" if case.link else "no limit"
     slowest = f"{result.slowest:.1f} s" + (f" ({multiple(case, result):.2f})" if case.link else "")
     cpu = f"{1000 * result.cpu_seconds / (case.nodes * case.size):.0f} ms/MiB"
-    return (
-        f"{case.nodes}, {link}, {case.size} MiB",
-        slowest,
-        f"{result.copies:.2f}",
-        cpu,
-        f"{result.longest_wait:.0f} s",
-    )
+    return title(case), slowest, f"{result.copies:.2f}", cpu, f"{result.longest_wait:.0f} s"
 
 
 if __name__ == "__main__":

@@ -46,6 +46,8 @@ NODES_IN_TURN = 3
 COPIES_MAX = 1.05
 REGISTRY_NAME = "registry.test"
 SAMPLE_SECONDS = 0.5
+BODY_SECONDS = 300.0
+"""containerd's `image_pull_progress_timeout`."""
 PICTURE = Path(__file__).parent.parent / "docs" / "images" / "flash-crowd.svg"
 
 
@@ -268,7 +270,8 @@ def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Ho
         hosts = dict(list(hosts.items())[:NODES_IN_TURN])
     result, size = Crowd(), want.what.size
     known = {str(digest): data for digest, data in want.what.image.blobs.items()}
-    clients = {name: Client(host, DOOR if nodes else None, known=known) for name, host in hosts.items()}
+    node = DOOR if nodes else None
+    clients = {name: Client(host, node, known=known, body_seconds=BODY_SECONDS) for name, host in hosts.items()}
 
     def run(names: Sequence[str]) -> None:
         for name in names:

@@ -18,7 +18,7 @@ from functools import partial
 
 from app.content.byte_range import ByteRange
 from tests.containerd.network import Host
-from tests.support.wire import End, Head, Wire
+from tests.support.wire import SILENCE_SECONDS_MAX, End, Head, Wire
 
 BLOBS_AT_ONCE = 3
 FRUITLESS_MAX = 3
@@ -95,6 +95,8 @@ class Client:
     known: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     """Expected content by digest. The client compares received bytes with it, and only hashes other content: in
     benchmarks, the nodes need the CPU."""
+    body_seconds: float = SILENCE_SECONDS_MAX
+    """After what silence within a body the client fails."""
 
     def pull(self, place_of: Callable[[str], Place], tag: str, target: str, held: set[str]) -> None:
         """Pull an image whose index must have the digest `target`.
@@ -148,6 +150,7 @@ class Client:
                 if end_of_body != stop:
                     raise ClientFailed(f"{place.at_node}: {end_of_body - at} bytes were announced from {at} to {stop}")
                 end = End.WHOLE
+                wire.allow_silence(self.body_seconds)
                 while at < stop and end is End.WHOLE:
                     began = time.monotonic()
                     piece, end = wire.read(min(PIECE_BYTES, stop - at))

@@ -51,6 +51,10 @@ class Wire:
         self._socket = socket.create_connection((host, port), timeout=SILENCE_SECONDS_MAX)
         self._buffer = bytearray()
 
+    def allow_silence(self, seconds: float) -> None:
+        """Replace SILENCE_SECONDS_MAX from now on."""
+        self._socket.settimeout(seconds)
+
     def __enter__(self) -> Self:
         return self
 
