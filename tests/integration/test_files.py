@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
+from app.fetching.flights import LEAD_CHUNKS
 from app.reading.library import UNCACHED_MAX
 from tests.support import made
 from tests.support.nodes import Node, running_alone
@@ -298,6 +299,15 @@ def test_file_is_cached_only_with_version(node: Node, origin: Origin, version: d
 def test_upstream_that_ignores_range(node: Node, origin: Origin, version: dict[str, str]) -> None:
     data = made.content(f"ignores {version}", 3 * MIB + 17)
     assert_read(node, origin.at(f"/ignores{len(version)}", always(response(200, data, **version))), data)
+
+
+def test_no_parallel_ranges_are_offered_while_upstream_sends_the_whole_file(node: Node, origin: Origin) -> None:
+    """containerd asks for `bytes=0-`, and after a 206 for later parts, which would have to wait for the stream."""
+    data = made.content("streamed", (LEAD_CHUNKS + 8) * MIB)
+    url = origin.at("/streamed", always(response(200, data, ETag='"1"')))
+    first, again = (node.ask(f"/blobs/{url}", headers={"Range": "bytes=0-"}) for _ in range(2))
+    assert (first.status, "accept-ranges" in first.headers, first.body == data) == (200, False, True)
+    assert (again.status, again.body == data) == (206, True)
 
 
 @pytest.mark.parametrize("version", ["", 'ETag: "1"\r\n'])
