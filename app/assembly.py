@@ -310,6 +310,7 @@ class _Core:
     hubs: Mapping[str, Hub]
     delegate: NameDelegate | NoDelegate
     leases: Leases
+    ranking: Ranking
     schedule: Keeper
     labels: Labels
     items: Items
@@ -338,11 +339,17 @@ def _core(
     catalogues: list[Catalogue] = [store]
     asker: Asker = InOrder([shared, InRuns(upstream)])
     delegate: NameDelegate | NoDelegate = NoDelegate()
-    leases, peers, announce, witnesses = Leases(), None, None, None
+    leases, ranking = Leases(), Ranking(time.monotonic, _RANDOM)
+    peers, announce, witnesses = None, None, None
     if gossip is not None:
-        ranking, bitfields = Ranking(time.monotonic, _RANDOM), Bitfields(_RANDOM)
         peers = Peers(
-            gossip, client, ranking, bitfields, executor=threads.peers, metrics=metrics, received=download.charge
+            gossip,
+            client,
+            ranking,
+            Bitfields(_RANDOM),
+            executor=threads.peers,
+            metrics=metrics,
+            received=download.charge,
         )
         catalogues.append(peers)
         asker = swarm = Swarm(
@@ -446,6 +453,7 @@ def _core(
         hubs,
         delegate,
         leases,
+        ranking,
         schedule,
         labels,
         items,
@@ -540,7 +548,10 @@ def _peer_listener(
         core.flights,
         core.resolver,
         admission=Admission(
-            uploads_max=node.settings.max_uploads, rate_max=node.settings.upload_limit, clock=time.monotonic
+            uploads_max=node.settings.max_uploads,
+            rate_max=node.settings.upload_limit,
+            clock=time.monotonic,
+            link_share=core.ranking.link_share,
         ),
         leases=core.leases,
         threads=threads,

@@ -1,8 +1,9 @@
 """Simulates flash crowds and rolling starts on virtual time, with the same scheduling code as a real node.
 
-    python -m bench.swarm                              everything with a goal (twenty minutes, mostly for 3,000 nodes)
+    python -m bench.swarm                              everything with a goal (half an hour)
     python -m bench.swarm --up-to 1000                 the same without 3,000 nodes
     python -m bench.swarm --lines crowd --nodes 300    one scenario, with your own sizes
+    python -m bench.swarm --lines processors           with CPU time, which the others lack; up to 10,000 nodes
     python -m bench.swarm --lines choices              the effect of each design choice, with 300 nodes
 
 Nodes have 1 Gbit/s, the registry 10, and latency is 1 ms. Each node reads 512 chunks of 1 MiB. In a flash crowd all
@@ -16,7 +17,7 @@ import argparse
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Executor, Future
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -25,10 +26,19 @@ from bench.report import print_table
 from bench.side_by_side import processes
 from bench.simulation import Choices, Outcome, flash_crowd, rolling
 from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S
+from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
 
 SIZES = (100, 300, 1000, 3000)
 SLOWEST_MAX, UPSTREAM_MAX, ZONE_MAX = 1.3, 1.05, 1.2
 LATER_MAX = 1.1
+
+SMALL_CHUNKS, COPIES_WITH_CPU_MAX = 128, 1.2
+AS_IN_CROWDS: dict[str, Any] = {
+    "contents": 4,
+    "node_bytes_per_s": 2e6,
+    "upstream_bytes_per_s": 5e6,
+    "machine": SLOW_LINKS_ON_ONE_MACHINE,
+}
 
 PICTURES = Path(__file__).parent.parent / "docs" / "images"
 SPREAD_OF = 1000
@@ -246,6 +256,20 @@ def slow_lines(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintRes
     return print_result
 
 
+def processors(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
+    """Count CPU time: for the real crowds of `bench.crowds`, and for large ones in which each node has two cores."""
+    small = replace(runs, chunks=SMALL_CHUNKS)
+    rows = [
+        small.begin(f"{count} nodes with two cores each, {SMALL_CHUNKS} MiB", flash_crowd, count, machine=FAST_LINKS)
+        for count in nodes or (10_000, 1000, 100)
+    ]
+    rows += [
+        replace(runs, chunks=64).begin(f"the real crowd of {count} nodes", flash_crowd, count, **AS_IN_CROWDS)
+        for count in (24, 12)
+    ]
+    return lambda: max(row.print_result().upstream_copies for row in reversed(rows)) <= COPIES_WITH_CPU_MAX
+
+
 def choices(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
     """Simulate the default scheme, and the scheme without each of its parts."""
     count = nodes[0] if nodes else CHOICES_NODES
@@ -275,6 +299,7 @@ LINES: dict[str, Callable[[Runs, Sequence[int] | None, int], PrintResult]] = {
     "few": few,
     "registry": registry,
     "slow-lines": slow_lines,
+    "processors": processors,
     "choices": choices,
 }
 

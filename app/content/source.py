@@ -217,6 +217,9 @@ class Asker(Protocol):
     def others(self, content: Content) -> int:
         """How many other nodes are known to be fetching the blob."""
 
+    def link_share(self, content: Content) -> float:
+        """The share of the usual number of prefetches that should run at once: less than 1 in a crowd on slow links."""
+
 
 class Guide(Protocol):
     """Another node on which a program has read a blob."""

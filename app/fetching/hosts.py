@@ -24,8 +24,9 @@ from app.fetching.window import Window
 
 Waiter = TypeVar("Waiter")
 
-PREFETCHES_MIN = 7
-"""How many fetches for which no client waits may run at once, from any source; more if the window is larger."""
+PREFETCHES, PREFETCHES_MIN = 7, 2
+"""How many fetches for which no client waits may run at once, from any source: usually, and on the slowest links. More
+may if the window is larger."""
 
 TRANSFERS_MAX = 64
 """How many connections to one host receive at once, even if clients wait. Each needs a thread."""
@@ -33,6 +34,11 @@ TRANSFERS_MAX = 64
 CAP_SECONDS, CAP_SECONDS_MAX = 0.5, 30.0
 """How long a refusal limits the connections. It may have had another reason, so the time is short, and doubles with
 each further one."""
+
+
+def prefetches(most: int, link_share: float) -> int:
+    """How many prefetches may run at once. See `Asker.link_share`."""
+    return max(PREFETCHES_MIN, round(most * link_share))
 
 
 @dataclass(slots=True, eq=False)
@@ -80,19 +86,24 @@ class Host:
 
     def __init__(self) -> None:
         self.window = Window()
-        self._prefetches = 0
+        self._prefetches, self._link_share = 0, 1.0
         self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
         self._running: dict[Want, Callable[[], None]] = {}
         self._for_prefetch: Queue[asyncio.Future[None]] = Queue()
         self._for_connection: Queue[asyncio.Future[None]] = Queue()
 
-    def prefetch(self, want: Want, number: int) -> AbstractAsyncContextManager[None]:
-        """Wait for the turn of a file's worker `number`, which may then fetch from any source within the block."""
-        return self._turn(
-            self._for_prefetch,
-            want,
-            lambda: max(self._prefetches, number) < max(PREFETCHES_MIN, self.window.size - 1),
-        )
+    def prefetch(self, want: Want, number: int, link_share: float = 1.0) -> AbstractAsyncContextManager[None]:
+        """Wait for the turn of a file's worker `number`, which may then fetch from any source within the block.
+
+        The latest `link_share` applies to all that wait.
+        """
+        self._link_share = link_share
+
+        def has_room() -> bool:
+            most = max(PREFETCHES, self.window.size - 1)
+            return number < most and self._prefetches < prefetches(most, self._link_share)
+
+        return self._turn(self._for_prefetch, want, has_room)
 
     @asynccontextmanager
     async def connection(

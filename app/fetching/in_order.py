@@ -29,6 +29,10 @@ class InOrder:
         """There are no other nodes."""
         return 0
 
+    def link_share(self, content: Content) -> float:  # noqa: ARG002
+        """The window of the upstream host adapts to the link."""
+        return 1.0
+
 
 @dataclass(frozen=True, slots=True)
 class InRuns:

@@ -28,7 +28,7 @@ from app.errors import FetchDeferred
 from app.fetching.fetch import Unwatched
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
-from app.fetching.hosts import PREFETCHES_MIN, Host
+from app.fetching.hosts import PREFETCHES, Host
 from app.fetching.pause import Pause
 from app.fetching.window import MOST
 
@@ -140,7 +140,7 @@ class Prefetcher:
             async with asyncio.TaskGroup() as group:
                 count = min(MOST - 1, entry.meta.chunks)
                 workers = [group.create_task(self._work(content, entry, host, worker)) for worker in range(count)]
-                await asyncio.wait(workers[:PREFETCHES_MIN])
+                await asyncio.wait(workers[:PREFETCHES])
                 for worker in workers:  # The others get a turn only if the host's window grows.
                     worker.cancel()
         finally:
@@ -161,7 +161,9 @@ class Prefetcher:
         put_back, dropped = 0, entry.dropped_bytes
         while True:
             with await self._turn(entry, worker):
-                async with host.prefetch(Want(awaited=False, begun=plan.begun), worker):
+                async with host.prefetch(
+                    Want(awaited=False, begun=plan.begun), worker, self._asker.link_share(content)
+                ):
                     if entry.whole or plan.has_failed or not self._is_wanted(entry):
                         return
                     if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.

@@ -21,6 +21,7 @@ from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
 from app.swarm.policy import Answer, Ask, HeldBy, Leases, Postpone, Role, Roster, SourceSelector, chunk_hash
+from app.swarm.policy.ranking import FIRST_SHARE
 from peerd_gossip import MemberState, key_hash
 
 ROSTER_SECONDS = 0.5
@@ -111,6 +112,10 @@ class Swarm:
         """See `Asker`."""
         every = (1 << chunk_count(content.size, self._chunk_size)) - 1
         return self._peers.bitfields.fetching(common_name(content.key.text), every)
+
+    def link_share(self, content: Content) -> float:
+        """See `Asker`."""
+        return (self._peers.ranking.link_share() or FIRST_SHARE) if self.others(content) else 1.0
 
     async def _lease(self, view: "_ClusterView", chunks: range, selector: SourceSelector) -> int:
         """Get the leases for the further chunks of a run, and return the first chunk that is refused.

@@ -17,6 +17,7 @@ from bench.simulation.network import (
     Upstream,
 )
 from bench.simulation.node import Node
+from bench.simulation.processors import UNLIMITED, Machine, Processors
 from peerd_gossip import Member
 
 FAILURE_NOTICED_SECONDS = 7.0
@@ -24,6 +25,9 @@ FAILURE_NOTICED_SECONDS = 7.0
 
 GOSSIP_SECONDS = (0.2, 1.0)
 """Minimum and maximum time until gossip has announced a node or a key to the others."""
+
+HOLDERS_MAX = 64
+"""A node considers only a few random holders anyway. Listing thousands would take most of the simulation's time."""
 
 AS_SHIPPED = Choices()
 SLOW_SHARE_OF_LINE = 0.2
@@ -60,12 +64,15 @@ class Cluster:
         node_bytes_per_s: float = NODE_BYTES_PER_S,
         upstream_bytes_per_s: float = UPSTREAM_BYTES_PER_S,
         upstream_silent_seconds: float = 0.0,
+        machine: Machine = UNLIMITED,
         choices: Choices = AS_SHIPPED,
     ) -> None:
         self._choices = choices
         self._node_bytes_per_s = node_bytes_per_s
         self._zones = zones
         self.events = Events()
+        self._machine = machine
+        self._shared = Processors(self.events, machine) if machine.shared else None
         self.upstream = Upstream(self.events, upstream_bytes_per_s, upstream_silent_seconds)
         self.rng = random.Random(seed)
         self.pulls: list[Pull] = []
@@ -113,8 +120,9 @@ class Cluster:
         return known
 
     def holders(self, key: str) -> Iterable[str]:
-        """Return the nodes that advertise a key, as far as gossip has announced them."""
-        return self._holders[key]
+        """Return the nodes that advertise a key, as far as gossip has announced them; or a sample of them."""
+        holders = self._holders[key]
+        return holders if len(holders) <= HOLDERS_MAX else self.rng.sample(holders, HOLDERS_MAX)
 
     def advertise(self, node: Node, key: str) -> None:
         """Announce a key to the other nodes, which takes a while."""
@@ -201,6 +209,7 @@ class Cluster:
             member,
             members,
             bytes_per_s=self._node_bytes_per_s * share,
+            processors=self._shared or Processors(self.events, self._machine),
             rng=random.Random(self.rng.getrandbits(64)),
             holdings=None if before is None else before.holdings,
             choices=self._choices,

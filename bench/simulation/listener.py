@@ -28,6 +28,7 @@ class Listener:
         progress: Callable[[Holding], int],
         promise: Callable[[Request], Flight | None],
         fetch: Callable[[SimulatedContent, int], None],
+        link_share: Callable[[], float | None],
         choices: Choices,
     ) -> None:
         self._member = member
@@ -41,6 +42,7 @@ class Listener:
             uploads_max=choices.uploads_max if choices.busy else sys.maxsize,
             rate_max=None,
             clock=events.clock,
+            link_share=link_share,
         )
         at_once = None if choices.busy else SENDING_AT_ONCE
         self._up = Uplink(events, bytes_per_s, at_once=at_once, timeout_seconds=TAKE_SECONDS)

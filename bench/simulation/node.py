@@ -1,7 +1,7 @@
 """A simulated node: the decision code of a real node, with events and simulated links instead of threads and sockets.
 
-`SourceSelector`, `Bitfields`, `Ranking`, `Watch`, `Window` and `home` are the real code. This module replaces the
-parts of `fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions.
+`SourceSelector`, `Bitfields`, `Ranking`, `Delays`, `Watch`, `Window` and `home` are the real code. This module replaces
+the parts of `fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions.
 `listener` is the answering side.
 """
 
@@ -12,15 +12,16 @@ from functools import partial
 
 from app.cache.advertised import STRETCH_SIZE_BYTES
 from app.content.source import Want
-from app.fetching.hosts import PREFETCHES_MIN, Queue
+from app.fetching.hosts import PREFETCHES, Queue, prefetches
 from app.fetching.in_order import next_in_order
 from app.fetching.lengths import alone, piece_of
 from app.fetching.prefetch import busy_seconds
 from app.fetching.window import Window
 from app.swarm.policy.bitfields import Bitfields
-from app.swarm.policy.hedging import CHECK_SECONDS, HEDGES_MAX, Verdict, Watch
+from app.swarm.policy.delays import Delays
+from app.swarm.policy.hedging import CHECK_SECONDS, CHECK_SECONDS_MAX, HEDGES_MAX, Verdict, Watch
 from app.swarm.policy.home import Rendezvous, Roster
-from app.swarm.policy.ranking import Ranking
+from app.swarm.policy.ranking import FIRST_SHARE, Ranking
 from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
 from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
@@ -28,6 +29,7 @@ from bench.simulation.flight import Flight, Holding, NodeStatus, Request
 from bench.simulation.interface import ClusterInterface
 from bench.simulation.listener import Listener
 from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, Downlink, SimulatedContent
+from bench.simulation.processors import Processors
 from peerd_gossip import Member
 
 CHUNKS_PER_STRETCH = STRETCH_SIZE_BYTES // CHUNK_SIZE_BYTES
@@ -43,6 +45,7 @@ class Node:
         members: Rendezvous,
         *,
         bytes_per_s: float,
+        processors: Processors,
         rng: random.Random,
         holdings: dict[str, Holding] | None = None,
         choices: Choices,
@@ -64,6 +67,7 @@ class Node:
             self._progress,
             self._promise,
             self._fetch_for_others,
+            self.ranking.link_share,
             choices,
         )
         self._choices = choices
@@ -72,7 +76,9 @@ class Node:
         self._rng = rng
         self._flights: dict[tuple[str, int], Flight] = {}
         self._is_checking = False
-        self._slots = PREFETCHES_MIN
+        self._processors = processors
+        self._delays = Delays(cluster.events.clock)
+        self._prefetches, self._prefetches_max = 0, PREFETCHES
         self._queue: Queue[tuple[Holding, int]] = Queue()
         self._run_seconds = 0.0
         self._pulls = 0
@@ -93,7 +99,7 @@ class Node:
         self._pulls += 1
         holding.begun = self._pulls
         self._read(holding)
-        for _ in range(PREFETCHES_MIN):
+        for _ in range(PREFETCHES):
             self._work(holding)
 
     def _read(self, holding: Holding) -> None:
@@ -108,13 +114,17 @@ class Node:
 
     def _work(self, holding: Holding, put_back: int = 0) -> None:
         """Fetch the next chunk. `put_back` is the number of consecutive chunks that were postponed."""
-        if not self.alive:
-            return
-        if self._slots:
-            self._slots -= 1
-            self._take(holding, put_back)
-        else:
-            self._queue.put((holding, put_back), Want(False, begun=holding.begun * self._choices.eldest), lambda: True)
+        if self.alive:
+            share = (self.ranking.link_share() or FIRST_SHARE) if self._others(holding) else 1.0
+            self._prefetches_max = prefetches(PREFETCHES, share)
+            want = Want(False, begun=holding.begun * self._choices.eldest)
+            self._queue.put((holding, put_back), want, lambda: self._prefetches < self._prefetches_max)
+            self._call_workers()
+
+    def _call_workers(self) -> None:
+        while self.alive and (waiting := self._queue.take()) is not None:
+            self._prefetches += 1
+            self._take(*waiting)
 
     def _take(self, holding: Holding, put_back: int) -> None:
         wanted = holding.content.every & ~(holding.bits | holding.pending)
@@ -138,9 +148,8 @@ class Node:
             self._events.after(busy_seconds(put_back, self._run_seconds), self._work, holding, put_back + 1)
 
     def _release(self) -> None:
-        self._slots += 1
-        if (waiting := self._queue.take()) is not None:
-            self._work(*waiting)
+        self._prefetches -= 1
+        self._call_workers()
 
     def _others(self, holding: Holding) -> int:
         return self.bitfields.fetching(holding.content.name, holding.content.every)
@@ -171,6 +180,7 @@ class Node:
             self._rng,
             awaited=lambda: flight.want.awaited,
             is_crowd=lambda: self._others(holding) > 0,
+            timeout_min=self._delays.timeout,
             chunk_seconds=self.ranking.usual_seconds(CHUNK_SIZE_BYTES) or 0.0,
         )
         for planned in range(chunk, stop):
@@ -247,8 +257,9 @@ class Node:
         return True
 
     def _ask_upstream(self, flight: Flight) -> None:
+        arrived = partial(self._processors.after_chunk, self._from_upstream, flight)
         flight.from_upstream = self._cluster.upstream.send(
-            flight.holding.content.name, flight.chunk, self.member.name, self.down, partial(self._from_upstream, flight)
+            flight.holding.content.name, flight.chunk, self.member.name, self.down, arrived
         )
 
     def _from_upstream(self, flight: Flight) -> None:
@@ -314,7 +325,7 @@ class Node:
     def _request(self, flight: Flight, member: str, role: Role, without: frozenset[str] = frozenset()) -> Request:
         self._cluster.asked()
         request = self._begin(flight, self._cluster.node(member), role, without)
-        self._events.after(LATENCY_SECONDS, request.server.reached, request)
+        self._processors.after_request(self._events.after, LATENCY_SECONDS, request.server.reached, request)
         return request
 
     def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
@@ -341,7 +352,11 @@ class Node:
         flight = request.flight
         received = request.received(self._events.now) or None  # The headers of a response arrive with its first piece.
         held = WAIT_SECONDS_MAX if request.is_awaited and received is None else 0.0
-        match request.watch.check(received, self._events.now, held=held):
+        if received == CHUNK_SIZE_BYTES and request.server.alive:  # It waits for this node's processors.
+            return
+        if received and request.watch.waited >= CHECK_SECONDS_MAX:
+            self._delays.sending(request.server.member.name, request.watch.waited * CHUNK_SIZE_BYTES / received)
+        match request.watch.check(received, self._events.now, self._delays.timeout(), held):
             case Verdict.STALLED:
                 self.hear(request, Answer.FAILED)
             case Verdict.SLOW:
@@ -382,6 +397,7 @@ class Node:
             self.bitfields.forget(name, member.name)
         else:
             bits, uploads = status
+            self._delays.add(self._events.now - request.sent_at - request.held_seconds)
             self.ranking.served(member)
             self.ranking.reported_load(member, uploads)
             if bits is not None:
@@ -408,7 +424,10 @@ class Node:
         self.ranking.end(request.server.member)
 
     def arrive(self, request: Request, status: NodeStatus) -> None:
-        """Process a received chunk."""
+        """The last byte of a chunk has arrived."""
+        self._processors.after_chunk(self._received, request, status)
+
+    def _received(self, request: Request, status: NodeStatus) -> None:
         if request.done or not self.alive:
             return
         self._is_over(request)
@@ -427,10 +446,13 @@ class Node:
         if self._land(flight, goes_on=bool(has_more and is_near)):
             flight.main = self._begin(flight, server, Role.HOLDER)
             flight.main.is_awaited = request.is_awaited
-            server.reached(flight.main)
+            server._serve(flight.main)
 
     def reached(self, request: Request) -> None:
         """A request of another node has arrived."""
+        self._processors.after_request(self._serve, request)
+
+    def _serve(self, request: Request) -> None:
         if self.alive:
             self.listener.receive(request)
         elif not self.without_power:  # Its machine refuses the connection.

@@ -8,6 +8,7 @@ from statistics import median
 from bench.simulation.choices import Choices
 from bench.simulation.cluster import AS_SHIPPED, Cluster, Pull
 from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S, SimulatedContent
+from bench.simulation.processors import UNLIMITED, Machine
 
 START_WITHIN_SECONDS = 0.1
 CHUNKS = 512
@@ -59,6 +60,7 @@ def flash_crowd(
     upstream_bytes_per_s: float = UPSTREAM_BYTES_PER_S,
     upstream_silent_seconds: float = 0.0,
     readers: int | None = None,
+    machine: Machine = UNLIMITED,
     choices: Choices = AS_SHIPPED,
 ) -> Outcome:
     """All nodes start within a tenth of a second to read the same blobs, each node all of them, three in parallel.
@@ -75,6 +77,7 @@ def flash_crowd(
         node_bytes_per_s=node_bytes_per_s,
         upstream_bytes_per_s=upstream_bytes_per_s,
         upstream_silent_seconds=upstream_silent_seconds,
+        machine=machine,
         choices=choices,
     )
     wanted = [SimulatedContent(f"content-{number}", chunks // contents) for number in range(contents)]

@@ -22,7 +22,7 @@ from app.fetching import flights
 from app.fetching.fetch import UNWATCHED_ATTEMPTS_MAX
 from app.fetching.fill import Fill
 from app.fetching.flights import ASIDE_CHUNKS
-from app.fetching.hosts import PREFETCHES_MIN
+from app.fetching.hosts import PREFETCHES
 from tests.content.core import CHUNK, Behaviour, FakeSource, dies, good, ignores_ranges, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest, says_no_checksum
 
@@ -350,7 +350,7 @@ async def test_full_disk_causes_no_second_fetch_for_verification(tmp_path: Path)
         content, entry = core.content(data, digest=Digest.of(data))
         assert await core.read(content, entry) == data
         # The first chunks of the prefetcher's runs arrive before the node knows that the disk is full.
-        assert len(upstream.fetched) <= entry.meta.chunks + PREFETCHES_MIN
+        assert len(upstream.fetched) <= entry.meta.chunks + PREFETCHES
 
 
 @pytest.mark.usefixtures("full_disk")

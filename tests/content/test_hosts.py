@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from app.concurrency.threads import Threads
 from app.content.source import Want
 from app.errors import TooManyConnections
-from app.fetching.hosts import CAP_SECONDS, PREFETCHES_MIN, TRANSFERS_MAX, Host, Queue
+from app.fetching.hosts import CAP_SECONDS, PREFETCHES, TRANSFERS_MAX, Host, Queue
 from app.fetching.window import FIRST, LEAST, MOST, TOGETHER, Window
 from tests.support.virtual_time import in_virtual_time
 
@@ -173,4 +173,23 @@ async def test_cancellations_neither_lose_nor_duplicate_turns() -> None:
             if is_cancelling:  # The task may be waiting, have a turn, have just received one, or have ended.
                 rng.choice(tasks).cancel()
             await asyncio.sleep(rng.choice((0, 0.0001)))
-        assert inside_max == PREFETCHES_MIN
+        assert inside_max == PREFETCHES
+
+
+@pytest.mark.parametrize(("link_share", "at_once"), [(1.0, PREFETCHES), (0.4, 3), (0.0, 2)])
+@in_virtual_time
+async def test_crowds_on_slow_links_prefetch_less_at_once(link_share: float, at_once: int) -> None:
+    host, ended = Host(), []
+
+    async def fetch(number: int) -> None:
+        async with host.prefetch(Want(False), number, link_share):
+            await asyncio.sleep(1)
+            ended.append(number)
+
+    fetches = asyncio.gather(*map(fetch, range(PREFETCHES)))
+    await asyncio.sleep(1.5)
+    assert len(ended) == at_once
+    async with host.prefetch(Want(False), 0, 1.0):  # The link has turned out to be fast.
+        await asyncio.sleep(1.1)
+    assert len(ended) >= PREFETCHES - 1
+    await fetches

@@ -13,7 +13,7 @@ from app.content.key import ContentKey
 from app.content.source import Content, Offer, Stat, Want
 from app.errors import FetchDeferred
 from app.fetching.flights import Flights
-from app.fetching.hosts import PREFETCHES_MIN
+from app.fetching.hosts import PREFETCHES
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from tests.content.core import CHUNK, UPSTREAM, Counts, ignore
@@ -38,6 +38,9 @@ class NeverReady:
     def others(self, content: Content) -> int:
         return 1
 
+    def link_share(self, content: Content) -> float:
+        return 1.0
+
 
 @in_virtual_time
 async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: Path) -> None:
@@ -56,4 +59,4 @@ async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: P
             Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=True
         )
         await asyncio.sleep(SECONDS)
-    assert PREFETCHES_MIN * SECONDS < source.requests < 10 * PREFETCHES_MIN * SECONDS
+    assert PREFETCHES * SECONDS < source.requests < 10 * PREFETCHES * SECONDS

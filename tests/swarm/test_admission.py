@@ -61,3 +61,9 @@ def test_a_busy_node_names_recent_receivers_of_the_chunk() -> None:
     assert admission.alternates("c", 3, "x") == ["b", "h", "g", "f"][:ALTERNATES_MAX]
     assert "h" not in admission.alternates("c", 3, "h"), "no node is referred to itself"
     assert admission.alternates("c", 4, "x") == []
+
+
+@pytest.mark.parametrize(("link_share", "uploads"), [(None, 8), (1.0, 8), (0.75, 6), (0.01, 4)])
+def test_slow_links_have_fewer_uploads_at_once(link_share: float | None, uploads: int) -> None:
+    admission = Admission(uploads_max=16, rate_max=None, clock=Clock(), link_share=lambda: link_share)
+    assert of_other_chunks(admission) == uploads

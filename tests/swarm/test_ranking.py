@@ -10,6 +10,7 @@ from app.swarm.policy.ranking import (
     FAILURE_SECONDS_MAX,
     FALSE_DATA_SECONDS,
     LOAD_SECONDS,
+    SPEED_SECONDS,
     Ranking,
 )
 from tests.swarm.members import Clock, member
@@ -156,3 +157,12 @@ def test_frequent_freezes_do_not_become_the_usual_duration() -> None:
     for seconds in [0.3, 0.005] * 50:
         ranking.sent(A, 1 << 20, seconds)
     assert ranking.usual_seconds(1 << 20) == pytest.approx(0.04, abs=0.01)
+
+
+@pytest.mark.parametrize(("seconds", "share"), [(0.01, 1.0), (1.0, 1.0), (4.0, 0.25)])
+def test_the_link_share_follows_recent_chunks(ranking: Ranking, clock: Clock, seconds: float, share: float) -> None:
+    assert ranking.link_share() is None
+    ranking.sent(A, 1 << 20, seconds)
+    assert ranking.link_share() == pytest.approx(share)
+    clock.now += SPEED_SECONDS
+    assert ranking.link_share() is None

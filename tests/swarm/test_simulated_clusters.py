@@ -8,6 +8,7 @@ import pytest
 from bench.simulation import Choices, flash_crowd, rolling
 from bench.simulation.cluster import Cluster
 from bench.simulation.network import SimulatedContent
+from bench.simulation.processors import SLOW_LINKS_ON_ONE_MACHINE
 
 pytestmark = pytest.mark.slow
 
@@ -73,6 +74,14 @@ def test_on_slow_links_nodes_send_few_requests_for_each_chunk() -> None:
     assert outcome.upstream_copies == 1.0
     assert outcome.slowest < 1.25
     assert outcome.requests_per_chunk < 6
+
+
+def test_a_crowd_that_is_short_of_cpu_time_is_slower_but_spares_the_registry() -> None:
+    machine = SLOW_LINKS_ON_ONE_MACHINE
+    outcome = flash_crowd(40, seed=1, chunks=32, node_bytes_per_s=2e6, upstream_bytes_per_s=5e6, machine=machine)
+    cpu_seconds, link_seconds = 40 * 32 * machine.mib_seconds / machine.cores, (32 << 20) / 2e6
+    assert outcome.slowest > cpu_seconds / link_seconds > 2
+    assert outcome.upstream_copies <= 1.2
 
 
 def test_parallel_blobs_share_the_link_of_a_node() -> None:

@@ -25,15 +25,22 @@ CHUNKS_KEPT_MAX = 1024
 class Admission:
     """The uploads of one node. Sizes are in bytes, times in seconds.
 
-    `places` is the number of concurrent uploads. If all are in use, half as many more are admitted, but only for
-    chunks that a client waits for, and for those that no other node has received from here or is receiving: the first
-    receiver can pass the chunk on. Otherwise such a chunk would compete with a hundred other requests.
+    If all `places` are in use, half as many more are admitted, but only for chunks that a client waits for, and for
+    those that no other node has received from here or is receiving: the first receiver can pass the chunk on. Otherwise
+    such a chunk would compete with a hundred other requests.
     """
 
-    def __init__(self, *, uploads_max: int, rate_max: float | None, clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        *,
+        uploads_max: int,
+        rate_max: float | None,
+        clock: Callable[[], float],
+        link_share: Callable[[], float | None] = lambda: None,
+    ) -> None:
         self.in_flight = 0
         self._uploads_max = uploads_max
-        self.places = max(SENDING_AT_ONCE, uploads_max // 2)
+        self._link_share = link_share
         self._rate_max = rate_max
         self._clock = clock
         self._allowance = rate_max or 0.0
@@ -42,6 +49,11 @@ class Admission:
         self._sending: Counter[tuple[str, int]] = Counter()
         self._receivers: FIFOCache[tuple[str, int], tuple[str, ...]] = FIFOCache(CHUNKS_KEPT_MAX)
 
+    @property
+    def places(self) -> int:
+        """The number of concurrent uploads; down to half of the usual one on a slow link (`Ranking.link_share`)."""
+        return round(max(SENDING_AT_ONCE, self._uploads_max // 2) * max(0.5, self._link_share() or 1.0))
+
     def admit(self, content: str, chunk: int, size: int, *, is_awaited: bool = False) -> bool:
         """Return whether a chunk of `size` bytes may be uploaded now.
 
@@ -49,7 +61,7 @@ class Admission:
         """
         key = content, chunk
         is_urgent = is_awaited or (key not in self._receivers and not self._sending[key])
-        is_full = self.in_flight >= min(self._uploads_max, self.places + (self.places // 2 if is_urgent else 0))
+        is_full = self.in_flight >= min(self._uploads_max, self.places * (3 if is_urgent else 2) // 2)
         if is_full or not self._allows(size):
             self._declined_at = self._clock()
             return False

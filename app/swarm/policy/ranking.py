@@ -5,6 +5,7 @@ by their latest reports and this node's own requests. Otherwise the order is ran
 all nodes. Nodes that failed are avoided for a while.
 """
 
+import math
 import random
 from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple
@@ -40,6 +41,12 @@ SAMPLES_MAX = 16
 
 SPEED_SECONDS = 30.0
 """How long a measured speed is used."""
+
+TRANSFER_BYTES_PER_S = 1 << 20
+"""If transfers are slower than this, fewer run at once."""
+
+FIRST_SHARE = 0.5
+"""The share of the usual prefetches with which a crowd begins, until a peer's chunk has shown the link's speed."""
 
 LOAD_SECONDS = 0.2
 """The time over which a reported load loses its influence."""
@@ -84,6 +91,7 @@ class Ranking:
         self._speeds: FIFOCache[str, _Speed] = FIFOCache(SPEEDS_KEPT_MAX)
         self._usual_speed = 0.0
         self._samples = 0
+        self._sampled_at = -math.inf
         self._loads: FIFOCache[str, _Load] = FIFOCache(LOADS_KEPT_MAX)
         self._usual_load = 0.0
         self._silent_in_a_row = 0
@@ -130,7 +138,7 @@ class Ranking:
             return
         now, speed = self._clock(), size / max(seconds, 1e-6)
         # A geometric mean, so that neither a few chunks on an idle link nor those of a freezing node dominate it.
-        self._samples = min(self._samples + 1, SAMPLES_MAX)
+        self._samples, self._sampled_at = min(self._samples + 1, SAMPLES_MAX), now
         weight = 1 / self._samples
         self._usual_speed = self._usual_speed ** (1 - weight) * speed**weight
         known = self._speeds.get(member.name)
@@ -141,6 +149,15 @@ class Ranking:
     def usual_seconds(self, size: int) -> float | None:
         """Return how long nodes usually take to send `size` bytes, or None if it is unknown."""
         return size / self._usual_speed if self._samples else None
+
+    def link_share(self) -> float | None:
+        """Return the share of the usual number of transfers that should run at once, or None if none has lately.
+
+        Only complete chunks reach clients and other nodes. On a slow link, many transfers at once would all end late.
+        """
+        if self._clock() - self._sampled_at >= SPEED_SECONDS:
+            return None
+        return min(1.0, self._usual_speed / TRANSFER_BYTES_PER_S)
 
     def lags(self, member: Member, size: int, seconds: float) -> None:
         """The node has sent at most `size` bytes in `seconds` and is not done; others are preferred from now on."""
