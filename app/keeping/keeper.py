@@ -129,7 +129,9 @@ class Keeper:
             progress.failures += 1
         progress.job, progress.due_at = None, asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
         if (progress.state, progress.why) != said and progress.failures <= 1:
-            level, why = (logging.WARNING, f": {progress.why}") if progress.why else (logging.INFO, "")
+            # The web page shows warnings to all clients, and a prepared image may be private.
+            level = logging.WARNING if progress.why and goal.reason == "kept" else logging.INFO
+            why = f": {progress.why}" if progress.why else ""
             log.log(level, "%s (%s): %s%s", goal.reference, goal.reason, progress.state, why)
         self._attempts.pop(goal.id, None)
         self._facts.publish("progress", self._statements())

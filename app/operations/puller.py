@@ -285,7 +285,7 @@ class Puller:
                 elif not job.instruction.from_members or not await self._fetch_from_nodes(job, planned):
                     await self._fetch_from_anywhere(job, planned)
             except (PeerdError, OSError) as error:
-                log.warning("could not download %s: %s", planned.location, error)
+                log.warning("could not download %s: %s", planned.key or planned.location, error)
                 job.fail(planned.positions, str(error))
 
     async def _find(self, planned: _Download) -> Found:
@@ -347,7 +347,7 @@ class Puller:
                 continue
             await self._check_cached(planned, found)
             return True
-        log.warning("other nodes do not send %s; trying all sources", planned.location)
+        log.warning("other nodes do not send %s; trying all sources", planned.key or planned.location)
         return False
 
     async def _read_to_end(self, job: PullJob, found: Found) -> None:

@@ -95,3 +95,6 @@ def test_a_manifest_cannot_bring_the_layer_of_another_repository_to_a_node(fleet
     pull(first, fleet.registry.publish(forged, "app", "forged"))
     wait_for_log(victim, forged, f"failed: no node has {secret.layers[0]} as a part of this repository")
     assert secret.layers[0].hex not in f"{victim.contents()} {victim.containerd.blobs()}"
+    for target in ("/api/v1/status", "/api/v1/goals"):
+        reply = victim.node.ask(target)
+        assert (reply.status, b"/app" in reply.body) == (200, False)
