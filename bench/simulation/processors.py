@@ -27,7 +27,7 @@ UNLIMITED = Machine()
 # the difference that one request for each MiB more makes on unlimited links.
 FAST_LINKS = Machine(mib_seconds=0.0155, request_seconds=0.0036)
 
-SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.060, request_seconds=0.0036, shared=True)
+SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.062, request_seconds=0.0036, shared=True)
 """A MiB in small packets costs more. It includes the clients, Serf and the registry, which run there too."""
 
 
