@@ -4,6 +4,7 @@ import json
 import shlex
 import subprocess
 import time
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,9 @@ from tests.support.needs import installed
 ROOT = Path(__file__).parents[2]
 REGISTRY_PUBLISHED = "127.0.0.1:5500"
 PROMETHEUS_PUBLISHED = "http://127.0.0.1:9090"
+NODES = {f"node{number}": f"http://127.0.0.1:3000{number}" for number in (1, 2, 3)}
+"""The nodes with a published port."""
+
 HOLDS_WITHIN_SECONDS = 90.0
 
 
@@ -66,7 +70,8 @@ class Project:
 
     def execute(self, service: str, *command: str, index: int = 1) -> str:
         """Run a command in a service's container and return its output."""
-        return self.compose("exec", "-T", f"--index={index}", service, *command)
+        # Not `docker-compose exec`, whose start takes a second of CPU time.
+        return self.daemon.docker("exec", f"{self.name}_{service}_{index}", *command)
 
     def pull(self, service: str, image: str, *, index: int = 1) -> dict[str, Any]:
         """Pull an image through a node with `peerd pull`, and return the result."""
@@ -75,15 +80,25 @@ class Project:
         assert sum(pulled["bytes_by_source"].values()) == pulled["size_bytes"]
         return dict(pulled)
 
-    def members_alive(self, service: str) -> int:
-        """The number of live members that a node knows, including itself."""
-        return int(json.loads(self.execute(service, "peerd", "status", "--json"))["status"]["members"]["alive"])
+    def get(self, url: str) -> Any:
+        """The JSON document at a published port. Raises OSError."""
+
+        def answer() -> Any:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
+                return json.load(response)
+
+        assert self.daemon.host is not None
+        return self.daemon.host.inside(answer)
+
+    def status(self, node: str) -> dict[str, Any]:
+        """The status of one of `NODES`."""
+        return dict(self.get(f"{NODES[node]}/api/v1/status"))
 
     def wait_for_members(self, count: int, *services: str) -> None:
         """Wait until each of these nodes knows `count` live members."""
 
         def known() -> list[int]:
-            return [self.members_alive(service) for service in services]
+            return [self.status(service)["members"]["alive"] for service in services]
 
         self.wait_until(lambda: known() == [count] * len(services), lambda: f"{services} know {known()} members")
 
@@ -110,7 +125,7 @@ class Project:
             if time.monotonic() > deadline:
                 reason = reason_of_failure()
                 pytest.fail(f"{reason}\n{self.compose('logs', '--no-color', '--tail=15')[-8000:]}")
-            time.sleep(0.3)
+            time.sleep(0.5)
 
     def _unhealthy(self) -> list[str]:
         """Names and states of running containers whose health check does not succeed."""

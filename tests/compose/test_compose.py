@@ -1,7 +1,6 @@
 """The image and docker-compose.yml, with a real Docker daemon."""
 
 import json
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -9,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.compose.daemon import Daemon, building, images_folder, serving
-from tests.compose.project import PROMETHEUS_PUBLISHED, REGISTRY_PUBLISHED, ROOT, Project
+from tests.compose.project import NODES, PROMETHEUS_PUBLISHED, REGISTRY_PUBLISHED, ROOT, Project
 from tests.docs.consoles import lines_for
 from tests.metrics.prometheus import alerts
 from tests.support.needs import installed, need_root
@@ -19,7 +18,6 @@ from tests.support.oci import Image, make_image
 pytestmark = [pytest.mark.internet, pytest.mark.timeout(1500)]
 
 MIB = 1 << 20
-NODES = ("node1", "node2", "node3")
 LABELS = {"VERSION": "9.8.7", "REVISION": "0123abc", "CREATED": "2031-02-03T04:05:06Z", "SOURCE": "https://src.example"}
 
 
@@ -57,7 +55,7 @@ def share_from(pulled: dict[str, Any], source: str) -> float:
 
 
 def test_images_are_shared_while_nodes_come_and_go(project: Project, images: list[Image]) -> None:
-    """Runs the commands of the docs.
+    """Runs the commands of the docs. One test, because a cluster of containers takes long to start.
 
     A layout replaces Docker Hub, and the project's registry replaces registry.example.
     """
@@ -67,8 +65,15 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     lines = lines_for("tests/compose/test_compose.py")
     up, push, pull_first, pull_second, scale, down = (line.text for line in lines if line.page == "docs/first-steps.md")
     project.run_in_terminal(up)
-    project.wait_for_members(4, *NODES, "node")
-    assert status_of(project, "node")["cache"]["min_free_bytes"] == 1 << 30  # Not a share of this machine's disk.
+    project.wait_for_members(4, *NODES)
+    check_keys(project)
+
+    def status() -> Any:
+        """Of the node without a published port."""
+        return json.loads(project.execute("node", "peerd", "status", "--json"))["status"]
+
+    project.wait_until(lambda: status()["members"]["alive"] == 4, lambda: f"node knows {status()['members']}")
+    assert status()["cache"]["min_free_bytes"] == 1 << 30  # Not a share of this machine's disk.
     project.run_in_terminal(push)
 
     project.run_in_terminal(pull_first)
@@ -85,13 +90,15 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     pulled = project.pull("node3", "registry:5000/demo/other:v1")
     assert share_from(pulled, "peer") >= 0.95, pulled
 
-    for line in lines:
-        if line.page != "docs/first-steps.md":
-            project.run_in_terminal(line.text)
+    for text in dict.fromkeys(line.text for line in lines if line.page != "docs/first-steps.md"):
+        project.run_in_terminal(text)
     project.run_in_terminal(scale)  # This also restarts the killed node.
     project.wait_for_members(6, "node2", "node3")
     pulled = project.pull("node", "registry:5000/demo/app:v1", index=3)
     assert share_from(pulled, "peer") >= 0.95, pulled
+    project.up("--no-deps", "prometheus")
+    check_prometheus(project, ["node", "node", "node", *NODES])
+    project.compose("rm", "--stop", "--force", "-v", "prometheus")
 
     project.compose("stop")
     assert {code for name, code in project.exit_codes().items() if "_node" in name} == {0}
@@ -99,13 +106,9 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     assert project.daemon.left() == {"containers": [], "volumes": [], "networks": []}
 
 
-def status_of(project: Project, node: str) -> dict[str, Any]:
-    return dict(json.loads(project.execute(node, "peerd", "status", "--json"))["status"])
-
-
 def share_received(project: Project, node: str, source: str) -> float:
     """The share of a node's received bytes that came from this source."""
-    received = status_of(project, node)["bytes"]["received"]
+    received = project.status(node)["bytes"]["received"]
     return float(received[source] / sum(received.values()))
 
 
@@ -127,24 +130,12 @@ def check_keys(project: Project) -> None:
     assert len(fingerprints) == 2
 
 
-def test_keys_and_prometheus(project: Project) -> None:
-    project.up("--scale", "node=2", *NODES, "node", "prometheus")
-    project.wait_for_members(5, "node1")
-    check_keys(project)
-    check_prometheus(project)
-
-
-def check_prometheus(project: Project) -> None:
+def check_prometheus(project: Project, expected: list[str]) -> None:
+    """Prometheus scrapes nodes of these services, and evaluates all alerts."""
 
     def ask(path: str) -> Any:
-        def answer() -> Any:
-            with urllib.request.urlopen(f"{PROMETHEUS_PUBLISHED}{path}", timeout=10) as response:
-                return json.load(response)["data"]
-
-        host = project.daemon.host
-        assert host is not None
         try:
-            return host.inside(answer)
+            return project.get(f"{PROMETHEUS_PUBLISHED}{path}")["data"]
         except OSError:  # Not started yet.
             return {}
 
@@ -156,7 +147,6 @@ def check_prometheus(project: Project) -> None:
         groups = ask("/api/v1/rules").get("groups", [])
         return {rule["name"] for group in groups for rule in group["rules"] if rule["health"] == "ok"}
 
-    expected = ["node", "node", *NODES]
     project.wait_until(lambda: scraped_nodes() == expected, lambda: f"scraped are {scraped_nodes()}")
     project.wait_until(lambda: alerts().keys() <= healthy_rules(), lambda: f"in health are {healthy_rules()}")
 
