@@ -32,7 +32,7 @@ SIZES = (100, 300, 1000, 3000)
 SLOWEST_MAX, UPSTREAM_MAX, ZONE_MAX = 1.3, 1.05, 1.2
 LATER_MAX = 1.1
 
-SMALL_CHUNKS, COPIES_WITH_CPU_MAX = 128, 1.2
+SMALL_CHUNKS, COPIES_WITH_CPU_MAX = 64, 1.2
 AS_IN_CROWDS: dict[str, Any] = {
     "contents": 4,
     "node_bytes_per_s": 2e6,
@@ -263,10 +263,7 @@ def processors(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintRes
         small.begin(f"{count} nodes with two cores each, {SMALL_CHUNKS} MiB", flash_crowd, count, machine=FAST_LINKS)
         for count in nodes or (10_000, 1000, 100)
     ]
-    rows += [
-        replace(runs, chunks=64).begin(f"the real crowd of {count} nodes", flash_crowd, count, **AS_IN_CROWDS)
-        for count in (24, 12)
-    ]
+    rows += [small.begin(f"the real crowd of {count} nodes", flash_crowd, count, **AS_IN_CROWDS) for count in (24, 12)]
     return lambda: max(row.print_result().upstream_copies for row in reversed(rows)) <= COPIES_WITH_CPU_MAX
 
 

@@ -29,7 +29,7 @@ from bench.simulation.flight import Flight, Holding, NodeStatus, Request
 from bench.simulation.interface import ClusterInterface
 from bench.simulation.listener import Listener
 from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, Downlink, SimulatedContent
-from bench.simulation.processors import Processors
+from bench.simulation.processors import Process, Processors
 from peerd_gossip import Member
 
 CHUNKS_PER_STRETCH = STRETCH_SIZE_BYTES // CHUNK_SIZE_BYTES
@@ -76,7 +76,7 @@ class Node:
         self._rng = rng
         self._flights: dict[tuple[str, int], Flight] = {}
         self._is_checking = False
-        self._processors = processors
+        self._process = Process(processors)
         self._delays = Delays(cluster.events.clock)
         self._prefetches, self._prefetches_max = 0, PREFETCHES
         self._queue: Queue[tuple[Holding, int]] = Queue()
@@ -257,7 +257,7 @@ class Node:
         return True
 
     def _ask_upstream(self, flight: Flight) -> None:
-        arrived = partial(self._processors.after_chunk, self._from_upstream, flight)
+        arrived = partial(self._process.after_chunk, self._from_upstream, flight)
         flight.from_upstream = self._cluster.upstream.send(
             flight.holding.content.name, flight.chunk, self.member.name, self.down, arrived
         )
@@ -325,7 +325,7 @@ class Node:
     def _request(self, flight: Flight, member: str, role: Role, without: frozenset[str] = frozenset()) -> Request:
         self._cluster.asked()
         request = self._begin(flight, self._cluster.node(member), role, without)
-        self._processors.after_request(self._events.after, LATENCY_SECONDS, request.server.reached, request)
+        self._process.after_request(self._events.after, LATENCY_SECONDS, request.server.reached, request)
         return request
 
     def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
@@ -425,7 +425,7 @@ class Node:
 
     def arrive(self, request: Request, status: NodeStatus) -> None:
         """The last byte of a chunk has arrived."""
-        self._processors.after_chunk(self._received, request, status)
+        self._process.after_chunk(self._received, request, status)
 
     def _received(self, request: Request, status: NodeStatus) -> None:
         if request.done or not self.alive:
@@ -450,7 +450,7 @@ class Node:
 
     def reached(self, request: Request) -> None:
         """A request of another node has arrived."""
-        self._processors.after_request(self._serve, request)
+        self._process.after_request(self._serve, request)
 
     def _serve(self, request: Request) -> None:
         if self.alive:

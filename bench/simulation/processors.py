@@ -1,5 +1,6 @@
-"""Simulates CPU time: all work that is in progress on a machine shares its cores equally."""
+"""Simulates CPU time: a node handles requests in turn and chunks in parallel, and all that shares the cores equally."""
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from heapq import heappop, heappush
@@ -37,28 +38,21 @@ class Processors:
     All jobs progress at the same rate. `_served` is the CPU time that one would have got if it had always been there.
     """
 
-    __slots__ = ("_changed_at", "_changes", "_events", "_jobs", "_machine", "_served")
+    __slots__ = ("_changed_at", "_changes", "_events", "_jobs", "_served", "machine")
 
     def __init__(self, events: Events, machine: Machine) -> None:
         self._events = events
-        self._machine = machine
+        self.machine = machine
         self._jobs: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._served = self._changed_at = 0.0
         self._changes = 0
 
-    def after_request(self, call: Callable[..., None], *args: Any) -> None:
-        """Make a call after one side's work for a request."""
-        self._begin(self._machine.request_seconds / 2, call, args)
-
-    def after_chunk(self, call: Callable[..., None], *args: Any) -> None:
-        """Make a call after the work for a received chunk."""
-        self._begin(self._machine.mib_seconds, call, args)
-
     @property
     def _rate(self) -> float:
-        return self._machine.cores / max(self._machine.cores, len(self._jobs))
+        return self.machine.cores / max(self.machine.cores, len(self._jobs))
 
-    def _begin(self, seconds: float, call: Callable[..., None], args: tuple[Any, ...]) -> None:
+    def after(self, seconds: float, call: Callable[..., None], *args: Any) -> None:
+        """Make a call after this much CPU time."""
         if not seconds:
             call(*args)
             return
@@ -76,3 +70,32 @@ class Processors:
             self._served, _, call, args = heappop(self._jobs)
             self._plan()
             call(*args)
+
+
+class Process:
+    """The work of one node. Its event loop handles one request at a time, and each chunk has a thread."""
+
+    __slots__ = ("_processors", "_requests")
+
+    def __init__(self, processors: Processors) -> None:
+        self._processors = processors
+        self._requests: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+
+    def after_chunk(self, call: Callable[..., None], *args: Any) -> None:
+        """Make a call after the work for a received chunk."""
+        self._processors.after(self._processors.machine.mib_seconds, call, *args)
+
+    def after_request(self, call: Callable[..., None], *args: Any) -> None:
+        """Make a call after one side's work for a request."""
+        self._requests.append((call, args))
+        if len(self._requests) == 1:
+            self._begin_request()
+
+    def _begin_request(self) -> None:
+        self._processors.after(self._processors.machine.request_seconds / 2, self._end_request)
+
+    def _end_request(self) -> None:
+        call, args = self._requests.popleft()
+        if self._requests:
+            self._begin_request()
+        call(*args)
