@@ -1,5 +1,6 @@
 """Tests of `snapshots` with real containerd: what stays of unpacked layers, and for how long."""
 
+import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
@@ -45,7 +46,8 @@ def remains(containerd: Containerd) -> list[str]:
 
 async def test_only_a_valid_lease_holds_a_snapshot_and_wrong_bytes_get_none(containerd: Containerd) -> None:
     async with Snapshots(containerd.socket, containerd.namespace) as api:
-        await api.lease("a", -1, [LAYER])
+        await api.lease("a", 4, [LAYER])  # containerd may delete an expired lease before it has its resources.
+        await asyncio.sleep(4)
         await unpack(api, LAYER)
         assert await api.unpacked([LAYER]) == 0
 

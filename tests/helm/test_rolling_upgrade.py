@@ -75,9 +75,10 @@ def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> Non
         return yaml_texts.parse_all(run.stdout)
 
     before, after = documents_of(released / "deploy/helm"), documents_of(chart)
-    assert environment(after) == environment(before)
+    # An empty list of kept content is always mounted, so that the first entry needs no restart.
+    assert environment(after) == environment(before) | {"PEERD_KEEP_FILE": "/run/peerd/keep/keep.yaml"}
     assert peerd_of(after)["spec"]["updateStrategy"] == peerd_of(before)["spec"]["updateStrategy"]
-    assert sorted(one["kind"] for one in after) == sorted(one["kind"] for one in before)
+    assert sorted(one["kind"] for one in after) == sorted(["ConfigMap", *(one["kind"] for one in before)])
     new = documents_of(chart, "--set", "peerd.startupTaint.key=new,peerd.priorityClassName=system-node-critical")
     assert {"CronJob", "ResourceQuota"} <= {one["kind"] for one in new}
 

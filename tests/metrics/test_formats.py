@@ -15,9 +15,10 @@ async def test_unknown_version_is_answered_in_the_oldest_text_format(accept: str
     """The first one is valid (RFC 9110, section 5.6.6), but unknown to Prometheus' library."""
     node = SimpleNamespace(
         metrics=Metrics("node-1"),
-        cache=SimpleNamespace(used_bytes=0, quota=1, limit=1, room=Room(Disk(1, 1), 0, 1)),
+        cache=SimpleNamespace(used_bytes=0, kept_bytes=0, quota=1, limit=1, room=Room(Disk(1, 1), 0, 1)),
         certificates=None,
         gossip=None,
+        goals=SimpleNamespace(refresh=lambda _metrics: None),
     )
     request = Request({"type": "http", "app": SimpleNamespace(state=SimpleNamespace(node=node))})
     response = await get_metrics(request, accept=accept)
