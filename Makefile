@@ -14,14 +14,14 @@ BENCH ?=
 SOAK ?= tests/compare tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
 	tests/consent/test_properties.py tests/content/test_events_during_reads.py tests/gossip/properties tests/gossip/simulation
-# Number of test processes. On two cores, the last two only run the files that mostly wait (tests/support/scheduling.py).
-JOBS ?= 6
+# Number of test processes. With two cores, two more processes use the time in which the others wait.
+JOBS ?= 4
 NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 
 # Overrides the environment, because tests start many Python processes, and each would compile the whole project first.
 export PYTHONDONTWRITEBYTECODE :=
 
-PYTEST = $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
+PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help venv demo check test test-packages test-go test-conda soak bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
@@ -35,7 +35,6 @@ demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where
 	@$(BIN)/peerd demo $(DEMO)
 	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page. README.md explains how to install peerd in a cluster."
 
-check: JOBS = 4
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
 	$(PYTEST) -m "not system and not slow" $(TESTS)
 

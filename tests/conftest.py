@@ -8,7 +8,6 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from xdist.remote import Producer
 
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.markers import needs_system
@@ -17,7 +16,6 @@ from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.program import RUNNING
 from tests.support.registry import Registry, running_registry
-from tests.support.scheduling import Scheduling
 from tests.support.seeds import SEED
 from tests.support.tables import figures, print_slowest_files, print_tables
 
@@ -103,21 +101,16 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the long files first. If one of them started last, all other processes would wait for it.
 
-    The longest set their own time-out, or download. Next come those that `make check` omits; among them, files
-    with few tests usually test whole clusters.
+    The longest set their own time-out. Next come those that `make check` omits; among them, files with few tests
+    usually test whole clusters.
     """
     tests_of = Counter(item.path for item in items)
 
     def files_with(*markers: str) -> set[Path]:
         return {item.path for item in items if any(map(item.get_closest_marker, markers))}
 
-    groups = files_with("timeout"), files_with("internet"), files_with("system", "slow")
-    items.sort(key=lambda item: ([item.path not in group for group in groups], tests_of[item.path], item.path))
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduling:
-    return Scheduling(config, log)
+    longest, long = files_with("timeout"), files_with("system", "slow")
+    items.sort(key=lambda item: (item.path not in longest, item.path not in long, tests_of[item.path], item.path))
 
 
 @pytest.hookimpl(wrapper=True)
