@@ -5,6 +5,7 @@ node's.
 """
 
 import contextlib
+import logging
 import re
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -45,6 +46,8 @@ from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
 from app.upstream.probe import RANGE_OF_ONE_BYTE
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport import ControlClient, ask, content_length, refuse_encoded
+
+log = logging.getLogger(__name__)
 
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
@@ -88,6 +91,7 @@ class Registry:
         self._client = client
         self._retries = retries
         self._api_roots = ApiRoots(retries.clock)
+        self._with_unused_login: set[RegistryHosts] = set()
 
     def is_trusted(self, registry: str) -> bool:
         """Whether the operator has named a registry, or it is Docker Hub. Any client may have set up another one."""
@@ -202,12 +206,23 @@ class Registry:
         found = RegistryHosts() if name in self._names.located else await self._read_hosts.get(location.registry)
         if found is None:
             raise UpstreamUnavailable(f"containerd's mirror file for {name} cannot be read in time")
+        self._warn_of_unused_login(name, found)
         if isinstance(location, ListInRegistry):  # A cache lists only what it has.
             return found.in_order[-1:]
         is_tag = isinstance(location, ManifestInRegistry) and isinstance(location.reference, str)
         if hosts := [host for host in found.in_order if host.pulls and (host.resolves or not is_tag)]:
             return hosts
         raise ContentUnknown(f"no host in containerd's mirror file for {name} has the capabilities for {location}")
+
+    def _warn_of_unused_login(self, name: str, hosts: RegistryHosts) -> None:
+        has_login = any(header == "Authorization" for host in hosts.in_order for header, _ in host.headers)
+        if has_login and not self._tokens.has_credentials and hosts not in self._with_unused_login:
+            self._with_unused_login.add(hosts)
+            log.warning(
+                "containerd's mirror file for %s has an Authorization header, which this node uses only with "
+                "--registry-auth: images that need it are not shared. That option lets all its clients pull them",
+                name,
+            )
 
     async def _ask_mirror(
         self, host: RegistryHost, location: _InRegistry, send: Send, *, client_only: bool

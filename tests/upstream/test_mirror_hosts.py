@@ -166,6 +166,14 @@ async def test_headers_are_not_used_without_credentials_of_the_node(hosts: Hosts
     assert not hosts.registry.asked
 
 
+async def test_a_login_in_a_header_that_is_not_used_is_logged_once(hosts: Hosts, caplog) -> None:
+    source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}')
+    for _ in range(2):
+        await pull(source)
+    assert caplog.text.count("only with --registry-auth") == 1
+    assert PASSWORD not in caplog.text
+
+
 async def test_headers_are_credentials_of_the_node(hosts: Hosts, auth_file: Path) -> None:
     hosts.scripts["cache"] = Registry(accepts={PASSWORD})
     source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}', auth_file=auth_file)
