@@ -156,6 +156,12 @@ def _blocked_later(one: Difference) -> bool:
     return _is_served_anyway(one) and not one.situation.is_file and _was_public(one) and is_blocked
 
 
+def _fails_only_by_digest(one: Difference) -> bool:
+    fails = any(change.step == "manifest" and change.status in (429, 500, 503) for change in one.changes)
+    is_pulled = one.aspect == "outcome" and one.without.got is None and one.pull.what == "tag"
+    return is_pulled and fails and (_was_public(one) or one.pull.password == "right")
+
+
 def _wrong_password_for_public(one: Difference) -> bool:
     is_refused = one.without.traffic.failed_logins > 0 and not one.situation.is_file
     has_tokens = any(server.login == "token" and not server.is_private for server in one.servers)
@@ -224,6 +230,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "No pull secret during an outage": _no_secret_in_outage,
     "Public content that is blocked later": _blocked_later,
     "Kept images that are deleted": None,
+    "A manifest that fails only by its digest": _fails_only_by_digest,
     "A wrong password for a public image": _wrong_password_for_public,
     "Another image for anonymous clients": None,
     "Links that work once": None,
