@@ -3,11 +3,13 @@
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+from starlette.routing import Route
 
 from app import __version__
 from app.cache.chunk_cache import ChunkCache
@@ -79,11 +81,10 @@ from app.swarm.client import PeerClient, Peers, RemoteNodes
 from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.guides import find_guide
 from app.swarm.joining import joined
-from app.swarm.notices import NoticeSender, notice_route
+from app.swarm.notices import ReplacedNotifier, notice_routes
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking
-from app.swarm.replaced import ReplacedNotifier, replaced_route
-from app.swarm.server import InstructionRoutes, MembersOnly, PeerListener
-from app.swarm.shared_schedule import SharedSchedule, posting, schedule_route
+from app.swarm.server import MembersOnly, PeerListener, instruction_routes
+from app.swarm.shared_schedule import SharedSchedule, schedule_route
 from app.swarm.swarm import Swarm
 from app.swarm.witnesses import NodeWitnesses, consent_route
 from app.upstream import RegistryNames, UpstreamSource
@@ -154,13 +155,12 @@ async def running(  # noqa: PLR0915 -- one statement for each component
 
         store = store_for(settings, threads.upstream, store_changed)
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
-        client = stack.enter_context(closing(PeerClient(settings.node_name, certificates)))
+        client = stack.enter_context(closing(PeerClient(settings.node_name, certificates, threads.peers)))
         registry_hosts = RegistryNames(config).origins()
-        others = await stack.enter_async_context(RemoteNodes(gossip, client))
+        others = RemoteNodes(gossip, client)
         kept = _kept(settings, gossip, advertiser, Holdings(cache, held), others)
-        notices = NoticeSender(gossip, client, threads.peers)
         next_versions: NextVersions = NextVersions(
-            settings.prepare, store.images, kept.list.facts, notices.send, tasks=tasks
+            settings.prepare, store.images, kept.list.facts, others.pulled, tasks=tasks
         )
         core: _Core = _core(
             settings,
@@ -171,6 +171,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             upstream,
             advertiser=advertiser,
             client=client,
+            others=others,
             threads=threads,
             tasks=tasks,
             metrics=metrics,
@@ -253,7 +254,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             core,
             threads,
             shared,
-            InstructionRoutes(
+            instruction_routes(
                 purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items, goals.own
             ),
             next_versions=next_versions,
@@ -326,6 +327,7 @@ def _core(
     *,
     advertiser: Advertiser,
     client: PeerClient,
+    others: RemoteNodes,
     threads: Threads,
     tasks: Tasks,
     metrics: Metrics,
@@ -347,7 +349,6 @@ def _core(
             client,
             ranking,
             Bitfields(_RANDOM),
-            executor=threads.peers,
             metrics=metrics,
             received=download.charge,
         )
@@ -355,10 +356,10 @@ def _core(
         asker = swarm = Swarm(
             peers, [shared], upstream, leases, chunk_size=settings.chunk_size, rng=_RANDOM, metrics=metrics
         )
-        delegate = NameDelegate(swarm.roster, client, threads.peers)
-        announce = ReplacedNotifier(gossip, swarm.roster, client, threads.peers, tasks).tell
-        witnesses = NodeWitnesses(peers, swarm.roster, client, threads.peers)
-        keeper = SharedSchedule(swarm.roster, posting(client, threads.peers), schedule)
+        delegate = NameDelegate(swarm.roster, client)
+        announce = ReplacedNotifier(gossip, swarm.roster, others, tasks).tell
+        witnesses = NodeWitnesses(peers, swarm.roster, client)
+        keeper = SharedSchedule(swarm.roster, client, schedule)
     limits = Limits(download, Limit(settings.cluster_upstream_limit, keeper, tasks, waited=metrics.upstream_waited.inc))
     resolver = Resolver(
         NameTable(cache.layout),
@@ -531,7 +532,7 @@ def _peer_listener(
     core: _Core,
     threads: Threads,
     store: SharedBlobs,
-    instructions: InstructionRoutes,
+    instructions: Sequence[Route],
     *,
     next_versions: NextVersions,
 ) -> Callable[..., Any]:
@@ -542,7 +543,7 @@ def _peer_listener(
     names = []
     if isinstance(core.delegate, NameDelegate):
         names = NameRoutes(core.library, core.manifests, core.hubs.values(), core.own_access, core.delegate).routes
-        names += [replaced_route(core.reader.replaced.add), consent_route(core.records)]
+        names += [*notice_routes(core.reader.replaced.add, next_versions.receive), consent_route(core.records)]
     listener = PeerListener(
         node.cache,
         core.flights,
@@ -560,6 +561,6 @@ def _peer_listener(
         me=node.settings.node_name,
         zone=node.settings.zone or "",
         store=store,
-        more=[*names, *instructions.routes, schedule_route(core.schedule), notice_route(next_versions.receive)],
+        more=[*names, *instructions, schedule_route(core.schedule)],
     )
     return MembersOnly(listener, lambda name: zone_of(name) is not None)

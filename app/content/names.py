@@ -92,6 +92,6 @@ class Resolution:
         return json.dumps(fields)
 
     @classmethod
-    def from_json(cls, text: str) -> Self:
+    def from_json(cls, text: str | bytes) -> Self:
         """Parse a resolution; raises ValueError."""
         return validated(cls, parsed(text))

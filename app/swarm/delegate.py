@@ -15,11 +15,10 @@ import json
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import Executor
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from cachetools import TTLCache
 from pydantic import AliasChoices, Field
@@ -33,16 +32,19 @@ from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.source import Named, NoDelegate
-from app.errors import ContentUnknown, PeerdError, SourceError, SourceUnavailable
+from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError, SourceUnavailable
 from app.hub.hub import Hub
 from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient, Unreachable
 from app.swarm.policy import Answer, Roster, chunk_hash
+from app.swarm.routes import Handler, route
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 HOPS = 2
 """To the home of the zone, and from there to the home over all zones."""
@@ -82,7 +84,6 @@ class NameDelegate:
 
     roster: Callable[[], Roster]
     client: PeerClient
-    executor: Executor
     hops: int = HOPS
     silent: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
@@ -108,12 +109,11 @@ class NameDelegate:
     async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:
         """Return how the node's own upstream resolves a name, or None if there is no answer."""
         try:
-            document = await self._post(member, protocol.RESOLVE_PATH, {**_write(location), "hops": 0})
-            return Resolution.from_json(document.decode())
+            return await self._post(
+                member, protocol.RESOLVE_PATH, Resolution.from_json, {**_write(location), "hops": 0}
+            )
         except SourceError as error:
             log.debug("%s did not resolve %s: %s", member.name, location, error)
-        except ValueError as error:
-            log.warning("%s sent an invalid resolution of %s: %s", member.name, location, error)
         return None
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
@@ -134,7 +134,7 @@ class NameDelegate:
             if home is None:
                 break
             try:
-                return await self._post(home, path, {**question, "hops": self.hops - 1})
+                return await self._post(home, path, bytes, {**question, "hops": self.hops - 1})
             except Unreachable as error:
                 log.debug("%s is the home of %s, but unreachable: %s", home.name, what, error)
             except SourceError as error:
@@ -142,14 +142,14 @@ class NameDelegate:
                 break
         return None
 
-    async def _post(self, member: Member, path: str, question: dict[str, object]) -> bytes:
+    async def _post(self, member: Member, path: str, read: Callable[[bytes], T], question: dict[str, object]) -> T:
         """Return a node's answer, for which it may have to wait for upstream. Raises SourceError."""
-        text, loop = json.dumps({**question, "waits": True}).encode(), asyncio.get_running_loop()
+        text = json.dumps({**question, "waits": True}).encode()
         what = f"{member.name}{path}"  # A tag takes more requests to upstream than a manifest.
         until = time.monotonic() + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
         while True:
             try:
-                return await loop.run_in_executor(self.executor, self.client.post_question, member, path, text)
+                return await self.client.call(member, path, read, text)
             except Declined as declined:
                 if declined.answer is not Answer.COMING:
                     raise
@@ -207,9 +207,9 @@ class NameRoutes:
     def routes(self) -> list[Route]:
         """Routes for the peer listener."""
         return [
-            Route(protocol.RESOLVE_PATH, _answering(self._resolve), methods=["POST"]),
-            Route(protocol.MANIFEST_PATH, _answering(self._manifest), methods=["POST"]),
-            Route(protocol.PUBLIC_PATH, _answering(self._public), methods=["POST"]),
+            route("POST", protocol.RESOLVE_PATH, _answering(self._resolve)),
+            route("POST", protocol.MANIFEST_PATH, _answering(self._manifest)),
+            route("POST", protocol.PUBLIC_PATH, _answering(self._public)),
         ]
 
     async def _resolve(self, question: _Question) -> bytes:
@@ -224,13 +224,13 @@ class NameRoutes:
                     raise ContentUnknown(f"{location.hub} is not a hub of this node (--hub)")
                 found = await hub.memory.resolve(location, delegate)
             case BlobInRegistry():
-                raise TypeError("a blob has no name to resolve")
+                raise BadRequest("a blob has no name to resolve")
         return found.to_json().encode()
 
     async def _manifest(self, question: _Question) -> bytes:
         location = question.location()
         if not isinstance(location, ManifestInRegistry):
-            raise TypeError("not a manifest")
+            raise BadRequest("not a manifest")
         found = await self._manifests.find(location, self._delegate(question))
         # So that the cache does not evict what only other nodes read here.
         found.entry.touch(0, found.entry.meta.chunks, self._library.cache.clock())
@@ -239,7 +239,7 @@ class NameRoutes:
     async def _public(self, question: _Question) -> bytes:
         location = question.location()
         if isinstance(location, HubRequest):
-            raise TypeError("a request to a hub has no digest")
+            raise BadRequest("a request to a hub has no digest")
         size = await self._access.public_size(location, self._delegate(question))
         return b"" if size is None else b"%d" % size
 
@@ -247,29 +247,21 @@ class NameRoutes:
         return replace(self._further, hops=min(question.hops, HOPS)) if question.hops > 0 else NoDelegate()
 
 
-def _answering(
-    answer: Callable[[_Question], Coroutine[Any, Any, bytes]],
-) -> Callable[[Request], Awaitable[Response]]:
+def _answering(answer: Callable[[_Question], Coroutine[Any, Any, bytes]]) -> Handler:
     in_flight: dict[bytes, asyncio.Task[bytes]] = {}
 
-    async def answer_in_time(text: bytes) -> bytes | None:
-        """Return the answer; None if the asking node must ask again. The work for it continues meanwhile."""
+    async def handler(_request: Request, text: bytes) -> Response:
         question, work = _Question.model_validate_json(text), in_flight.get(text)
         if work is None:
             work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
             work.add_done_callback(mark_retrieved)
             work.add_done_callback(lambda _: in_flight.pop(text))
         await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS if question.waits else None)
-        return work.result() if work.done() else None
-
-    async def handler(request: Request) -> Response:
+        if not work.done():  # It continues until the node asks again.
+            return Response(status_code=202)
         try:
-            found = await answer_in_time(await protocol.read_body(request.stream()))
-            return Response(found, 202 if found is None else 200, media_type="application/octet-stream")
-        except (ValueError, TypeError) as error:
-            return Response(f"invalid request: {error}", 400)
-        except PeerdError as error:
-            # The other node then asks upstream itself, and gets upstream's own error.
+            return Response(work.result(), media_type="application/octet-stream")
+        except PeerdError as error:  # The other node then asks upstream itself, and gets upstream's own error.
             return Response(str(error), 404)
 
     return handler

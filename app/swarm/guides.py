@@ -32,6 +32,7 @@ from app.fetching.scattered import BATCH_PARTS_MAX
 from app.swarm import protocol
 from app.swarm.client import ASKED_MAX, Peers
 from app.swarm.policy import Admission
+from app.swarm.routes import route
 from app.swarm.swarm import keys_of
 from peerd_gossip import Member
 
@@ -59,11 +60,7 @@ async def find_guide(peers: Peers, content: Content) -> Guide | None:
         path = protocol.order_path(key)
 
         async def ask(member: Member, key: ContentKey = key, path: str = path) -> Guide | None:
-            try:
-                order = parse_parts(await peers.document(member, path) or b"[]", content.size)
-            except ValueError as error:
-                log.warning("%s sent an invalid order of %s: %s", member.name, key, error)
-                return None
+            order = await peers.document(member, path, lambda text: parse_parts(text, content.size))
             return _PeerGuide(peers, member, key, content.size, order) if order else None
 
         holders = peers.holders((advertised.whole(key), advertised.stretch(key, 0)), path)
@@ -108,24 +105,19 @@ class GuideRoutes:
     def routes(self) -> list[Route]:
         """For the peer listener."""
         return [
-            Route("/contents/{key}/order", self._get_order),
-            Route("/contents/{key}/parts", self._get_parts, methods=["POST"]),
+            route("GET", "/contents/{key}/order", self._get_order),
+            route("POST", "/contents/{key}/parts", self._get_parts),
         ]
 
-    async def _get_order(self, request: Request) -> Response:
+    async def _get_order(self, request: Request, _body: bytes) -> bytes | str:
         entry = self.find(request.path_params["key"])
-        return Response("[]" if entry is None else entry.read_order.to_json(), media_type="application/json")
+        return "[]" if entry is None else entry.read_order.to_json()
 
-    async def _get_parts(self, request: Request) -> Response:
-        entry = self.find(request.path_params["key"])
-        if entry is None:
-            return Response(status_code=404)
-        try:
-            parts = parse_parts(await protocol.read_body(request.stream()), entry.meta.size)
-        except ValueError as error:
-            return Response(f"invalid request: {error}", 400)
-        if len(parts) > BATCH_PARTS_MAX:
-            return Response(f"invalid request: more than {BATCH_PARTS_MAX} parts", 400)
+    async def _get_parts(self, request: Request, wanted: bytes) -> Response | None:
+        if (entry := self.find(request.path_params["key"])) is None:
+            return None
+        if len(parts := parse_parts(wanted, entry.meta.size)) > BATCH_PARTS_MAX:
+            raise ValueError(f"more than {BATCH_PARTS_MAX} parts")
         name = common_name(entry.meta.key.text)
         if not self.admission.admit(name, _PARTS, len(parts) * PART_BYTES):
             return Response(status_code=503)
@@ -133,7 +125,7 @@ class GuideRoutes:
             body = await self._read(entry, parts)
         except OSError as error:
             log.debug("parts of %s are not sent: %s", entry.meta.key, error)
-            return Response(status_code=404)
+            return None
         finally:
             self.admission.ended(name, _PARTS)
         self.uploaded(request.headers.get(protocol.NODE_HEADER, ""), len(body) - CHECKSUM_SIZE)

@@ -1,50 +1,73 @@
-"""Informs a node that another node's containerd has pulled a new image. Contains both sides of the protocol."""
+"""Tells other nodes what this one has noticed. Contains both sides of the protocol.
+
+If upstream has replaced a file, other nodes would use the old version for up to `--tag-ttl`, and no source could
+provide its missing bytes. If containerd has pulled a new image, other nodes may prepare it.
+"""
 
 import asyncio
-from collections.abc import Callable
-from concurrent.futures import Executor
+import logging
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from starlette.requests import Request
-from starlette.responses import Response
 from starlette.routing import Route
 
+from app.cache import advertised
+from app.concurrency.tasks import Tasks
+from app.content.key import ContentKey
+from app.content.names import Name
 from app.content.reference import ImageReference
-from app.errors import BadRequest, SourceUnavailable
+from app.errors import SourceError
 from app.swarm import protocol
-from app.swarm.client import Members, PeerClient
+from app.swarm.client import Members, RemoteNodes
+from app.swarm.policy import Roster, chunk_hash
+from app.swarm.routes import route
+from peerd_gossip import Member, key_hash
 
+log = logging.getLogger(__name__)
 
-class _Notice(protocol.Document):
-    image: str
+WAIT_SECONDS = 1.0
+"""How long the aborted response waits until the others are informed; an unreachable node must not delay it further."""
 
 
 @dataclass(frozen=True, slots=True)
-class NoticeSender:
-    """The sending side."""
+class ReplacedNotifier:
+    """Announces replaced files."""
 
-    gossip: Members | None
-    client: PeerClient
-    executor: Executor
+    gossip: Members
+    roster: Callable[[], Roster]
+    others: RemoteNodes
+    tasks: Tasks
 
-    async def send(self, name: str, image: ImageReference) -> None:
-        """Tell a node of an image with a digest. Raises SourceError."""
-        if self.gossip is None or (member := self.gossip.member(name)) is None:
-            raise SourceUnavailable(f"{name} is no longer a member")
-        notice = _Notice(image=str(image)).model_dump_json().encode()
-        await asyncio.get_running_loop().run_in_executor(
-            self.executor, self.client.post_instruction, member, protocol.PULLED_PATH, notice
-        )
+    async def tell(self, name: Name, key: ContentKey) -> None:
+        """Announce that upstream has replaced version `key`, to the nodes that remember or resolve `name`."""
+        members = set(self.gossip.holders(key_hash(advertised.name(name.identity))))
+        members |= set(self.roster().homes(chunk_hash(name.identity, 0)))
+        what = f"announce that {key} was replaced"
+        if tasks := [
+            self.tasks.create_task(self._tell(one, name, key), name=what) for one in members - {self.gossip.me}
+        ]:
+            await asyncio.wait(tasks, timeout=WAIT_SECONDS)
 
-
-def notice_route(receive: Callable[[ImageReference], None]) -> Route:
-    """The receiving side, which passes the image to `receive`."""
-
-    async def handler(request: Request) -> Response:
+    async def _tell(self, member: Member, name: Name, key: ContentKey) -> None:
         try:
-            receive(ImageReference.parse(_Notice.model_validate_json(await protocol.read_body(request.stream())).image))
-        except (ValueError, BadRequest) as error:
-            return Response(f"invalid request: {error}", 400)
-        return Response(b"{}", media_type="application/json")
+            await self.others.replaced(member.name, protocol.Replaced(name=name.identity, key=key.text))
+        except SourceError as error:  # The node notices it itself after one aborted response.
+            log.debug("could not inform %s that a file was replaced: %s", member.name, error)
 
-    return Route(protocol.PULLED_PATH, handler, methods=["POST"])
+
+def notice_routes(
+    on_replaced: Callable[[Name, ContentKey], Awaitable[bool]], on_pulled: Callable[[ImageReference], None]
+) -> list[Route]:
+    """The receiving side."""
+
+    async def replaced(_request: Request, body: bytes) -> str:
+        notice = protocol.Replaced.model_validate_json(body)
+        await on_replaced(Name(notice.name), ContentKey(notice.key))
+        return "{}"
+
+    async def pulled(_request: Request, body: bytes) -> str:
+        on_pulled(ImageReference.parse(protocol.Pulled.model_validate_json(body).image))
+        return "{}"
+
+    return [route("POST", protocol.REPLACED_PATH, replaced), route("POST", protocol.PULLED_PATH, pulled)]

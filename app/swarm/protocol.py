@@ -11,7 +11,7 @@
     POST /resolve                JSON: the current resolution of a tag or URL; POST /manifest: a manifest (`delegate`)
     POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
     GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
-    POST /replaced               JSON: upstream has replaced this version of a file (`replaced`)
+    POST /replaced               JSON: upstream has replaced this version of a file (`notices`)
     POST /pulled                 JSON: containerd has pulled a new image of a repository that the node uses (`notices`)
     POST /schedule               JSON: book time within the cluster's limit for upstream (`shared_schedule`)
     POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines these instructions)
@@ -109,6 +109,10 @@ class Document(BaseModel):
 
     model_config = ConfigDict(strict=True, hide_input_in_errors=True)
 
+    def to_json(self) -> bytes:
+        """Encode it for a request or response."""
+        return self.model_dump_json().encode()
+
 
 class BlobStat(Document):
     """The response at `stat_path`."""
@@ -123,6 +127,19 @@ class LeaseRequest(Document):
     without: list[str]
     chunk: int | None = None
     until: int | None = None
+
+
+class Replaced(Document):
+    """The request at `REPLACED_PATH`."""
+
+    name: str
+    key: str
+
+
+class Pulled(Document):
+    """The request at `PULLED_PATH`."""
+
+    image: str
 
 
 async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_MAX) -> bytes:

@@ -6,15 +6,12 @@ which needs no state from it. Nodes book seconds and not bytes, so the keeper ne
 """
 
 import asyncio
-import json
 import logging
 import math
-from collections.abc import Awaitable, Callable
-from concurrent.futures import Executor
+from collections.abc import Callable
 
 from pydantic import NonNegativeFloat
 from starlette.requests import Request
-from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
 from app.errors import SourceError
@@ -22,6 +19,7 @@ from app.fetching.limit import BOOKING_SECONDS_MAX, Booking, Keeper
 from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient
 from app.swarm.policy import Answer, Roster, chunk_hash
+from app.swarm.routes import route
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -35,9 +33,6 @@ FAILED_SECONDS = 10.0
 """How long a keeper that failed is not asked."""
 
 WAIT_SECONDS_MAX = 600.0
-
-Post = Callable[[Member, bytes], Awaitable[bytes]]
-"""Sends a booking to a node, and returns the response. Raises SourceError."""
 
 
 class _Wanted(protocol.Document):
@@ -53,23 +48,22 @@ class _Booked(protocol.Document):
 class SharedSchedule:
     """A `Keeper` for the cluster. `own` is the schedule that this node keeps, if it is its turn."""
 
-    def __init__(self, roster: Callable[[], Roster], post: Post, own: Keeper) -> None:
+    def __init__(self, roster: Callable[[], Roster], client: PeerClient, own: Keeper) -> None:
         self._roster = roster
-        self._post = post
+        self._client = client
         self._own = own
         self._skipped_until: dict[Member, float] = {}
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
         """Book time with the first keeper that answers, or in this node's own schedule."""
-        loop = asyncio.get_running_loop()
+        loop, wanted = asyncio.get_running_loop(), _Wanted(seconds=seconds, urgent=is_urgent).to_json()
         for _ in range(ASKED_MAX):
             if (keeper := self._keeper(loop.time())) is None:
                 break
             try:
-                answer = await self._post(keeper, json.dumps({"seconds": seconds, "urgent": is_urgent}).encode())
-                booked = _Booked.model_validate_json(answer)
+                booked = await self._client.call(keeper, protocol.SCHEDULE_PATH, _Booked.model_validate_json, wanted)
                 return Booking(min(booked.wait, WAIT_SECONDS_MAX), booked.granted)
-            except (SourceError, ValueError) as error:
+            except SourceError as error:
                 log.debug("%s does not keep the schedule of --cluster-upstream-limit: %s", keeper.name, error)
                 is_older = isinstance(error, Declined) and error.answer is Answer.LACKS
                 self._skipped_until[keeper] = math.inf if is_older else loop.time() + FAILED_SECONDS
@@ -87,22 +81,12 @@ class SharedSchedule:
         return None if keeper == roster.me else keeper
 
 
-def posting(client: PeerClient, executor: Executor) -> Post:
-    """Send bookings through this client."""
-    return lambda member, body: asyncio.get_running_loop().run_in_executor(
-        executor, client.post_question, member, protocol.SCHEDULE_PATH, body
-    )
-
-
 def schedule_route(own: Keeper) -> Route:
     """The route at which other nodes book time in this node's schedule."""
 
-    async def book(request: Request) -> Response:
-        try:
-            wanted = _Wanted.model_validate_json(await protocol.read_body(request.stream()))
-        except ValueError as error:
-            return PlainTextResponse(str(error), 400)
+    async def book(_request: Request, body: bytes) -> bytes:
+        wanted = _Wanted.model_validate_json(body)
         booking = await own.book(min(wanted.seconds, BOOKING_SECONDS_MAX), is_urgent=wanted.urgent)
-        return JSONResponse({"wait": booking.wait_seconds, "granted": booking.is_granted})
+        return _Booked(wait=booking.wait_seconds, granted=booking.is_granted).to_json()
 
-    return Route(protocol.SCHEDULE_PATH, book, methods=["POST"])
+    return route("POST", protocol.SCHEDULE_PATH, book)

@@ -7,11 +7,9 @@ public, and knows during an outage that it is private.
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from concurrent.futures import Executor
 from dataclasses import dataclass
 
 from starlette.requests import Request
-from starlette.responses import Response
 from starlette.routing import Route
 
 from app.cache import advertised
@@ -19,10 +17,11 @@ from app.consent import Records, Report
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.errors import BadRequest, SourceError
+from app.errors import SourceError
 from app.swarm import protocol
 from app.swarm.client import ASKED_MAX, Declined, PeerClient, Peers
 from app.swarm.policy import Answer, Roster, chunk_hash
+from app.swarm.routes import route
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -35,7 +34,6 @@ class NodeWitnesses:
     peers: Peers
     roster: Callable[[], Roster]
     client: PeerClient
-    executor: Executor
 
     async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
         """Return the report of one node that has the content, or if `thorough`, those of several and of its homes."""
@@ -60,28 +58,23 @@ class NodeWitnesses:
         return [report for report in reports if report is not None]
 
     async def _report(self, member: Member, path: str, *, is_holder: bool) -> Report | None:
-        loop = asyncio.get_running_loop()
         try:
-            document = await loop.run_in_executor(self.executor, self.client.get_document, member, path)
-            return Report.model_validate_json(document)
+            return await self.client.call(member, path, Report.model_validate_json)
         except Declined as declined:
             return Report(is_at_older_node=True) if is_holder and declined.answer is Answer.LACKS else None
         except SourceError as error:
             log.debug("%s: %s", member.name, error)
-        except ValueError as error:
-            log.warning("%s sent an invalid report about consent: %s", member.name, error)
         return None
 
 
 def consent_route(records: Records) -> Route:
     """The answering side."""
 
-    async def handler(request: Request) -> Response:
-        try:
-            key, scope = ContentKey(request.path_params["key"]), Name(request.query_params["scope"])
-            report = records.report(key, scope, request.query_params["host"])
-        except (KeyError, BadRequest) as error:
-            return Response(f"invalid request: {error}", 400)
-        return Response(report.model_dump_json(exclude_defaults=True), media_type="application/json")
+    async def handler(request: Request, _body: bytes) -> str:
+        query = request.query_params
+        if "scope" not in query or "host" not in query:
+            raise ValueError("the query needs a scope and a host")
+        report = records.report(ContentKey(request.path_params["key"]), Name(query["scope"]), query["host"])
+        return report.model_dump_json(exclude_defaults=True)
 
-    return Route(f"{protocol.CONSENT_PATH}/{{key}}", handler)
+    return route("GET", f"{protocol.CONSENT_PATH}/{{key}}", handler)

@@ -1,7 +1,10 @@
 """Members and clocks for tests of decisions."""
 
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from app.server.certificates import Certificates
+from app.swarm.client import PeerClient
 from peerd_gossip import Member, MemberState
 
 
@@ -11,6 +14,10 @@ def member(name: str, zone: str = "") -> Member:
 
 def members(count: int, *, zones: int = 1) -> list[Member]:
     return [member(f"node-{number}", f"zone-{number % zones}" if zones > 1 else "") for number in range(count)]
+
+
+def peer_client(certificates: Certificates | None = None, threads: int = 4) -> PeerClient:
+    return PeerClient("node-0", certificates, ThreadPoolExecutor(threads))
 
 
 @dataclass(slots=True)

@@ -18,8 +18,7 @@ from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.client import peer_client
-from app.swarm.client.peer_client import CONNECT_SECONDS, Lane, PeerClient, Unreachable
+from app.swarm.client.peer_client import CONNECT_SECONDS, Lane, Unreachable
 from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
 from app.swarm.client.race import PeerOffer
 from app.swarm.policy.bitfields import Bitfields
@@ -28,7 +27,7 @@ from peerd_gossip import Member
 from peerd_gossip.member import join_address, split_address
 from tests.support.certificates import written
 from tests.support.slow_line import slow_line
-from tests.swarm.members import Gossip, members
+from tests.swarm.members import Gossip, members, peer_client
 from tests.swarm.test_peer_client import DATA, KEY, NAME, Speaker, speaking
 
 THREADS = 4
@@ -46,19 +45,17 @@ async def test_an_aborted_request_frees_its_thread() -> None:
                 return
             connection.sendall(DATA[at : at + 1])
 
-    client, span = PeerClient("node-0", None), ByteRange(0, len(DATA))
+    client, span = peer_client(threads=THREADS), ByteRange(0, len(DATA))
     rng = random.Random(1)
     with (
         speaking(drips) as bad,
         speaking(lambda connection, size: connection.sendall(DATA[:size])) as good,
-        ThreadPoolExecutor(THREADS) as executor,
     ):
         peers = Peers(
             Gossip(members(3)),
             client,
             Ranking(time.monotonic, rng),
             Bitfields(rng),
-            executor=executor,
             metrics=Metrics("node-0"),
         )
 
@@ -79,16 +76,16 @@ async def test_an_aborted_request_frees_its_thread() -> None:
 
 def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
     """No race watches these requests, and sixteen of them would block all threads for other nodes."""
-    monkeypatch.setattr(peer_client, "WHOLE_SECONDS", 0.5)
+    monkeypatch.setattr("app.swarm.client.peer_client.WHOLE_SECONDS", 0.5)
     is_over = threading.Event()
 
     def drips(connection: socket.socket, _size: int) -> None:
         while not is_over.wait(0.1):
             connection.sendall(b" ")
 
-    client = PeerClient("node-0", None)
+    client = peer_client()
     with speaking(drips) as bad, ThreadPoolExecutor(1) as executor:
-        asked = executor.submit(client.get_document, bad.member, protocol.stat_path(KEY))
+        asked = executor.submit(asyncio.run, client.call(bad.member, protocol.stat_path(KEY), bytes))
         try:
             with pytest.raises(SourceUnavailable):
                 asked.result(20)
@@ -99,7 +96,7 @@ def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch
 
 def test_a_request_that_starts_after_close_is_not_sent() -> None:
     """When the node stops, threads may still take requests that were waiting for them."""
-    client, span = PeerClient("me", None), ByteRange(0, len(DATA))
+    client, span = peer_client(), ByteRange(0, len(DATA))
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = join_address(*silent.getsockname())
         client.close()
@@ -113,7 +110,7 @@ def test_a_request_that_starts_after_close_is_not_sent() -> None:
 def test_a_tls_handshake_may_take_as_long_as_the_answer(tmp_path: Path) -> None:
     """For example, if the node's CPUs are busy, or it is far away: its kernel accepts the connection at once."""
     certificates = Certificates(written(tmp_path, new_authority(days=10, now=dt.datetime.now(dt.UTC)), NAME))
-    client, span = PeerClient("me", certificates), ByteRange(0, len(DATA))
+    client, span = peer_client(certificates), ByteRange(0, len(DATA))
     with (
         speaking(lambda connection, size: connection.sendall(DATA[:size]), certificates.server()) as speaker,
         slow_line("127.0.0.1", split_address(speaker.member.peer_addr), CONNECT_SECONDS * 0.6) as line,
@@ -128,7 +125,7 @@ def test_abort_ends_a_tls_handshake(tmp_path: Path) -> None:
     certificates = Certificates(written(tmp_path, new_authority(days=10, now=dt.datetime.now(dt.UTC)), NAME))
     with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(1) as thread:
         address = join_address(*silent.getsockname())
-        client, span, sink = PeerClient("me", certificates), ByteRange(0, len(DATA)), Lane(BufferSink())
+        client, span, sink = peer_client(certificates), ByteRange(0, len(DATA)), Lane(BufferSink())
         connecting = thread.submit(client.get_chunk, Member("b", 1, address, address), KEY, span, span, sink)
         accepted, _ = silent.accept()
         with accepted:

@@ -1,7 +1,7 @@
 """Tests of `delegate`: which resolution of a tag a node accepts."""
 
 import json
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -41,12 +41,12 @@ class Members:
         self._letters = dict(zip((member.name for member in ORDER), letters, strict=False))
         self.asked = 0
 
-    def post_question(self, member: Member, _path: str, _question: bytes) -> bytes:
+    async def call(self, member: Member, _path: str, read: Callable[[bytes], object], _question: bytes) -> object:
         self.asked += 1
         letter = self._letters[member.name]
         if letter == "-":
             raise SourceUnavailable("its upstream does not respond")
-        return Resolution(3, Digest.of(letter.encode())).to_json().encode()
+        return read(Resolution(3, Digest.of(letter.encode())).to_json().encode())
 
 
 @pytest.mark.parametrize(
@@ -65,9 +65,8 @@ class Members:
 )
 async def test_two_nodes_must_agree_on_a_resolution(place: int, letters: str, accepted: str | None, asked: int) -> None:
     members = Members(letters)
-    with ThreadPoolExecutor(2) as threads:
-        names = NameDelegate(lambda: Roster(ORDER[place], MEMBERS), cast("PeerClient", members), threads)
-        resolution = await names.resolve(NAME, TAG)
+    names = NameDelegate(lambda: Roster(ORDER[place], MEMBERS), cast("PeerClient", members))
+    resolution = await names.resolve(NAME, TAG)
     assert (resolution.digest if resolution else None) == (Digest.of(accepted.encode()) if accepted else None)
     assert members.asked == asked
 
@@ -75,21 +74,19 @@ async def test_two_nodes_must_agree_on_a_resolution(place: int, letters: str, ac
 async def test_a_silent_node_is_not_asked_again_soon() -> None:
     """It may hang while its Serf agent still answers, and each request would take two seconds."""
     members = Members("-aaa")
-    with ThreadPoolExecutor(2) as threads:
-        names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", members), threads)
-        for asked in (3, 2):
-            members.asked = 0
-            assert await names.resolve(NAME, TAG) is not None
-            assert members.asked == asked
+    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", members))
+    for asked in (3, 2):
+        members.asked = 0
+        assert await names.resolve(NAME, TAG) is not None
+        assert members.asked == asked
 
 
 async def test_the_next_home_is_asked_for_manifests_while_the_first_is_silent() -> None:
     members = Members("-" * 8)
-    with ThreadPoolExecutor(1) as threads:
-        names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", members), threads)
-        for failed in (1, 2):
-            assert await names.manifest(TAG) is None
-            assert members.asked == len(names.silent) == failed, "another node each time"
+    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", members))
+    for failed in (1, 2):
+        assert await names.manifest(TAG) is None
+        assert members.asked == len(names.silent) == failed, "another node each time"
 
 
 async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_while(
@@ -103,7 +100,7 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
     monkeypatch.setattr(delegate, "time", SimpleNamespace(monotonic=lambda: now))
 
     class Waiting:
-        def post_question(self, _member: Member, _path: str, _question: bytes) -> bytes:
+        async def call(self, _member: Member, _path: str, _read: object, _question: bytes) -> bytes:
             nonlocal asked, now
             asked += 1
             if asked > answers_after:
@@ -111,14 +108,13 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
             now += delegate.ASK_AGAIN_SECONDS
             raise Declined(Answer.COMING, (), NodeStatus(None, None, 0))
 
-    with ThreadPoolExecutor(1) as threads:
-        names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", Waiting()), threads)
-        for began, times in ((0.0, 4), (10.0, 2), (30.0, 2), (35.0, 4)):
-            now, asked = began, 0
-            assert await names.manifest(TAG) is None
-            assert asked == times
-        asked, answers_after = 0, 1
-        assert await names.manifest(TAG) == (b"manifest", "type")
+    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", Waiting()))
+    for began, times in ((0.0, 4), (10.0, 2), (30.0, 2), (35.0, 4)):
+        now, asked = began, 0
+        assert await names.manifest(TAG) is None
+        assert asked == times
+    asked, answers_after = 0, 1
+    assert await names.manifest(TAG) == (b"manifest", "type")
 
 
 async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: Path) -> None:

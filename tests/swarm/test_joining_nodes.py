@@ -72,10 +72,9 @@ class SwarmSetup:
         metrics = Metrics("node-0")
         self.peers = Peers(
             self.gossip,
-            PeerClient("node-0", None),
+            PeerClient("node-0", None, executor),
             self.ranking,
             self.bitfields,
-            executor=executor,
             metrics=metrics,
         )
         self.leases = Leases()

@@ -2,9 +2,8 @@
 
 import asyncio
 import random
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
@@ -44,28 +43,18 @@ class Client:
 
     def __init__(self) -> None:
         self.asked: list[str] = []
-        self.is_over = threading.Event()
+        self.is_over = asyncio.Event()
 
-    def get_document(self, member: Member, _path: str) -> bytes:
+    async def call(self, member: Member, _path: str, read: Callable[[bytes], object]) -> object:
         self.asked.append(member.name)
         if len(self.asked) < ASKED_MAX:
-            self.is_over.wait(20)
-        return b'{"size": 3, "media_type": null}'
+            await self.is_over.wait()
+        return read(b'{"size": 3, "media_type": null}')
 
 
 async def test_a_silent_node_does_not_delay_the_request_to_the_next() -> None:
     rng, client = random.Random(1), Client()
-    with ThreadPoolExecutor(ASKED_MAX) as executor:
-        peers = Peers(
-            Gossip(members(9)),
-            client,
-            Ranking(time.monotonic, rng),
-            Bitfields(rng),
-            executor=executor,
-            metrics=Metrics("node-0"),
-        )
-        async with asyncio.timeout(15):
-            stat = await peers.find([ContentKey("url:test")])
-        assert stat is not None
-        assert not client.is_over.is_set()
-        client.is_over.set()
+    peers = Peers(Gossip(members(9)), client, Ranking(time.monotonic, rng), Bitfields(rng), metrics=Metrics("node-0"))
+    async with asyncio.timeout(15):
+        assert await peers.find([ContentKey("url:test")]) is not None
+    assert len(client.asked) == ASKED_MAX

@@ -1,5 +1,6 @@
 """Tests of `peer_client` over real sockets: slow responses, connections and threads."""
 
+import asyncio
 import datetime as dt
 import socket
 import ssl
@@ -21,10 +22,11 @@ from app.errors import SourceUnavailable
 from app.http1 import pool
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.client.peer_client import Lane, PeerClient
+from app.swarm.client.peer_client import Lane
 from app.swarm.client.peers import BufferSink
 from peerd_gossip import Member
 from tests.support.certificates import written
+from tests.swarm.members import peer_client
 
 DATA = bytes(range(256)) * 4096
 KEY = ContentKey("url:test")
@@ -127,7 +129,7 @@ def test_the_last_bytes_of_a_chunk_arrive_whatever_their_number(certificates: Ce
         connection.sendall(DATA[size - last : size])
 
     chunk = ByteRange(0, size)
-    client = PeerClient("me", certificates)
+    client = peer_client(certificates)
     with speaking(say, certificates.server() if certificates is not None else None) as speaker:
         while late:
             received = BufferSink()
@@ -140,7 +142,7 @@ def test_the_last_bytes_of_a_chunk_arrive_whatever_their_number(certificates: Ce
 @pytest.mark.parametrize("size", [1, 1024 * KIB])
 def test_a_new_connection_is_made_after_the_node_has_closed_one(certificates: Certificates | None, size: int) -> None:
     chunk = ByteRange(0, size)
-    client = PeerClient("me", certificates)
+    client = peer_client(certificates)
 
     def say(connection: socket.socket, size: int) -> None:
         connection.sendall(DATA[:size])
@@ -166,11 +168,11 @@ def test_no_thread_outlives_the_client() -> None:
             connection.sendall(DATA[at : at + 1])
 
     whole = ByteRange(0, len(DATA))
-    client = PeerClient("me", None)
+    client = peer_client()
     with speaking(drip) as slow, ThreadPoolExecutor(2) as threads:
         asked = [
             threads.submit(client.get_chunk, slow.member, KEY, whole, whole, Lane(BufferSink())),
-            threads.submit(client.get_document, slow.member, protocol.stat_path(KEY)),
+            threads.submit(asyncio.run, client.call(slow.member, protocol.stat_path(KEY), bytes)),
         ]
         assert saying.wait(10)
         time.sleep(0.2)
@@ -184,7 +186,7 @@ def test_no_thread_outlives_the_client() -> None:
 def test_connections_to_nodes_that_have_left_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise their number would grow with every node that leaves."""
     monkeypatch.setattr(pool, "IDLE_SECONDS_MAX", 0.0)
-    client, span = PeerClient("node-0", None), ByteRange(0, KIB)
+    client, span = peer_client(), ByteRange(0, KIB)
     closed = threading.Event()
 
     def say(connection: socket.socket, size: int) -> None:
@@ -202,7 +204,7 @@ def test_connections_to_nodes_that_have_left_are_closed(monkeypatch: pytest.Monk
 
 def test_connections_that_were_idle_for_long_are_not_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other node may close one just when a request is sent, which would count as its failure."""
-    client, span = PeerClient("node-0", None), ByteRange(0, KIB)
+    client, span = peer_client(), ByteRange(0, KIB)
     with speaking(lambda connection, size: connection.sendall(DATA[:size])) as speaker:
         for kept_seconds, connected in ((60.0, 1), (60.0, 1), (0.0, 2)):
             monkeypatch.setattr(pool, "IDLE_SECONDS_MAX", kept_seconds)
@@ -216,14 +218,12 @@ def test_an_invalid_host_name_is_a_failure_of_that_node(host: str) -> None:
     """The next node is asked then."""
     span = ByteRange(0, KIB)
     with pytest.raises(SourceUnavailable):
-        PeerClient("node-0", None).get_chunk(
-            Member(NAME, 1, f"{host}:1", f"{host}:2"), KEY, span, span, Lane(BufferSink())
-        )
+        peer_client().get_chunk(Member(NAME, 1, f"{host}:1", f"{host}:2"), KEY, span, span, Lane(BufferSink()))
 
 
 def test_a_slow_chunk_shows_progress_before_it_is_complete(certificates: Certificates | None) -> None:
     """Otherwise `--mirror-timeout` would send clients on slow links to the registry."""
-    client, chunk, received = PeerClient("me", certificates), ByteRange(0, len(DATA)), BufferSink()
+    client, chunk, received = peer_client(certificates), ByteRange(0, len(DATA)), BufferSink()
     early = []
 
     def say(connection: socket.socket, _size: int) -> None:

@@ -1,26 +1,27 @@
 """How long an aborted response waits until other nodes are informed that a file was replaced."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.swarm.client.peer_client import PeerClient
+from app.swarm.client import RemoteNodes
+from app.swarm.notices import ReplacedNotifier
 from app.swarm.policy.home import Roster
-from app.swarm.replaced import ReplacedNotifier
 from tests.support.virtual_time import in_virtual_time
-from tests.swarm.members import Gossip, members
+from tests.swarm.members import Gossip, members, peer_client
 
 
 @in_virtual_time
 async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.LogCaptureFixture) -> None:
-    nodes, client, threads = members(3), PeerClient("node-0", None), ThreadPoolExecutor(1)
-    threads.shutdown()  # Requests to other nodes now fail at once.
+    nodes, client = members(3), peer_client()
+    client.executor.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
-        notifier = ReplacedNotifier(Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), client, threads, tasks)
+        notifier = ReplacedNotifier(
+            Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), RemoteNodes(Gossip(nodes), client), tasks
+        )
         await notifier.tell(Name("a" * 64), ContentKey("url:test"))
         assert asyncio.get_running_loop().time() == 0
     assert "announce that url:test was replaced failed" in caplog.text

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 
 import httpx
 import pytest
@@ -42,18 +43,16 @@ class Cluster:
         self._tasks = tasks
 
     def limit_of(self, me: Member) -> Limit:
-        return Limit(
-            RATE, SharedSchedule(lambda: Roster(me, self.members), self._post, self.schedules[me]), self._tasks
-        )
+        return Limit(RATE, SharedSchedule(lambda: Roster(me, self.members), self, self.schedules[me]), self._tasks)
 
-    async def _post(self, member: Member, body: bytes) -> bytes:
+    async def call(self, member: Member, _path: str, read: Callable[[bytes], object], body: bytes) -> object:
         self.asked[member] += 1
         await asyncio.sleep(0.002)
         if member in self.dead:
             raise SourceUnavailable("connection refused")
         if member in self.older:
             raise Declined(Answer.LACKS, (), NodeStatus(None, None, 0))
-        return (await post_to(self.schedules[member], body)).content
+        return read((await post_to(self.schedules[member], body)).content)
 
     async def rate(self, fetching: int, *, awaited: bool = True) -> float:
         """The rate at which the last nodes together receive 400 chunks."""

@@ -8,7 +8,6 @@ import pytest
 from starlette.requests import Request
 
 from app.content.digest import Digest
-from app.swarm import protocol
 from app.swarm.client.peer_client import QUESTION_SECONDS
 from app.swarm.delegate import ASK_AGAIN_SECONDS, _answering
 from tests.conftest import Cluster
@@ -52,11 +51,8 @@ class Upstream:
         return b"answer"
 
 
-def question(**fields: object) -> Request:
-    async def receive() -> dict[str, object]:
-        return {"type": "http.request", "body": json.dumps({"hops": 0, **fields}).encode(), "more_body": False}
-
-    return Request({"type": "http", "headers": [(protocol.FROM_PEER_HEADER.lower().encode(), b"true")]}, receive)
+def question(**fields: object) -> tuple[Request, bytes]:
+    return Request({"type": "http"}), json.dumps({"hops": 0, **fields}).encode()
 
 
 @in_virtual_time
@@ -64,11 +60,11 @@ async def test_response_is_202_while_upstream_is_slow() -> None:
     upstream = Upstream(2.5 * ASK_AGAIN_SECONDS)
     handler = _answering(upstream.answer)
     for asked in (1, 2):
-        statuses = [(await handler(question(waits=True))).status_code for _ in range(3)]
+        statuses = [(await handler(*question(waits=True))).status_code for _ in range(3)]
         assert statuses == [202, 202, 200]
         assert upstream.asked == asked
 
 
 @in_virtual_time
 async def test_older_nodes_get_one_response() -> None:
-    assert (await _answering(Upstream(10).answer)(question())).body == b"answer"
+    assert (await _answering(Upstream(10).answer)(*question())).body == b"answer"

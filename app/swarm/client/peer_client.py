@@ -1,17 +1,21 @@
-"""The requesting side of the peer protocol, over persistent connections with mutual TLS. Blocking, for use in threads.
+"""The requesting side of the peer protocol, over persistent connections with mutual TLS.
 
-This module checks responses. `peers` and `ranking` decide which nodes to ask.
+Each request blocks a thread. This module checks responses. `peers` and `ranking` decide which nodes to ask.
 """
 
+import asyncio
 import json
+import logging
 import math
 import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import TypeVar
 
 from app.content import manifest_document
 from app.content.byte_range import ByteRange, ContentRange
@@ -23,6 +27,10 @@ from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.policy import Answer, Delays
 from peerd_gossip import Member
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 CONNECT_SECONDS = 1.0
 """For TCP only, which the kernel of the other machine accepts even if its processors are busy."""
@@ -46,8 +54,8 @@ QUESTION_SECONDS = 2.0
 WHOLE_SECONDS = 5.0
 """Time-out from the first to the last byte of a small response, in addition to the silence before it."""
 
-MANIFEST_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
-"""Size limit in bytes for a manifest with its media type."""
+ANSWER_SIZE_MAX = manifest_document.DOCUMENT_SIZE_MAX + 256
+"""Size limit in bytes for the response to a POST. The largest is a manifest with its media type."""
 
 PROGRESS_SECONDS = 1.0
 """On a slow link, received bytes are written after this time, because `--mirror-timeout` requires progress."""
@@ -152,10 +160,11 @@ class Lane:
 class PeerClient:
     """Sends requests to other nodes. A certificate must belong to the expected node, whatever its address."""
 
-    def __init__(self, me: str, certificates: Certificates | None) -> None:
+    def __init__(self, me: str, certificates: Certificates | None, executor: Executor) -> None:
         self._headers = {protocol.FROM_PEER_HEADER: "true", protocol.NODE_HEADER: me}
         self.delays = Delays(time.monotonic)
         self._certificates = certificates
+        self.executor = executor
         self._connections = Pool(idle_max=_IDLE_MAX)
 
     def close(self) -> None:
@@ -166,20 +175,32 @@ class PeerClient:
         """Abort the request whose chunk would be written to `sink`. Any thread may call this."""
         self._connections.abort(sink)
 
-    def get_document(self, member: Member, path: str) -> bytes:
-        """Return a small document. Raises SourceError."""
-        with self._answer(member, path, silence_seconds=DOCUMENT_SECONDS, is_timed=True) as response:
-            return _document(response, path)
+    async def call(
+        self, member: Member, path: str, read: Callable[[bytes], T], body: bytes | None = None, seconds: float = 0.0
+    ) -> T:
+        """Get a document, or post `body`, and return what `read` makes of the response. Raises SourceError.
 
-    def post_instruction(self, member: Member, path: str, instruction: bytes) -> bytes:
-        """Send an instruction and return the response. Raises SourceError."""
-        with self._answer(member, path, _JSON, body=instruction, silence_seconds=INSTRUCTION_SECONDS) as response:
-            return _document(response, path)
+        `read` raises ValueError for an invalid response. `seconds` replaces the usual time-out.
+        """
+        seconds = seconds or (DOCUMENT_SECONDS if body is None else QUESTION_SECONDS)
+        document = await asyncio.get_running_loop().run_in_executor(
+            self.executor, self._document, member, path, body, seconds
+        )
+        try:
+            return read(document)
+        except ValueError as error:
+            log.warning(message := f"{member.name} sent an invalid response to {path}: {error}")
+            raise SourceLied(message) from error
 
-    def post_question(self, member: Member, path: str, question: bytes) -> bytes:
-        """Send a request for which the node may have to ask upstream, and return the response. Raises SourceError."""
-        with self._answer(member, path, _JSON, body=question, silence_seconds=QUESTION_SECONDS) as response:
-            return _document(response, path, MANIFEST_SIZE_MAX)
+    def _document(self, member: Member, path: str, body: bytes | None, seconds: float) -> bytes:
+        headers, size_max = ({}, protocol.DOCUMENT_SIZE_MAX) if body is None else (_JSON, ANSWER_SIZE_MAX)
+        with self._answer(member, path, headers, body, seconds) as response:
+            document = response.read(size_max + 1)
+            if len(document) > size_max:
+                raise SourceLied(f"sent more than {size_max} bytes at {path}")
+            if response.length:  # The rest of the body is missing.
+                raise SourceUnavailable(f"ended {response.length} bytes early")
+            return document
 
     def get_chunk(
         self,
@@ -207,9 +228,7 @@ class PeerClient:
         path, body = protocol.content_path(key), None
         if lease is not None:
             path, body = protocol.lease_path(key), json.dumps(lease).encode()
-        with self._answer(
-            member, path, headers, body=body, silence_seconds=SILENCE_SECONDS, asker=sink, is_timed=True
-        ) as response:
+        with self._answer(member, path, headers, body, SILENCE_SECONDS, asker=sink) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
             run = sent.span if response.status == 206 and sent is not None else None
             if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
@@ -230,18 +249,15 @@ class PeerClient:
         self,
         member: Member,
         path: str,
-        headers: Mapping[str, str] | None = None,
-        *,
-        body: bytes | None = None,
+        headers: Mapping[str, str],
+        body: bytes | None,
         silence_seconds: float,
         asker: object = None,
-        is_timed: bool = False,
     ) -> Iterator[Response]:
         """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
 
         The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one.
         `asker` identifies a request for a chunk in `abort`; other responses must be complete within WHOLE_SECONDS.
-        `is_timed`: whether the node can answer from memory, so that its delay tells how loaded the cluster is.
 
         Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node
         cannot be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
@@ -249,10 +265,8 @@ class PeerClient:
         pool, certificates = self._connections, self._certificates
         tls = certificates.client() if certificates is not None else None
         key = member.name, member.peer_addr, certificates and certificates.generation
-        method, headers = (
-            "GET" if body is None else "POST",
-            {"Host": member.peer_addr, **self._headers, **(headers or {})},
-        )
+        method = "GET" if body is None else "POST"
+        headers = {"Host": member.peer_addr, **self._headers, **headers}
         failure: type[SourceUnavailable] = Unreachable
         began, silence_seconds = time.monotonic(), max(silence_seconds, self.delays.timeout())
         try:
@@ -263,7 +277,7 @@ class PeerClient:
                 failure = SourceUnavailable
                 until = time.monotonic() + silence_seconds + WHOLE_SECONDS if asker is None else math.inf
                 response = ask(connection, method, path, headers, body, silence_seconds=silence_seconds, until=until)
-                if is_timed:
+                if body is None or asker is not None:  # Answered from memory, so the delay shows the cluster's load.
                     self.delays.add(time.monotonic() - began - _held_seconds(response))
                 if response.status in (200, 206):
                     yield response
@@ -324,12 +338,3 @@ def _held_seconds(response: Response) -> float:
     return min(
         (protocol.parse_count(response.headers.get(protocol.WAIT_HEADER)) or 0) / 1000, protocol.WAIT_SECONDS_MAX
     )
-
-
-def _document(response: Response, path: str, size_max: int = protocol.DOCUMENT_SIZE_MAX) -> bytes:
-    document = response.read(size_max + 1)
-    if len(document) > size_max:
-        raise SourceLied(f"sent more than {size_max} bytes at {path}")
-    if response.length:  # The rest of the body is missing.
-        raise SourceUnavailable(f"ended {response.length} bytes early")
-    return document

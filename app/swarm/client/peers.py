@@ -9,7 +9,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
@@ -116,7 +115,6 @@ class Peers:
         ranking: Ranking,
         bitfields: Bitfields,
         *,
-        executor: Executor,
         metrics: Metrics,
         received: Callable[[int], None] = lambda _count: None,
     ) -> None:
@@ -125,7 +123,6 @@ class Peers:
         self.ranking = ranking
         self.bitfields = bitfields
         self._client = client
-        self._executor = executor
         self._metrics = metrics
 
     async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> None:
@@ -134,7 +131,7 @@ class Peers:
         with self._recording(member, content):
             try:
                 status = await asyncio.get_running_loop().run_in_executor(
-                    self._executor, self._get_chunk, request, span, lane
+                    self._client.executor, self._get_chunk, request, span, lane
                 )
             except Declined as declined:
                 self._learn(request, declined.status)
@@ -153,9 +150,7 @@ class Peers:
     async def post(self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
         """Request bytes of a blob with a document. `decode` checks the response. Raises SourceError."""
         with self._recording(member, path):
-            body = await asyncio.get_running_loop().run_in_executor(
-                self._executor, self._client.post_question, member, path, document
-            )
+            body = await self._client.call(member, path, bytes, document)
             self._count(member, len(body))
             return decode(body)
 
@@ -217,27 +212,18 @@ class Peers:
         for key in keys:
             # Any node with part of a blob knows its size, and most nodes that have read it have its beginning.
             texts = (advertised.whole(key), advertised.stretch(key, 0))
-            document = await self._ask(texts, protocol.stat_path(key))
-            if document is not None:
-                try:
-                    stat = protocol.BlobStat.model_validate_json(document)
-                    return Stat(stat.size, None, stat.media_type)
-                except ValueError as error:
-                    log.warning("a node sent invalid metadata of %s: %s", key, error)
+            stat = await self._ask(texts, protocol.stat_path(key), protocol.BlobStat.model_validate_json)
+            if stat is not None:
+                return Stat(stat.size, None, stat.media_type)
         return None
 
     async def resolve(self, name: Name) -> Resolution | None:
         """Return how a node has resolved a name."""
-        document = await self._ask([advertised.name(name.identity)], protocol.name_path(name))
-        try:
-            return None if document is None else Resolution.from_json(document.decode())
-        except ValueError as error:
-            log.warning("a node sent an invalid resolution of a name: %s", error)
-            return None
+        return await self._ask([advertised.name(name.identity)], protocol.name_path(name), Resolution.from_json)
 
-    async def _ask(self, texts: Sequence[str], path: str) -> bytes | None:
+    async def _ask(self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
         """Get a document from a node that advertises any of `texts`."""
-        return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self.document(member, path))
+        return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self.document(member, path, read))
 
     def holders(self, texts: Sequence[str], path: str) -> list[Member]:
         """Return the nodes that advertise any of `texts`, in the order in which to ask them for `path`."""
@@ -264,13 +250,11 @@ class Peers:
                 task.cancel()
         return None
 
-    async def document(self, member: Member, path: str) -> bytes | None:
-        """Return a node's document, or None if it sends none."""
+    async def document(self, member: Member, path: str, read: Callable[[bytes], T]) -> T | None:
+        """Return a node's document, or None if it sends no valid one."""
         try:
             with self._recording(member, path):
-                return await asyncio.get_running_loop().run_in_executor(
-                    self._executor, self._client.get_document, member, path
-                )
+                return await self._client.call(member, path, read)
         except SourceError as error:
             log.debug("%s: %s", member.name, error)
             return None

@@ -1,41 +1,33 @@
-"""The requesting side of instructions: operations on other nodes, through their peer listeners.
-
-Requests use separate threads, so that a node that responds slowly to an instruction does not delay chunks.
-"""
+"""The requesting side of instructions and notices: calls to other nodes by their names."""
 
 import asyncio
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import Self, TypeVar
+from typing import TypeVar
 
-from app.errors import SourceLied, SourceUnavailable
+from app.content.reference import ImageReference
+from app.errors import SourceUnavailable
 from app.keeping.reports import Reports
 from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
 from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 from app.swarm import protocol
-from app.swarm.client.peer_client import Declined, PeerClient
+from app.swarm.client.peer_client import INSTRUCTION_SECONDS, Declined, PeerClient
 from app.swarm.client.peers import Members
 from app.swarm.policy import Answer
 from peerd_gossip import MemberState
 
 AT_ONCE = 8
+"""The number of nodes is not limited, and the same threads fetch chunks."""
 
 Document = TypeVar("Document")
 
 
 class RemoteNodes:
-    """The other live nodes; there are none without `gossip`. `async with` stops its threads."""
+    """The other live nodes; there are none without `gossip`."""
 
     def __init__(self, gossip: Members | None, client: PeerClient) -> None:
         self._gossip = gossip
         self._client = client
-        self._threads = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="instruction")
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        self._places = asyncio.Semaphore(AT_ONCE)
 
     def live(self) -> Sequence[OtherNode]:
         """Return the live nodes that have a peer listener."""
@@ -49,61 +41,57 @@ class RemoteNodes:
 
     async def purge(self, name: str, instruction: PurgeInstruction) -> PurgeResult:
         """Purge content on a node; returns when it is done."""
-        return await self._ask(
-            name, PurgeResult.from_json, self._client.post_instruction, protocol.PURGE_PATH, instruction.to_json()
+        return await self._call(
+            name, protocol.PURGE_PATH, PurgeResult.from_json, instruction.to_json(), INSTRUCTION_SECONDS
         )
 
     async def pull(self, name: str, instruction: PullInstruction) -> None:
         """Start downloading content to a node; returns at once."""
-        await self._ask(
-            name, PullProgress.from_json, self._client.post_instruction, protocol.PULL_PATH, instruction.to_json()
-        )
+        await self._call(name, protocol.PULL_PATH, PullProgress.from_json, instruction.to_json(), INSTRUCTION_SECONDS)
 
     async def progress(self, name: str, identity: str) -> PullProgress:
         """Return the progress of an instruction that was sent to a node."""
         try:
-            return await self._ask(
-                name, PullProgress.from_json, self._client.get_document, protocol.progress_path(identity)
-            )
+            return await self._call(name, protocol.progress_path(identity), PullProgress.from_json)
         except Declined as error:
-            if error.answer is not Answer.LACKS:
-                raise
             raise SourceUnavailable(f"{name} does not know the instruction; it has probably restarted") from error
 
     async def load(self, name: str) -> Load:
         """Return a node's cache size and traffic."""
-        return await self._ask(name, Load.from_json, self._client.get_document, protocol.LOAD_PATH)
+        return await self._call(name, protocol.LOAD_PATH, Load.from_json)
 
     async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
         """Return a node's images, files and models; None if its version cannot list them."""
-        body = request.model_dump_json().encode()
         try:
-            # Not as an instruction, whose response may have only 64 KiB.
-            return await self._ask(
-                name, NodeItems.model_validate_json, self._client.post_question, protocol.ITEMS_PATH, body
+            return await self._call(
+                name, protocol.ITEMS_PATH, NodeItems.model_validate_json, request.model_dump_json().encode()
             )
-        except Declined as error:
-            if error.answer is not Answer.LACKS:
-                raise
+        except Declined:
             return None
 
     async def goals(self, name: str) -> Reports:
         """Return what a node keeps or prepares."""
-        return await self._ask(
-            name, Reports.model_validate_json, self._client.post_question, protocol.GOALS_PATH, b"{}"
-        )
+        return await self._call(name, protocol.GOALS_PATH, Reports.model_validate_json, b"{}")
 
-    async def _ask(
-        self, name: str, read: Callable[[bytes], Document], send: Callable[..., bytes], path: str, *body: bytes
+    async def pulled(self, name: str, image: ImageReference) -> None:
+        """Tell a node that this one's containerd has pulled an image."""
+        await self._call(name, protocol.PULLED_PATH, bytes, protocol.Pulled(image=str(image)).to_json())
+
+    async def replaced(self, name: str, notice: protocol.Replaced) -> None:
+        """Tell a node that upstream has replaced a file."""
+        await self._call(name, protocol.REPLACED_PATH, bytes, notice.to_json())
+
+    async def _call(
+        self, name: str, path: str, read: Callable[[bytes], Document], body: bytes | None = None, seconds: float = 0.0
     ) -> Document:
+        """Raises Declined only if the node does not know the path, and other kinds of SourceError."""
         member = self._gossip.member(name) if self._gossip else None
         if member is None:
             raise SourceUnavailable(f"{name} is no longer a member")
         try:
-            return read(await asyncio.get_running_loop().run_in_executor(self._threads, send, member, path, *body))
+            async with self._places:
+                return await self._client.call(member, path, read, body, seconds)
         except Declined as error:
-            if error.answer is not Answer.BUSY:
+            if error.answer is Answer.LACKS:
                 raise
             raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error
-        except ValueError as error:
-            raise SourceLied(f"{name} sent an invalid response to {path}: {error}") from error

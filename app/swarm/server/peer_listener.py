@@ -6,7 +6,6 @@ Instructions and the resolution of names are handled in `instruction_routes` and
 
 import asyncio
 import contextlib
-import json
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -37,6 +36,7 @@ from app.server.messages import send_slice
 from app.swarm import protocol
 from app.swarm.guides import GuideRoutes, check_anew
 from app.swarm.policy import Admission, Granted, HeldBy, Leases
+from app.swarm.routes import route
 
 log = logging.getLogger(__name__)
 
@@ -108,8 +108,8 @@ class PeerListener:
         self._zone = zone
         self._routes = Router(
             routes=[
-                Route("/contents/{key}/stat", self._get_stat),
-                Route("/names/{identity}", self._get_name),
+                route("GET", "/contents/{key}/stat", self._get_stat),
+                route("GET", "/names/{identity}", self._get_name),
                 *GuideRoutes(cache, self._entry, admission, threads, self._count).routes,
                 *more,
             ]
@@ -143,22 +143,22 @@ class PeerListener:
             entry = self._cache.get(ContentKey(common_name(key)))
         return entry
 
-    async def _get_stat(self, request: Request) -> Response:
+    async def _get_stat(self, request: Request, _body: bytes) -> bytes | None:
         key = request.path_params["key"]
         if (entry := self._entry(key)) is not None:
             size, media_type = entry.meta.size, entry.meta.media_type
         elif self._store is not None and (blob := self._store.find(key)) is not None:
             size, media_type = blob
         else:
-            return Response(status_code=404)
-        return Response(json.dumps({"size": size, "media_type": media_type}), media_type="application/json")
+            return None
+        return protocol.BlobStat(size=size, media_type=media_type).to_json()
 
-    async def _get_name(self, request: Request) -> Response:
+    async def _get_name(self, request: Request, _body: bytes) -> str | None:
         name = Name(request.path_params["identity"])
         known = self._resolver.remembered(name)
         if known is None and self._store is not None:
             known = self._store.remembered(name)
-        return Response(status_code=404) if known is None else Response(known.to_json(), media_type="application/json")
+        return None if known is None else known.to_json()
 
     async def _answer(self, asked: _Asked, lease: AsyncIterator[bytes] | None) -> "Response | _ChunkAnswer":
         """`lease` is the body of a request to this node as the chunk's home."""
