@@ -28,7 +28,7 @@ from app.containerd.store.inventory import Change
 from app.content.source import Asker, Catalogue, NoDelegate
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
-from app.fetching.in_order import InOrder, InRuns
+from app.fetching.in_order import InOrder
 from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
 from app.fetching.paced import PacedUpstream
 from app.fetching.pause import Pause
@@ -339,7 +339,7 @@ def _core(
     schedule = OwnSchedule()
     keeper: Keeper = schedule
     catalogues: list[Catalogue] = [store]
-    asker: Asker = InOrder([shared, InRuns(upstream)])
+    asker: Asker = InOrder([shared], upstream)
     delegate: NameDelegate | NoDelegate = NoDelegate()
     leases, ranking = Leases(), Ranking(time.monotonic, _RANDOM)
     peers, announce, witnesses = None, None, None

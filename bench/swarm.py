@@ -51,7 +51,7 @@ CHOICES: dict[str, Choices] = {
     "members do not say how busy they are": Choices(loads=False),
     "chunks in the client's order": Choices(by_chance=False),
     "queues instead of busy": Choices(busy=False),
-    "no hedging": Choices(hedging=False),
+    "slow nodes are not left": Choices(leaving=False),
     "as much of upstream at once as of others": Choices(window=False),
     "`--max-uploads 64`": Choices(uploads_max=64),
 }
@@ -90,7 +90,7 @@ class Row:
         """Wait for the result, print its details, and add it to the table."""
         outcome = self.running.result()
         print(
-            f"{self.name}: {outcome.requests_per_chunk:.1f} requests per chunk, {outcome.hedges} hedged requests, "
+            f"{self.name}: {outcome.requests_per_chunk:.1f} requests per chunk, {outcome.changes_of_peer} slow nodes left, "
             f"{outcome.copies_in_vain:.2f} copies to nodes that did not want them",
             flush=True,
         )

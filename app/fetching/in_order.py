@@ -1,6 +1,6 @@
 """Asks sources one after another, for a node without peers."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from app.content.byte_range import ByteRange
@@ -8,18 +8,17 @@ from app.content.source import Content, Offer, RunSink, Sink, Source, Want, Wrap
 
 
 class InOrder:
-    """Returns the offers of each source in turn, and prefetches chunks in the order in which the client reads.
+    """An `Asker` for the `local` sources and then upstream. It prefetches in the order in which the client reads."""
 
-    See `Asker`.
-    """
-
-    def __init__(self, sources: Sequence[Source]) -> None:
-        self._sources = sources
+    def __init__(self, local: Sequence[Source], upstream: Source) -> None:
+        self._local = local
+        self._upstream = upstream
 
     def offers(self, content: Content, chunk: int, want: Want) -> Iterator[Offer]:  # noqa: ARG002
         """The offers of all sources."""
-        for source in self._sources:
+        for source in self._local:
             yield from source.offers(content, chunk)
+        yield from map(RunOffer, self._upstream.offers(content, chunk))
 
     def choose(self, content: Content, wanted: int, first: int) -> int:  # noqa: ARG002
         """The next chunk that the client will read; if there is none, the first one."""
@@ -35,21 +34,15 @@ class InOrder:
 
 
 @dataclass(frozen=True, slots=True)
-class InRuns:
-    """A source whose offers take any range, and which no other node asks."""
+class RunOffer(WrappedOffer):
+    """An offer of upstream for a whole run. `lease` returns the first of its further chunks that it must not fetch."""
 
-    source: Source
+    lease: Callable[[range], Awaitable[int]] | None = None
 
-    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
-        """The source's offers, each for the whole run."""
-        return map(_Extending, self.source.offers(content, chunk))
-
-
-@dataclass(frozen=True, slots=True)
-class _Extending(WrappedOffer):
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
+        """See `Offer.fetch`."""
         if isinstance(sink, RunSink):
-            span = sink.extend(sink.planned.stop)
+            span = sink.extend(sink.planned.stop if self.lease is None else await self.lease(sink.planned))
         await self.offer.fetch(span, sink)
 
 

@@ -151,7 +151,7 @@ class NameDelegate:
             try:
                 return await self.client.call(member, path, read, text)
             except Declined as declined:
-                if declined.answer is not Answer.COMING:
+                if declined.reply.answer is not Answer.COMING:
                     raise
                 if time.monotonic() >= until:
                     self.slow.setdefault(what, None)

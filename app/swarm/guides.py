@@ -57,7 +57,7 @@ async def check_anew(cache: ChunkCache, entry: Entry, index: int) -> bool:
 async def find_guide(peers: Peers, content: Content) -> Guide | None:
     """Return a node on which the blob was read, with its order."""
     for key in keys_of(content):
-        path = protocol.order_path(key)
+        path = f"{protocol.content_path(key)}/order"
 
         async def ask(member: Member, key: ContentKey = key, path: str = path) -> Guide | None:
             order = await peers.document(member, path, lambda text: parse_parts(text, content.size))
@@ -88,7 +88,8 @@ class _PeerGuide:
                 data = data[size:]
             return found
 
-        return await self.peers.post(self.member, protocol.parts_path(self.key), json.dumps(parts).encode(), divide)
+        path = f"{protocol.content_path(self.key)}/parts"
+        return await self.peers.post(self.member, path, json.dumps(parts).encode(), divide)
 
 
 @dataclass(frozen=True, slots=True)

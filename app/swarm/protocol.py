@@ -115,14 +115,14 @@ class Document(BaseModel):
 
 
 class BlobStat(Document):
-    """The response at `stat_path`."""
+    """The metadata of a blob."""
 
     size: NonNegativeInt
     media_type: str | None = None
 
 
 class LeaseRequest(Document):
-    """The request at `lease_path`."""
+    """A request to a chunk's home."""
 
     without: list[str]
     chunk: int | None = None
@@ -154,28 +154,8 @@ async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_
 
 @lru_cache(maxsize=64)  # Each request for a chunk needs it.
 def content_path(key: ContentKey) -> str:
-    """Return the path for a blob's chunks."""
+    """Return the path for a blob's chunks, with which its other paths begin."""
     return f"/contents/{quote(key.text, safe=':@')}"
-
-
-def lease_path(key: ContentKey) -> str:
-    """Return the path for asking a home for a chunk or its lease."""
-    return f"{content_path(key)}/lease"
-
-
-def stat_path(key: ContentKey) -> str:
-    """Return the path for a blob's metadata."""
-    return f"{content_path(key)}/stat"
-
-
-def order_path(key: ContentKey) -> str:
-    """Return the path for the order of a blob's reads."""
-    return f"{content_path(key)}/order"
-
-
-def parts_path(key: ContentKey) -> str:
-    """Return the path for scattered parts of a blob."""
-    return f"{content_path(key)}/parts"
 
 
 def name_path(name: Name) -> str:

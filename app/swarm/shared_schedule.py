@@ -65,7 +65,7 @@ class SharedSchedule:
                 return Booking(min(booked.wait, WAIT_SECONDS_MAX), booked.granted)
             except SourceError as error:
                 log.debug("%s does not keep the schedule of --cluster-upstream-limit: %s", keeper.name, error)
-                is_older = isinstance(error, Declined) and error.answer is Answer.LACKS
+                is_older = isinstance(error, Declined) and error.reply.answer is Answer.LACKS
                 self._skipped_until[keeper] = math.inf if is_older else loop.time() + FAILED_SECONDS
         return await self._own.book(seconds, is_urgent=is_urgent)
 

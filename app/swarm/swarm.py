@@ -7,22 +7,22 @@ its decisions to offers.
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 
 from app.cache import advertised
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.key import ContentKey, common_name
-from app.content.source import Content, Offer, RunSink, Sink, Source, Want, WrappedOffer
+from app.content.source import Content, Offer, Source, Want
 from app.errors import FetchDeferred
-from app.fetching.in_order import next_in_order
+from app.fetching.in_order import RunOffer, next_in_order
 from app.fetching.lengths import piece_of
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
 from app.swarm.policy import Answer, Ask, HeldBy, Leases, Postpone, Role, Roster, SourceSelector, chunk_hash
 from app.swarm.policy.ranking import FIRST_SHARE
-from peerd_gossip import MemberState, key_hash
+from peerd_gossip import Member, MemberState, key_hash
 
 ROSTER_SECONDS = 0.5
 """Maximum age of the member list from which homes are computed."""
@@ -88,15 +88,13 @@ class Swarm:
                 raise FetchDeferred(f"chunk {chunk} of {content.key}: the nodes that have it are busy")
             if not isinstance(step, Ask):
                 break
-            offer = self._offer(content, step, view, selector)
-            if offer is None:
+            if (offer := self._offer(step, view, selector)) is None:
                 selector.failed(step.member)
                 continue
             yield offer
             # A busy node has the chunk and is alive, which is better for the client than falling back to upstream.
-            want.elsewhere = max(want.elsewhere, offer.status.received) + (offer.answer is Answer.BUSY)
-            status = offer.status
-            selector.answered(step.member, offer.answer, offer.alternates, status.received, status.held_seconds)
+            want.elsewhere = max(want.elsewhere, offer.reply.received) + (offer.reply.answer is Answer.BUSY)
+            selector.answered(step.member, offer.reply)
         roster = self.roster()
 
         async def lease(planned: range) -> int:
@@ -105,8 +103,8 @@ class Swarm:
             return await self._lease(view, range(planned.start, min(planned.stop, view.run_stop(chunk))), selector)
 
         for attempt in self._upstream.offers(content, chunk) if content.location is not None else ():
-            yield _Leasing(attempt, lease)
-        yield from self._ask_again(content, chunk, view)
+            yield RunOffer(attempt, lease)
+        yield from self._ask_again(chunk, view)
 
     def others(self, content: Content) -> int:
         """See `Asker`."""
@@ -157,56 +155,26 @@ class Swarm:
         roster = self.roster()
         return roster is not before and not set(roster.members.members) <= set(before.members.members)
 
-    def _ask_again(self, content: Content, chunk: int, view: "_ClusterView") -> Iterator[Offer]:
+    def _ask_again(self, chunk: int, view: "_ClusterView") -> Iterator[Offer]:
         """After upstream has failed too, ask the nodes again that have the chunk but were too slow or too busy."""
         for delay in RETRY_SECONDS:
             held = sorted({*view.known_holders(chunk), *view.whole_holders(chunk), *view.near_holders(chunk)})
             # Choose at random, regardless of earlier behaviour: only nodes that are currently avoided are left.
             for name in self._rng.sample(held, min(len(held), RETRY_NODES)):
-                request = self._request(content, chunk, name, view)
-                if request is None:
-                    continue
-                yield PeerOffer(self._peers, request, lambda: None, delay)
+                if (member := self._peers.gossip.member(name)) is not None:
+                    yield PeerOffer(
+                        self._peers, view.request(member, chunk, self._peers.ranking.answer_seconds()), delay=delay
+                    )
 
-    def _offer(self, content: Content, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
+    def _offer(self, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
+        if (member := self._peers.gossip.member(step.member)) is None:
+            return None
+        seconds = self._peers.ranking.answer_seconds(selector.silent_seconds(member.name))
         without = selector.without() if step.role is Role.HOME else None
-        request = self._request(content, selector.chunk, step.member, view, without, is_awaited=selector.awaited())
-
-        def another() -> ChunkRequest | None:
-            member = selector.hedge()
-            return None if member is None else self._request(content, selector.chunk, member, view)
-
-        if request is None:
-            return None
+        request = view.request(member, selector.chunk, seconds, without, is_awaited=selector.awaited())
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
-        is_near = request.member.zone == self._peers.gossip.me.zone
-        return PeerOffer(self._peers, request, another, step.delay, view.run_stop(selector.chunk) if is_near else 0)
-
-    def _request(
-        self,
-        content: Content,
-        chunk: int,
-        name: str,
-        view: "_ClusterView",
-        without: frozenset[str] | None = None,
-        *,
-        is_awaited: bool = False,
-    ) -> ChunkRequest | None:
-        member = self._peers.gossip.member(name)
-        if member is None:
-            return None
-        span, seconds = chunk_range(chunk, content.size, self._chunk_size), self._peers.ranking.answer_seconds()
-        return ChunkRequest(
-            member,
-            view.key_of(name),
-            view.name,
-            view.block or span,
-            without,
-            answer_seconds=seconds,
-            wait_seconds=min(seconds / 2, protocol.WAIT_SECONDS_MAX) if is_awaited else 0.0,
-            index=chunk,
-            block_of=None if view.block is None else span.start,
-        )
+        stop = view.run_stop(selector.chunk) if member.zone == self._peers.gossip.me.zone else 0
+        return PeerOffer(self._peers, request, partial(selector.instead_of, member.name), step.delay, stop)
 
     def choose(self, content: Content, wanted: int, first: int) -> int:
         """See `Asker`. Nodes that fetch the same blob begin with random pieces, so that they have some to trade."""
@@ -248,18 +216,6 @@ class Swarm:
             # state.
             self._roster_until = now + ROSTER_SECONDS if alive else now
         return self._roster
-
-
-@dataclass(frozen=True, slots=True)
-class _Leasing(WrappedOffer):
-    """An offer of upstream. `lease` returns the first of some further chunks that this node must not fetch."""
-
-    lease: Callable[[range], Awaitable[int]]
-
-    async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        if isinstance(sink, RunSink):
-            span = sink.extend(await self.lease(sink.planned))
-        await self.offer.fetch(span, sink)
 
 
 class _ClusterView:
@@ -315,9 +271,23 @@ class _ClusterView:
         is_alone = not self._swarm.others(self.content)
         return chunk_count(self.content.size, self._chunk_size) if is_alone else self.piece_of(chunk).stop
 
-    def key_of(self, member: str) -> ContentKey:
-        """Return the key under which a node has the blob."""
-        return self._keys.get(member, self.content.key)
+    def request(
+        self,
+        member: Member,
+        chunk: int,
+        seconds: float,
+        without: frozenset[str] | None = None,
+        *,
+        is_awaited: bool = False,
+    ) -> ChunkRequest:
+        """Return the request to a node, with the key under which that has the blob."""
+        span, key = (
+            chunk_range(chunk, self.content.size, self._chunk_size),
+            self._keys.get(member.name, self.content.key),
+        )
+        block_of = None if self.block is None else span.start
+        wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if is_awaited else 0.0
+        return ChunkRequest(member, key, self.name, self.block or span, without, seconds, block_of, wait, index=chunk)
 
     def _holders(self, chunk: int, texts: Sequence[tuple[ContentKey, str]]) -> Iterator[str]:
         lacking = self._peers.bitfields.lacking(self.name, chunk)  # More recent than a node's filter.

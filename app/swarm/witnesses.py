@@ -61,7 +61,7 @@ class NodeWitnesses:
         try:
             return await self.client.call(member, path, Report.model_validate_json)
         except Declined as declined:
-            return Report(is_at_older_node=True) if is_holder and declined.answer is Answer.LACKS else None
+            return Report(is_at_older_node=True) if is_holder and declined.reply.answer is Answer.LACKS else None
         except SourceError as error:
             log.debug("%s: %s", member.name, error)
         return None

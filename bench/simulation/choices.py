@@ -15,7 +15,7 @@ class Choices:
             client reads.
         busy: a busy node declines requests and names others; otherwise requests are queued.
         zones: nodes know their zones.
-        hedging: another node is asked in addition to a slow one.
+        leaving: a slow node is left for another.
         eldest: every other download slot goes to the blob that was started first; otherwise blobs take turns.
         window: a node requests only a few chunks from upstream at the same time; otherwise as many as it fetches.
         uploads_max: `--max-uploads`.
@@ -27,7 +27,7 @@ class Choices:
     by_chance: bool = True
     busy: bool = True
     zones: bool = True
-    hedging: bool = True
+    leaving: bool = True
     eldest: bool = True
     window: bool = True
     uploads_max: int = 16

@@ -76,7 +76,7 @@ class Cluster:
         self.upstream = Upstream(self.events, upstream_bytes_per_s, upstream_silent_seconds)
         self.rng = random.Random(seed)
         self.pulls: list[Pull] = []
-        self.requests = self.hedges = 0
+        self.requests = self.changes_of_peer = 0
         self.chunks_in_vain = 0
         self.copies_into: Counter[str] = Counter()
         self.landings: defaultdict[tuple[str, int], array[float]] = defaultdict(lambda: array("d"))
@@ -132,9 +132,9 @@ class Cluster:
         """Count a request."""
         self.requests += 1
 
-    def hedged(self) -> None:
-        """Count a hedged request."""
-        self.hedges += 1
+    def left(self) -> None:
+        """Count a slow node that was left for another."""
+        self.changes_of_peer += 1
 
     def carried(self, server: Member | None, asker: Member) -> None:
         """Count a chunk sent by a node, or by upstream if `server` is None."""

@@ -1,12 +1,12 @@
 """State of a simulated node: its blobs, running fetches of chunks, and requests to other nodes."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from app.content.source import Want
-from app.swarm.policy.hedging import Watch
-from app.swarm.policy.source_selection import Answer, Role, SourceSelector
+from app.swarm.policy.source_selection import Role, SourceSelector
+from app.swarm.policy.watch import Watch
 from bench.simulation.network import SimulatedContent, Transfer
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class Holding:
 
 @dataclass(slots=True, eq=False)
 class Flight:
-    """A run from `chunk` up to `stop`: the request `main`, and others if it is slow.
+    """A run from `chunk` up to `stop`.
 
     `readers` are called after each chunk, `waiters` at the end.
     """
@@ -41,22 +41,19 @@ class Flight:
     readers: list[Callable[[], None]] = field(default_factory=list)
     selector: SourceSelector | None = None
     waiters: list[Callable[[bool], None]] = field(default_factory=list)
-    main: "Request | None" = None
-    requests: "list[Request]" = field(default_factory=list)
-    hedges: int = 0
-    outcome: tuple[str, Answer, Sequence[str], int, float] | None = None
+    request: "Request | None" = None
     from_upstream: Transfer | None = None
 
     @property
     def is_in_progress(self) -> bool:
         """Whether upstream has the request, or a peer is sending."""
-        return self.from_upstream is not None or (self.main is not None and self.main.transfer is not None)
+        return self.from_upstream is not None or (self.request is not None and self.request.transfer is not None)
 
     def received(self, now: float) -> int:
         """Return the number of bytes received so far."""
         if self.from_upstream is not None:
             return self.from_upstream.received(now)
-        return self.main.received(now) if self.main is not None else 0
+        return self.request.received(now) if self.request is not None else 0
 
 
 @dataclass(slots=True, eq=False)

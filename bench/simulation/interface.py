@@ -35,8 +35,8 @@ class ClusterInterface(Protocol):
     def asked(self) -> None:
         """Count a request."""
 
-    def hedged(self) -> None:
-        """Count a hedged request."""
+    def left(self) -> None:
+        """Count a slow node that was left for another."""
 
     def carried(self, server: Member | None, asker: Member) -> None:
         """Count a chunk sent by a node, or by upstream if `server` is None."""

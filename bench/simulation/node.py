@@ -19,10 +19,10 @@ from app.fetching.prefetch import busy_seconds
 from app.fetching.window import Window
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
-from app.swarm.policy.hedging import CHECK_SECONDS, CHECK_SECONDS_MAX, HEDGES_MAX, Verdict, Watch
 from app.swarm.policy.home import Rendezvous, Roster
 from app.swarm.policy.ranking import FIRST_SHARE, Ranking
-from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
+from app.swarm.policy.source_selection import Answer, Ask, Postpone, Reply, Role, SourceSelector
+from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, Verdict, Watch
 from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
@@ -319,19 +319,14 @@ class Node:
         if self.alive and flight.selector is not None:
             without = flight.selector.without() if step.role is Role.HOME else frozenset()
             self._keep_to_piece(flight)
-            flight.main = self._request(flight, step.member, step.role, without)
-            flight.main.is_awaited = flight.want.awaited
-
-    def _request(self, flight: Flight, member: str, role: Role, without: frozenset[str] = frozenset()) -> Request:
-        self._cluster.asked()
-        request = self._begin(flight, self._cluster.node(member), role, without)
-        self._process.after_request(self._events.after, LATENCY_SECONDS, request.server.reached, request)
-        return request
+            self._cluster.asked()
+            request = self._begin(flight, self._cluster.node(step.member), step.role, without)
+            self._process.after_request(self._events.after, LATENCY_SECONDS, request.server.reached, request)
 
     def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
         watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
         request = Request(self, server, flight, role, self._events.now, without, watch)
-        flight.requests.append(request)
+        flight.request, request.is_awaited = request, flight.want.awaited
         self.ranking.begin(server.member)
         if not self._is_checking:
             self._is_checking = True
@@ -339,13 +334,12 @@ class Node:
         return request
 
     def _check_requests(self) -> None:
-        """Check all running requests in one event; see `race.Race`, which checks each request separately."""
+        """Check all running requests in one event; see `offer.PeerOffer`, which checks each request separately."""
         self._is_checking = self.alive and bool(self._flights)
         if self._is_checking:
             for flight in self._runs():
-                for request in tuple(flight.requests):
-                    if not request.done:
-                        self._judge(request)
+                if flight.request is not None:
+                    self._judge(flight.request)
             self._events.after(CHECK_SECONDS, self._check_requests)
 
     def _judge(self, request: Request) -> None:
@@ -361,22 +355,13 @@ class Node:
                 self.hear(request, Answer.FAILED)
             case Verdict.SLOW:
                 self.ranking.lags(request.server.member, request.received(self._events.now), request.watch.waited)
-                if request is flight.main and len(flight.requests) == 1:
-                    self._hedge(flight)
+                selector = flight.selector if self._choices.leaving else None
+                if selector is not None and (other := selector.instead_of(request.server.member.name)) is not None:
+                    self._cluster.left()
+                    self._is_over(request)
+                    self._go_on(request, Reply(Answer.BUSY, [other]))
             case Verdict.ON_TIME:
                 pass
-
-    def _hedge(self, flight: Flight) -> None:
-        if flight.selector is None or flight.hedges >= HEDGES_MAX or not self._choices.hedging:
-            return
-        other = flight.selector.hedge()
-        if other is not None and flight.chunk > flight.selector.chunk and flight.main is not None:
-            self._is_over(flight.main)
-            self._end(flight, True)
-        elif other is not None:
-            flight.hedges += 1
-            self._cluster.hedged()
-            self._request(flight, other, Role.HOLDER)
 
     def hear(
         self,
@@ -404,22 +389,19 @@ class Node:
                 self.bitfields.learn(name, member.name, bits)
             elif answer is Answer.LACKS:
                 self.ranking.denied(member, name)
-        if request is flight.main:
-            flight.outcome = member.name, answer, alternates, received, request.held_seconds
-        elif flight.main is not None and not flight.main.done:
-            self._judge(flight.main)
-        if not flight.requests and flight.outcome is not None and flight.selector is not None:
-            outcome, flight.outcome = flight.outcome, None
-            if flight.chunk > flight.selector.chunk:  # The run has succeeded with its first chunk.
-                self._end(flight, True)
-                return
-            flight.selector.answered(*outcome)
-            flight.hedges = 0
+        self._go_on(request, Reply(answer, alternates, received, request.held_seconds))
+
+    def _go_on(self, request: Request, reply: Reply) -> None:
+        flight = request.flight
+        if flight.selector is not None and flight.chunk > flight.selector.chunk:  # It succeeded with its first chunk.
+            self._end(flight, True)
+        elif flight.selector is not None:
+            flight.selector.answered(request.server.member.name, reply)
             self._take_step(flight)
 
     def _is_over(self, request: Request) -> None:
         request.done = True
-        request.flight.requests.remove(request)
+        request.flight.request = None
         request.server.listener.forget(request)
         self.ranking.end(request.server.member)
 
@@ -438,15 +420,11 @@ class Node:
         self.ranking.reported_load(server.member, uploads)
         self.bitfields.learn(flight.holding.content.name, server.member.name, bits or 0)
         self._cluster.carried(server.member, self.member)
-        for slower in tuple(flight.requests):
-            self._is_over(slower)
         # Like a node that has declined requests, the sender ends a run with its piece.
         has_more = (bits or 0) >> flight.chunk + 1 & 1 and flight.chunk + 1 in _piece_of(flight.holding, flight.chunk)
-        is_near = request is flight.main and server.member.zone == self.member.zone
+        is_near = server.member.zone == self.member.zone
         if self._land(flight, goes_on=bool(has_more and is_near)):
-            flight.main = self._begin(flight, server, Role.HOLDER)
-            flight.main.is_awaited = request.is_awaited
-            server._serve(flight.main)
+            server._serve(self._begin(flight, server, Role.HOLDER))
 
     def reached(self, request: Request) -> None:
         """A request of another node has arrived."""

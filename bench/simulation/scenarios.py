@@ -29,7 +29,7 @@ class Outcome:
         upstream_copies: chunks sent by upstream, divided by the number of different chunks.
         zone_copies: highest number of copies that were sent into a zone from outside, including upstream.
         requests_per_chunk: requests between nodes, for each chunk that a node received.
-        hedges: number of hedged requests.
+        changes_of_peer: how often a slow node was left for another.
         copies_in_vain: chunks sent to nodes without a reader, divided by the number of different chunks.
         doubles: chunks that were requested from upstream while it was sending them to another node.
         landings: for each chunk, the times in seconds at which nodes had it; sorted by the first time.
@@ -40,7 +40,7 @@ class Outcome:
     upstream_copies: float
     zone_copies: float
     requests_per_chunk: float
-    hedges: int
+    changes_of_peer: int
     copies_in_vain: float
     doubles: tuple[tuple[str, int], ...]
     landings: tuple[Sequence[float], ...]
@@ -126,7 +126,7 @@ def _outcome(cluster: Cluster, pulls: Iterable[Pull], contents: Iterable[Simulat
         upstream_copies=sent / chunks,
         zone_copies=max(cluster.copies_into.values()) / chunks,
         requests_per_chunk=cluster.requests / (len(cluster.members) * chunks),
-        hedges=cluster.hedges,
+        changes_of_peer=cluster.changes_of_peer,
         copies_in_vain=cluster.chunks_in_vain / chunks,
         doubles=tuple(cluster.upstream.doubles),
         landings=tuple(sorted(cluster.landings.values(), key=lambda times: times[0])),

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 
 from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.chunk_cache import ChunkCache
@@ -26,7 +27,7 @@ from app.content.source import Asker, Content, Guide, Offer, Sink, Source, Sourc
 from app.errors import RangesUnsupported, SourceUnavailable
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
-from app.fetching.in_order import InOrder
+from app.fetching.in_order import InOrder, RunOffer
 from app.fetching.limit import Limits
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
@@ -134,6 +135,21 @@ async def ignore(_event: object) -> None:
     """A handler for events that a test does not need."""
 
 
+class Sources(InOrder):
+    """Asks each source for single chunks, unless it is `InRuns`."""
+
+    def __init__(self, sources: Sequence[Source]) -> None:
+        super().__init__(sources, SimpleNamespace(offers=lambda *_: ()))
+
+
+@dataclass
+class InRuns:
+    source: Source
+
+    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
+        return map(RunOffer, self.source.offers(content, chunk))
+
+
 @asynccontextmanager
 async def running_core(
     root: Path,
@@ -150,7 +166,7 @@ async def running_core(
     find_guide: Callable[[Content], Awaitable[Guide | None]] | None = None,
 ) -> AsyncIterator[RunningCore]:
     clock = clock or Clock()
-    asker: Asker = InOrder(sources) if isinstance(sources, Sequence) else sources
+    asker: Asker = Sources(sources) if isinstance(sources, Sequence) else sources
     counts = Counts()
     async with (
         Threads() as threads,

@@ -13,12 +13,11 @@ from app.content.location import BlobInRegistry
 from app.content.manifest_document import BlobDescriptor
 from app.content.source import Content, NoDelegate, SourceKind, Stat, Upstream
 from app.errors import Unobtainable
-from app.fetching.in_order import InOrder
 from app.reading.known_sizes import KnownSizes
 from app.reading.library import Library
 from app.reading.resolver import Resolver
 from tests.containerd.test_shared_blobs import shared
-from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, pattern
+from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, Sources, pattern
 from tests.content.faults import consistent_liar
 
 
@@ -56,12 +55,12 @@ async def test_deleted_blob_is_not_replaced_by_unverified_chunks_of_peers(tmp_pa
     data = pattern(5 * CHUNK)
     async with shared(tmp_path, data, verified=False) as (core, _, entry, file):
         liar = FakeSource(data, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
-        core.flights.supply = replace(core.flights.supply, asker=InOrder([liar]))
+        core.flights.supply = replace(core.flights.supply, asker=Sources([liar]))
         content = Content(entry.meta.key, Digest.of(data), len(data), Stat(len(data), None), UPSTREAM)
         file.unlink()
         with pytest.raises(Unobtainable):
             await core.read(content, entry)
-        core.flights.supply = replace(core.flights.supply, asker=InOrder([liar, FakeSource(data)]))
+        core.flights.supply = replace(core.flights.supply, asker=Sources([liar, FakeSource(data)]))
         assert await core.read(content, entry) == data
 
 

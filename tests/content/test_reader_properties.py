@@ -19,12 +19,13 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, Offer, Source, SourceKind, Want
 from app.errors import ContentChanged, FetchDeferred, PeerdError
-from app.fetching.in_order import InOrder, InRuns
 from tests.content.core import (
     CHUNK,
     Behaviour,
     FakeSource,
+    InRuns,
     RunningCore,
+    Sources,
     good,
     ignores_ranges,
     no_file_left_open,
@@ -98,7 +99,7 @@ def behaviours(faults: tuple[object, ...]) -> st.SearchStrategy[list[Behaviour]]
     return st.lists(one, max_size=3)
 
 
-class Busy(InOrder):
+class Busy(Sources):
     """Sources that refuse half of the requests for chunks that no client waits for."""
 
     def __init__(self, sources: list[Source], rng: random.Random) -> None:

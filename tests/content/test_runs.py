@@ -16,13 +16,13 @@ from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
 from app.errors import RangesUnsupported, SourceUnavailable, TooManyConnections
 from app.fetching.fill import Fill
-from app.fetching.in_order import InRuns
 from app.fetching.lengths import RUNS, SIGNED_RUNS, piece_of
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
 from tests.content.core import (
     CHUNK,
     Behaviour,
     FakeSource,
+    InRuns,
     RunningCore,
     good,
     no_file_left_open,

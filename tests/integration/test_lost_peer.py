@@ -83,7 +83,7 @@ def test_download_survives_loss_of_sending_node(
     assert body + rest == data
     assert received_bytes(reader, "peer") > received
     if how == "stalls":
-        assert reader.metric("peerd_hedged_requests_total") > 0, "the other node was asked in parallel"
+        assert reader.metric("peerd_hedged_requests_total") > 0, "the other node was asked before the time-out"
     if other_source == "upstream" and how != "leaves":
         assert registry.sent_of(digest) > from_registry, "only upstream had the remaining chunks"
 

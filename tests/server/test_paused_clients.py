@@ -19,11 +19,10 @@ from app.cache.layout import CHECKSUM_SIZE, Meta
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.source import Content, Offer, Sink, SourceKind, Stat, Want
-from app.fetching.in_order import InOrder
 from app.fetching.uncached import UncachedResponse
 from app.server.listener import Listener
 from app.server.messages import send_slice
-from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, pattern, running_core
+from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, Sources, pattern, running_core
 from tests.server.serving import for_clients
 from tests.support.disks import disk
 from tests.support.seeds import SEED
@@ -50,14 +49,14 @@ def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sin
     sink.write(b"\xff" * len(span))
 
 
-class Sources(InOrder):
+class Sources(Sources):
     """For each file: a peer that sends corrupt data, while `is_peer_corrupt` is set, and then upstream."""
 
     def __init__(self) -> None:
         super().__init__([])
         self.is_peer_corrupt = False
         self._of = {
-            name: InOrder(
+            name: Sources(
                 [
                     FakeSource(data, [Behaviour(send_corrupt)], kind=SourceKind.PEER),
                     FakeSource(data, [Behaviour(send_pieces)] * 2),

@@ -1,10 +1,14 @@
 """Members and clocks for tests of decisions."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from app.content.byte_range import ByteRange
+from app.content.key import ContentKey
 from app.server.certificates import Certificates
-from app.swarm.client import PeerClient
+from app.swarm.client import ChunkRequest, PeerClient
+from app.swarm.client.peer_client import Lane
 from peerd_gossip import Member, MemberState
 
 
@@ -18,6 +22,22 @@ def members(count: int, *, zones: int = 1) -> list[Member]:
 
 def peer_client(certificates: Certificates | None = None, threads: int = 4) -> PeerClient:
     return PeerClient("node-0", certificates, ThreadPoolExecutor(threads))
+
+
+@dataclass
+class BufferSink:
+    data: bytearray = field(default_factory=bytearray)
+    checksums: list[bytes] = field(default_factory=list)
+
+    def expect_checksum(self, checksum: bytes) -> None:
+        self.checksums.append(checksum)
+
+    def write(self, data: bytes | memoryview) -> None:
+        self.data += data
+
+
+def get_chunk(client: PeerClient, member: Member, chunk: ByteRange, sink: BufferSink | None = None) -> None:
+    asyncio.run(client.get_chunk(ChunkRequest(member, ContentKey("url:test"), "content", chunk), chunk, Lane(sink)))
 
 
 @dataclass(slots=True)

@@ -18,16 +18,16 @@ from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.client.peer_client import CONNECT_SECONDS, Lane, Unreachable
-from app.swarm.client.peers import BufferSink, ChunkRequest, Peers
-from app.swarm.client.race import PeerOffer
+from app.swarm.client.offer import PeerOffer
+from app.swarm.client.peer_client import CONNECT_SECONDS, HANDSHAKE_SECONDS, Lane
+from app.swarm.client.peers import ChunkRequest, Peers
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.ranking import Ranking
 from peerd_gossip import Member
 from peerd_gossip.member import join_address, split_address
 from tests.support.certificates import written
 from tests.support.slow_line import slow_line
-from tests.swarm.members import Gossip, members, peer_client
+from tests.swarm.members import BufferSink, Gossip, get_chunk, members, peer_client
 from tests.swarm.test_peer_client import DATA, KEY, NAME, Speaker, speaking
 
 THREADS = 4
@@ -61,7 +61,7 @@ async def test_an_aborted_request_frees_its_thread() -> None:
 
         async def ask(speaker: Speaker) -> bytes:
             sink = BufferSink()
-            await PeerOffer(peers, ChunkRequest(speaker.member, KEY, "content", span), lambda: None).fetch(span, sink)
+            await PeerOffer(peers, ChunkRequest(speaker.member, KEY, "content", span)).fetch(span, sink)
             return bytes(sink.data)
 
         try:
@@ -75,7 +75,7 @@ async def test_an_aborted_request_frees_its_thread() -> None:
 
 
 def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No race watches these requests, and sixteen of them would block all threads for other nodes."""
+    """Nothing else watches these requests, and sixteen of them would block all threads for other nodes."""
     monkeypatch.setattr("app.swarm.client.peer_client.WHOLE_SECONDS", 0.5)
     is_over = threading.Event()
 
@@ -85,7 +85,7 @@ def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch
 
     client = peer_client()
     with speaking(drips) as bad, ThreadPoolExecutor(1) as executor:
-        asked = executor.submit(asyncio.run, client.call(bad.member, protocol.stat_path(KEY), bytes))
+        asked = executor.submit(asyncio.run, client.call(bad.member, protocol.LOAD_PATH, bytes))
         try:
             with pytest.raises(SourceUnavailable):
                 asked.result(20)
@@ -101,7 +101,7 @@ def test_a_request_that_starts_after_close_is_not_sent() -> None:
         address = join_address(*silent.getsockname())
         client.close()
         with pytest.raises(SourceUnavailable):
-            client.get_chunk(Member("b", 1, address, address), KEY, span, span, Lane(BufferSink()))
+            get_chunk(client, Member("b", 1, address, address), span)
         accepted, _ = silent.accept()
         with accepted:
             assert accepted.recv(1) == b""
@@ -116,20 +116,21 @@ def test_a_tls_handshake_may_take_as_long_as_the_answer(tmp_path: Path) -> None:
         slow_line("127.0.0.1", split_address(speaker.member.peer_addr), CONNECT_SECONDS * 0.6) as line,
     ):
         received = BufferSink()
-        client.get_chunk(replace(speaker.member, peer_addr=join_address(*line)), KEY, span, span, Lane(received))
+        get_chunk(client, replace(speaker.member, peer_addr=join_address(*line)), span, received)
         assert received.data == DATA
         client.close()
 
 
-def test_abort_ends_a_tls_handshake(tmp_path: Path) -> None:
+async def test_cancelling_ends_a_tls_handshake(tmp_path: Path) -> None:
     certificates = Certificates(written(tmp_path, new_authority(days=10, now=dt.datetime.now(dt.UTC)), NAME))
-    with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(1) as thread:
-        address = join_address(*silent.getsockname())
-        client, span, sink = peer_client(certificates), ByteRange(0, len(DATA)), Lane(BufferSink())
-        connecting = thread.submit(client.get_chunk, Member("b", 1, address, address), KEY, span, span, sink)
-        accepted, _ = silent.accept()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address, span = join_address(*silent.getsockname()), ByteRange(0, len(DATA))
+        request = ChunkRequest(Member("b", 1, address, address), KEY, "content", span)
+        connecting = asyncio.create_task(peer_client(certificates).get_chunk(request, span, Lane(None)))
+        accepted, _ = await asyncio.to_thread(silent.accept)
         with accepted:
-            accepted.recv(1)  # The handshake has begun.
-            client.abort(sink)
-            with pytest.raises(Unreachable, match=r"EOF|closed|abort"):  # Not a time-out.
-                connecting.result()
+            accepted.settimeout(HANDSHAKE_SECONDS / 2)
+            assert accepted.recv(1 << 16), "the handshake has begun"
+            connecting.cancel()
+            await asyncio.wait([connecting])
+            assert accepted.recv(1) == b""

@@ -3,7 +3,7 @@
 import pytest
 
 from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, Delays
-from app.swarm.policy.hedging import ANSWER_SECONDS, CHECK_SECONDS, Verdict, Watch
+from app.swarm.policy.watch import ANSWER_SECONDS, CHECK_SECONDS, Verdict, Watch
 from tests.swarm.members import Clock
 
 

@@ -22,10 +22,10 @@ from app.reading.library import Library
 from app.reading.manifests import FoundManifest
 from app.reading.manifests import Manifests as RealManifests
 from app.swarm import delegate
-from app.swarm.client.peer_client import Declined, NodeStatus, PeerClient
+from app.swarm.client.peer_client import Declined, PeerClient
 from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
-from app.swarm.policy.source_selection import Answer
+from app.swarm.policy.source_selection import Answer, Reply
 from peerd_gossip import Member
 
 TAG = ManifestInRegistry("reg.test", "team/app", "v1")
@@ -106,7 +106,7 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
             if asked > answers_after:
                 return b"type\nmanifest"
             now += delegate.ASK_AGAIN_SECONDS
-            raise Declined(Answer.COMING, (), NodeStatus(None, None, 0))
+            raise Declined(Reply(Answer.COMING))
 
     names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", Waiting()))
     for began, times in ((0.0, 4), (10.0, 2), (30.0, 2), (35.0, 4)):

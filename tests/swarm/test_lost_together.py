@@ -9,8 +9,8 @@ from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm.client.peers import ASKED_MAX, Peers
 from app.swarm.policy.bitfields import Bitfields
-from app.swarm.policy.hedging import ANSWER_SECONDS
 from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
+from app.swarm.policy.watch import ANSWER_SECONDS
 from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.swarm.members import Clock, Gossip, members

@@ -22,11 +22,9 @@ from app.errors import SourceUnavailable
 from app.http1 import pool
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.client.peer_client import Lane
-from app.swarm.client.peers import BufferSink
 from peerd_gossip import Member
 from tests.support.certificates import written
-from tests.swarm.members import peer_client
+from tests.swarm.members import BufferSink, get_chunk, peer_client
 
 DATA = bytes(range(256)) * 4096
 KEY = ContentKey("url:test")
@@ -133,7 +131,7 @@ def test_the_last_bytes_of_a_chunk_arrive_whatever_their_number(certificates: Ce
     with speaking(say, certificates.server() if certificates is not None else None) as speaker:
         while late:
             received = BufferSink()
-            client.get_chunk(speaker.member, KEY, chunk, chunk, Lane(received))
+            get_chunk(client, speaker.member, chunk, received)
             assert received.data == DATA[:size]
         assert speaker.connections == 1, "the connection is reused"
         client.close()
@@ -151,7 +149,7 @@ def test_a_new_connection_is_made_after_the_node_has_closed_one(certificates: Ce
     with speaking(say, certificates.server() if certificates is not None else None, "Connection: close") as speaker:
         for asked in (1, 2):
             received = BufferSink()
-            client.get_chunk(speaker.member, KEY, chunk, chunk, Lane(received))
+            get_chunk(client, speaker.member, chunk, received)
             assert received.data == DATA[:size]
             assert speaker.connections == asked
         client.close()
@@ -171,8 +169,8 @@ def test_no_thread_outlives_the_client() -> None:
     client = peer_client()
     with speaking(drip) as slow, ThreadPoolExecutor(2) as threads:
         asked = [
-            threads.submit(client.get_chunk, slow.member, KEY, whole, whole, Lane(BufferSink())),
-            threads.submit(asyncio.run, client.call(slow.member, protocol.stat_path(KEY), bytes)),
+            threads.submit(get_chunk, client, slow.member, whole),
+            threads.submit(asyncio.run, client.call(slow.member, protocol.LOAD_PATH, bytes)),
         ]
         assert saying.wait(10)
         time.sleep(0.2)
@@ -195,9 +193,9 @@ def test_connections_to_nodes_that_have_left_are_closed(monkeypatch: pytest.Monk
         closed.set()
 
     with speaking(say) as one, speaking(lambda connection, size: connection.sendall(DATA[:size])) as another:
-        client.get_chunk(replace(one.member, name="left"), KEY, span, span, Lane(BufferSink()))
+        get_chunk(client, replace(one.member, name="left"), span)
         assert not closed.is_set()
-        client.get_chunk(another.member, KEY, span, span, Lane(BufferSink()))
+        get_chunk(client, another.member, span)
         assert closed.wait(10)
         client.close()
 
@@ -208,7 +206,7 @@ def test_connections_that_were_idle_for_long_are_not_used_again(monkeypatch: pyt
     with speaking(lambda connection, size: connection.sendall(DATA[:size])) as speaker:
         for kept_seconds, connected in ((60.0, 1), (60.0, 1), (0.0, 2)):
             monkeypatch.setattr(pool, "IDLE_SECONDS_MAX", kept_seconds)
-            client.get_chunk(speaker.member, KEY, span, span, Lane(BufferSink()))
+            get_chunk(client, speaker.member, span)
             assert speaker.connections == connected
         client.close()
 
@@ -218,7 +216,7 @@ def test_an_invalid_host_name_is_a_failure_of_that_node(host: str) -> None:
     """The next node is asked then."""
     span = ByteRange(0, KIB)
     with pytest.raises(SourceUnavailable):
-        peer_client().get_chunk(Member(NAME, 1, f"{host}:1", f"{host}:2"), KEY, span, span, Lane(BufferSink()))
+        get_chunk(peer_client(), Member(NAME, 1, f"{host}:1", f"{host}:2"), span)
 
 
 def test_a_slow_chunk_shows_progress_before_it_is_complete(certificates: Certificates | None) -> None:
@@ -235,7 +233,7 @@ def test_a_slow_chunk_shows_progress_before_it_is_complete(certificates: Certifi
         connection.sendall(DATA[64 * KIB :])
 
     with speaking(say, certificates.server() if certificates is not None else None) as speaker:
-        client.get_chunk(speaker.member, KEY, chunk, chunk, Lane(received))
+        get_chunk(client, speaker.member, chunk, received)
         client.close()
     assert early[0] > 0
     assert received.data == DATA

@@ -1,23 +1,25 @@
 """How long an aborted response waits until other nodes are informed that a file was replaced."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.swarm.client import RemoteNodes
+from app.swarm.client import PeerClient, RemoteNodes
 from app.swarm.notices import ReplacedNotifier
 from app.swarm.policy.home import Roster
 from tests.support.virtual_time import in_virtual_time
-from tests.swarm.members import Gossip, members, peer_client
+from tests.swarm.members import Gossip, members
 
 
 @in_virtual_time
 async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.LogCaptureFixture) -> None:
-    nodes, client = members(3), peer_client()
-    client.executor.shutdown()  # Requests to other nodes now fail at once.
+    nodes, threads = members(3), ThreadPoolExecutor(1)
+    client = PeerClient("node-0", None, threads)
+    threads.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
         notifier = ReplacedNotifier(
             Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), RemoteNodes(Gossip(nodes), client), tasks

@@ -12,9 +12,9 @@ from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
 from app.fetching.limit import Limit, OwnSchedule
 from app.swarm import protocol
-from app.swarm.client.peer_client import Declined, NodeStatus
+from app.swarm.client.peer_client import Declined
 from app.swarm.policy.home import Rendezvous, Roster
-from app.swarm.policy.source_selection import Answer
+from app.swarm.policy.source_selection import Answer, Reply
 from app.swarm.shared_schedule import KEY, SharedSchedule, schedule_route
 from peerd_gossip import Member
 from tests.content.test_limit import MIB, now, receive_many
@@ -51,7 +51,7 @@ class Cluster:
         if member in self.dead:
             raise SourceUnavailable("connection refused")
         if member in self.older:
-            raise Declined(Answer.LACKS, (), NodeStatus(None, None, 0))
+            raise Declined(Reply(Answer.LACKS))
         return read((await post_to(self.schedules[member], body)).content)
 
     async def rate(self, fetching: int, *, awaited: bool = True) -> float:

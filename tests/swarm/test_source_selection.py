@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from app.swarm.policy import Reply
 from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.source_selection import (
     NO_PROGRESS_SECONDS,
@@ -83,10 +84,10 @@ ME = any_node(FIVE)
 def test_the_first_asker_gets_the_lease_and_asks_upstream() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
-    asking.answered(HOME.name, Answer.LEASE)
+    asking.answered(HOME.name, Reply(Answer.LEASE))
     while isinstance(step := asking.next(), Ask):
         assert step.role is Role.HOLDER, "with the lease, it first asks nodes that may still have the chunk"
-        asking.answered(step.member, Answer.LACKS)
+        asking.answered(step.member, Reply(Answer.LACKS))
     assert step == AskUpstream()
 
 
@@ -94,7 +95,7 @@ def test_the_second_asker_is_referred_to_the_lease_holder() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     first = next(one.name for one in FIVE if one not in (ME, HOME))
-    asking.answered(HOME.name, Answer.TAKEN, [first])
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [first]))
     assert asking.next() == Ask(first, Role.HOLDER)
 
 
@@ -102,9 +103,9 @@ def test_a_failed_lease_holder_is_reported_to_the_home() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     asking.next()
     first = next(one.name for one in FIVE if one not in (ME, HOME))
-    asking.answered(HOME.name, Answer.TAKEN, [first])
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [first]))
     asking.next()
-    asking.answered(first, Answer.FAILED)
+    asking.answered(first, Reply(Answer.FAILED))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     assert asking.without() == {first}
 
@@ -129,7 +130,7 @@ def test_alternates_of_busy_nodes_are_asked_and_then_the_chunk_is_postponed() ->
     asked = []
     while isinstance(step, Ask):
         asked.append(step.member)
-        asking.answered(step.member, Answer.BUSY, others[1:])
+        asking.answered(step.member, Reply(Answer.BUSY, others[1:]))
         step = asking.next()
     assert step == Postpone()
     assert len(asked) == len(set(asked)) <= 8
@@ -145,18 +146,18 @@ def test_the_asker_waits_for_a_holder_that_hashes_a_large_blob(hashes: bool) -> 
         rounds += step.member == holder
         match step:
             case Ask(member=member) if member == holder:
-                asking.answered(member, Answer.BUSY, received=rounds if hashes else 1)
+                asking.answered(member, Reply(Answer.BUSY, received=rounds if hashes else 1))
             case Ask(role=Role.HOME):
-                asking.answered(step.member, Answer.LEASE)
+                asking.answered(step.member, Reply(Answer.LEASE))
             case _:
-                asking.answered(step.member, Answer.LACKS)
+                asking.answered(step.member, Reply(Answer.LACKS))
     assert isinstance(step, Ask) is hashes
 
 
 def test_a_chunk_for_a_client_is_requested_again_after_a_pause() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
-    asking.answered(HOME.name, Answer.COMING)
+    asking.answered(HOME.name, Reply(Answer.COMING))
     again = asking.next()
     assert isinstance(again, Ask)
     assert again.member == HOME.name
@@ -175,7 +176,7 @@ def test_the_home_over_all_zones_asks_upstream_if_no_node_has_the_chunk() -> Non
     step = asking.next()
     while isinstance(step, Ask):
         assert step.role is Role.HOLDER
-        asking.answered(step.member, Answer.LACKS)
+        asking.answered(step.member, Reply(Answer.LACKS))
         step = asking.next()
     assert step == AskUpstream()
 
@@ -185,7 +186,7 @@ def test_homes_are_not_asked_if_upstream_is_not_allowed() -> None:
     step = asking.next()
     while isinstance(step, Ask):
         assert step.role is Role.HOLDER
-        asking.answered(step.member, Answer.LACKS)
+        asking.answered(step.member, Reply(Answer.LACKS))
         step = asking.next()
     assert step == AskUpstream()
 
@@ -199,7 +200,7 @@ def test_the_lease_of_a_zone_leads_to_the_home_over_all_zones() -> None:
     zone_home = seen_from(me, nodes).homes(HASH)[0]
     asking = selector(FakeView(seen_from(me, nodes)))
     assert asking.next() == Ask(zone_home.name, Role.HOME)
-    asking.answered(zone_home.name, Answer.LEASE)
+    asking.answered(zone_home.name, Reply(Answer.LEASE))
     assert asking.next() == Ask(all_home.name, Role.HOME)
 
 
@@ -238,7 +239,7 @@ def test_every_question_ends_and_asks_no_holder_twice_in_a_round(seed, count, zo
             assert step.member not in asked_as_holder
             asked_as_holder.add(step.member)
         answer = rng.choice(OF_A_HOME if step.role is Role.HOME else ANSWERS)
-        asking.answered(step.member, answer, some())
+        asking.answered(step.member, Reply(answer, some()))
     else:
         raise AssertionError("the selector does not end")
     assert isinstance(step, AskUpstream | Postpone)
@@ -252,7 +253,7 @@ def coming(asking: SourceSelector, member: str, received: list[int]) -> bool:
         step = asking.next()
         if not isinstance(step, Ask) or step.member != member:
             return False
-        asking.answered(member, Answer.COMING, (), count)
+        asking.answered(member, Reply(Answer.COMING, (), count))
     step = asking.next()
     return isinstance(step, Ask) and step.member == member
 
@@ -266,7 +267,7 @@ def referred_to(lease_holder: str) -> SourceSelector:
     """Return a selector that the chunk's home has referred to the lease holder."""
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
-    asking.answered(HOME.name, Answer.TAKEN, [lease_holder])
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [lease_holder]))
     return asking
 
 
@@ -276,7 +277,7 @@ def test_a_fetch_without_progress_is_finally_given_to_another_node() -> None:
     asking = referred_to(first)
     assert not coming(asking, first, [7] * 20)
     assert asking.without() == {first}
-    asking.answered(HOME.name, Answer.TAKEN, [second])
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [second]))
     assert coming(asking, second, [7] * 5), (
         "the next lease holder gets the same time, even with the same number of bytes"
     )
@@ -288,37 +289,45 @@ def test_the_asker_waits_longer_for_a_home_that_waits_itself() -> None:
     assert not coming(selector(FakeView(seen_from(ME, FIVE))), HOME.name, [7] * 30), "but not for ever"
 
 
-def test_a_hedge_asks_one_more_holder_and_does_not_change_the_order() -> None:
-    others = [one.name for one in FIVE if one.name not in (ME.name, HOME.name)]
-    asking = selector(FakeView(seen_from(ME, FIVE), known=others[:2]))
-    first = asking.next()
-    assert isinstance(first, Ask)
-    second = asking.hedge()
-    assert {first.member, second} == set(others[:2])
-    assert asking.hedge() is None
-    asking.answered(first.member, Answer.FAILED)
-    assert asking.next() == Ask(str(second), Role.HOLDER), "the hedged request does not count as asked"
+def test_a_slow_node_is_left_once_for_another_holder() -> None:
+    others = [one.name for one in FIVE if one.name not in (ME.name, HOME.name)][:2]
+    asking = selector(FakeView(seen_from(ME, FIVE), known=others))
+    slow = asking.next()
+    assert isinstance(slow, Ask)
+    other = str(asking.instead_of(slow.member))
+    assert {slow.member, other} == set(others)
+    asking.answered(slow.member, Reply(Answer.BUSY, [other], silent_seconds=0.5))
+    assert asking.next() == Ask(other, Role.HOLDER)
+    assert asking.instead_of(other) is None, "the only other holder was slow too"
+    assert asking.instead_of(slow.member) is None
+    assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0)
 
 
-def test_a_hedge_may_ask_a_holder_that_was_busy() -> None:
+def test_only_two_slow_nodes_are_left_for_a_chunk() -> None:
+    nodes = members(8)
+    names = [one.name for one in nodes[1:]]
+    asking = selector(FakeView(seen_from(nodes[0], nodes), known=names))
+    assert [asking.instead_of(name) is not None for name in names[:3]] == [True, True, False]
+
+
+def test_a_slow_node_is_left_for_a_holder_that_was_busy() -> None:
     """There may be no other holder, and it takes a second until the slow node counts as stalled."""
     others = [one.name for one in FIVE if one.name not in (ME.name, HOME.name)][:2]
     asking = selector(FakeView(seen_from(ME, FIVE), known=others))
     first = asking.next()
     assert isinstance(first, Ask)
-    asking.answered(first.member, Answer.BUSY)
+    asking.answered(first.member, Reply(Answer.BUSY))
     slow = asking.next()
     assert isinstance(slow, Ask)
-    assert asking.hedge() == first.member
-    assert asking.hedge() is None
+    assert asking.instead_of(slow.member) == first.member
 
 
-def test_a_hedge_stays_in_the_zone_without_a_lease() -> None:
+def test_a_slow_node_is_not_left_for_another_zone_without_a_lease() -> None:
     nodes = members(12, zones=3)
     zone_home = next(one for one in nodes if seen_from(one, nodes).homes(HASH)[0] == one)
     me = next(one for one in nodes if one.zone == zone_home.zone and one != zone_home)
     far = [one.name for one in nodes if one.zone != me.zone]
-    assert selector(FakeView(seen_from(me, nodes), known=far)).hedge() is None
+    assert selector(FakeView(seen_from(me, nodes), known=far)).instead_of("slow") is None
 
 
 @pytest.mark.parametrize("named", [[], ["gone"], [HOME.name]], ids=["none", "a failed node", "itself"])
@@ -328,20 +337,20 @@ def test_a_home_that_names_no_useful_node_is_not_asked_for_ever(named: list[str]
     while isinstance(step := asking.next(), Ask) and len(asked) < 100:
         asked.append(step.member)
         if step.member == HOME.name:
-            asking.answered(HOME.name, Answer.TAKEN, named)
+            asking.answered(HOME.name, Reply(Answer.TAKEN, named))
         else:
-            asking.answered(step.member, Answer.FAILED if step.member in named else Answer.LACKS)
+            asking.answered(step.member, Reply(Answer.FAILED if step.member in named else Answer.LACKS))
     assert isinstance(step, AskUpstream)
     assert asked.count(HOME.name) <= 2
 
 
 def seconds_with(asking: SourceSelector, holder: str, bytes_per_s: int) -> int:
     """Return for how long a node waits for a lease holder that holds each request for a second; at most a minute."""
-    asking.answered(HOME.name, Answer.TAKEN, [holder])
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
     for seconds in range(60):
         if asking.next().member != holder:
             return seconds
-        asking.answered(holder, Answer.COMING, received=seconds * bytes_per_s, held=1.0)
+        asking.answered(holder, Reply(Answer.COMING, received=seconds * bytes_per_s, held_seconds=1.0))
     return 60
 
 
@@ -375,5 +384,5 @@ def test_prefetching_in_a_crowd_does_not_take_the_lease_of_a_silent_node(
     asking.is_crowd = lambda: is_crowd
     assert asking.next() == Ask(HOME.name, Role.HOME)
     assert (holder not in asking.without()) is is_postponed
-    asking.answered(HOME.name, Answer.TAKEN, [holder])
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
     assert (asking.next() == Postpone()) is is_postponed

@@ -1,8 +1,8 @@
 """Requests to other nodes."""
 
-from app.swarm.client.peer_client import Declined, PeerClient, Unreachable
-from app.swarm.client.peers import ASKED_MAX, ChunkRequest, Members, Peers
-from app.swarm.client.race import PeerOffer
+from app.swarm.client.offer import PeerOffer
+from app.swarm.client.peer_client import ChunkRequest, Declined, PeerClient, Unreachable
+from app.swarm.client.peers import ASKED_MAX, Members, Peers
 from app.swarm.client.remote_operations import RemoteNodes
 
 __all__ = [

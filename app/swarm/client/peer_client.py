@@ -9,23 +9,24 @@ import logging
 import math
 import socket
 import ssl
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from app.content import manifest_document
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.key import ContentKey
-from app.content.source import Abandoned, Sink
+from app.content.source import Sink
 from app.errors import SourceLied, SourceUnavailable
 from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.policy import Answer, Delays
+from app.swarm.policy import Answer, Delays, Reply
+from app.swarm.policy.watch import ANSWER_SECONDS
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -42,7 +43,7 @@ DOCUMENT_SECONDS = 1.0
 """Time-out for a node's metadata about a blob or name."""
 
 SILENCE_SECONDS = 30.0
-"""A thread closes its connection after this time without a byte. For chunks, `hedging` decides earlier and wakes the
+"""A thread closes its connection after this time without a byte. For chunks, `watch` decides earlier and wakes the
 thread."""
 
 INSTRUCTION_SECONDS = 5.0
@@ -66,22 +67,24 @@ _ANSWERS = {202: Answer.COMING, 404: Answer.LACKS, 409: Answer.LEASE, 423: Answe
 
 
 @dataclass(frozen=True, slots=True)
-class NodeStatus:
-    """What a node reports about itself with each response; None or 0 if it does not.
+class ChunkRequest:
+    """A request for a chunk to a node that may have it, or to the chunk's home: then `without` has the failed nodes.
 
-    Attributes:
-        chunks: which chunks of the blob it has.
-        uploads: how many chunks it is sending or about to send.
-        received: how many bytes of the blob it has, if it is fetching the chunk.
-        held_seconds: how long it has held the request.
-        leased_until: up to which position it has granted leases.
+    `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where
+    its chunk begins. If a client waits, the node may hold the request for `wait_seconds`. `lease_until` asks for the
+    leases of the following chunks too. `index` is the number of the chunk.
     """
 
-    chunks: int | None
-    uploads: int | None
-    received: int
-    held_seconds: float = 0.0
-    leased_until: int = 0
+    member: Member
+    key: ContentKey
+    content: str
+    chunk: ByteRange
+    without: frozenset[str] | None = None
+    answer_seconds: float = ANSWER_SECONDS
+    block_of: int | None = None
+    wait_seconds: float = 0.0
+    lease_until: int | None = None
+    index: int = 0
 
 
 class Unreachable(SourceUnavailable):
@@ -89,72 +92,39 @@ class Unreachable(SourceUnavailable):
 
 
 class Declined(SourceUnavailable):
-    """The node responded, but not with the chunk.
+    """The node responded, but not with the chunk or document."""
 
-    Attributes:
-        answer: the answer instead.
-        alternates: nodes that a busy node named.
-        status: what the node reported about itself.
-    """
-
-    def __init__(self, answer: Answer, alternates: Sequence[str], status: NodeStatus) -> None:
-        super().__init__(f"its answer is `{answer.value}`")
-        self.answer = answer
-        self.alternates = alternates
-        self.status = status
+    def __init__(self, reply: Reply) -> None:
+        super().__init__(f"its answer is `{reply.answer.value}`")
+        self.reply = reply
 
 
+@dataclass(slots=True, eq=False)
 class Lane:
-    """Passes the bytes of a request to a sink.
-
-    After the request is aborted, the lane is closed and passes nothing more.
+    """The way of a request's bytes to `sink`, which shows the event loop how far the thread is.
 
     Attributes:
+        began: when the thread started. The wait for it is not the other node's fault.
         received: number of bytes that the thread has read.
-        checksum: of the first chunk.
         pending: returns the number of bytes that have arrived since. The thread is only woken for many bytes at a time.
-        lock: held while the sink has bytes. The sink may wait for the event loop, which must not take the lock.
+        is_writing: whether the thread waits for the sink.
     """
 
-    def __init__(self, sink: Sink) -> None:
-        self.began = 0.0
-        self.received = 0
-        self.written = 0
-        self.checksum: bytes | None = None
-        self.pending: Callable[[], int] = int
-        self._sink = sink
-        self._closed = False
-        self.lock = threading.Lock()
+    sink: Sink | None
+    began: float = 0.0
+    received: int = 0
+    pending: Callable[[], int] = int
+    has_answered: bool = False
+    is_writing: bool = False
 
-    def begin(self) -> None:
-        """A thread has started the request."""
-        self.began = time.perf_counter()
-
-    def expect_checksum(self, checksum: bytes) -> None:
-        """Pass on the checksum of the next chunk. Raises Abandoned."""
-        with self.lock:
-            if self._closed:
-                raise Abandoned
-            self.checksum = self.checksum or checksum
-            self._sink.expect_checksum(checksum)
-
-    def count_received(self, count: int) -> None:
-        """`count` more bytes have arrived and will be written. Raises Abandoned."""
-        if self._closed:
-            raise Abandoned
-        self.received += count
-
-    def write(self, data: bytes | memoryview) -> None:
-        """Pass on the next bytes. Raises Abandoned."""
-        with self.lock:
-            if self._closed:
-                raise Abandoned
-            self._sink.write(data)
-            self.written += len(data)
-
-    def close(self) -> None:
-        """Ignore all bytes that the sink does not have yet."""
-        self._closed = True
+    def write(self, skip: int, piece: memoryview) -> None:
+        """Pass on the next bytes, except for the first `skip` of the response."""
+        needed = piece[max(0, skip - self.received) :]
+        self.received += len(piece)
+        if needed and self.sink is not None:
+            self.is_writing = True
+            self.sink.write(needed)
+            self.is_writing = False
 
 
 class PeerClient:
@@ -164,16 +134,12 @@ class PeerClient:
         self._headers = {protocol.FROM_PEER_HEADER: "true", protocol.NODE_HEADER: me}
         self.delays = Delays(time.monotonic)
         self._certificates = certificates
-        self.executor = executor
+        self._executor = executor
         self._connections = Pool(idle_max=_IDLE_MAX)
 
     def close(self) -> None:
         """Close all connections and wake their threads, so that none keeps running after the node has stopped."""
         self._connections.close()
-
-    def abort(self, sink: object) -> None:
-        """Abort the request whose chunk would be written to `sink`. Any thread may call this."""
-        self._connections.abort(sink)
 
     async def call(
         self, member: Member, path: str, read: Callable[[bytes], T], body: bytes | None = None, seconds: float = 0.0
@@ -184,7 +150,7 @@ class PeerClient:
         """
         seconds = seconds or (DOCUMENT_SECONDS if body is None else QUESTION_SECONDS)
         document = await asyncio.get_running_loop().run_in_executor(
-            self.executor, self._document, member, path, body, seconds
+            self._executor, self._document, member, path, body, seconds
         )
         try:
             return read(document)
@@ -202,33 +168,31 @@ class PeerClient:
                 raise SourceUnavailable(f"ended {response.length} bytes early")
             return document
 
-    def get_chunk(
-        self,
-        member: Member,
-        key: ContentKey,
-        chunk: ByteRange,
-        span: ByteRange,
-        sink: Lane,
-        lease: Mapping[str, object] | None = None,
-        wait_seconds: float = 0.0,
-    ) -> NodeStatus:
-        """Write `span` to `sink`. With a `lease` document, ask the node as the chunk's home.
+    async def get_chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> Reply:
+        """Write `span`, which begins within the chunk, to `lane`. Raises SourceError, and the exceptions of the sink.
 
-        `span` begins within `chunk`. The whole chunk is requested even if its beginning is already here, because its
-        checksum covers the whole chunk. If `span` is longer than the chunk, the node may send further chunks of it.
-        If the node is receiving the chunk, it may hold the request for `wait_seconds`.
-
-        Returns what the node reported about itself. Raises Declined, SourceError, and the exceptions of the sink.
+        The whole chunk is requested even if its beginning is already here, because its checksum covers the whole chunk.
+        If `span` is longer than the chunk, the node may send further chunks of it. A cancelled request may still write
+        the bytes that its thread has.
         """
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._executor, self._chunk, request, span, lane)
+        except asyncio.CancelledError:
+            self._connections.abort(lane)
+            raise
+
+    def _chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> Reply:
+        lane.began, chunk = time.perf_counter(), request.chunk
         headers = {"Range": f"bytes={chunk.start}-{chunk.stop - 1}"}
         if span.stop > chunk.stop:
             headers[protocol.RUN_HEADER] = str(span.stop)
-        if wait_seconds:
-            headers[protocol.WAIT_HEADER] = str(int(1000 * wait_seconds))
-        path, body = protocol.content_path(key), None
-        if lease is not None:
-            path, body = protocol.lease_path(key), json.dumps(lease).encode()
-        with self._answer(member, path, headers, body, SILENCE_SECONDS, asker=sink) as response:
+        if request.wait_seconds:
+            headers[protocol.WAIT_HEADER] = str(int(1000 * request.wait_seconds))
+        path, body = protocol.content_path(request.key), None
+        if request.without is not None:
+            lease = {"without": sorted(request.without), "chunk": request.block_of, "until": request.lease_until}
+            path, body = f"{path}/lease", json.dumps(lease).encode()
+        with self._answer(request.member, path, headers, body, SILENCE_SECONDS, asker=lane) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
             run = sent.span if response.status == 206 and sent is not None else None
             if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
@@ -237,12 +201,15 @@ class PeerClient:
             checksums = protocol.parse_checksums(response.headers.get(protocol.CHECKSUM_HEADER))
             if len(checksums) != len(sizes):
                 raise SourceLied("sent no checksum for the chunk")
-            for checksum in checksums:
-                sink.expect_checksum(checksum)
-            sink.pending = response.pending_bytes
-            for place, size in enumerate(sizes):
-                _receive(response, size, 0 if place else span.start - chunk.start, sink)
-            return _status_in(response)
+            if lane.sink is not None:
+                for checksum in checksums:
+                    lane.sink.expect_checksum(checksum)
+            lane.pending, lane.has_answered = response.pending_bytes, True
+            for size in sizes:  # A piece must not wait for bytes of the next chunk.
+                response.copy_to(partial(lane.write, span.start - chunk.start), size, seconds_max=PROGRESS_SECONDS)
+            if lane.received < len(run):
+                raise SourceUnavailable(f"ended {len(run) - lane.received} bytes early")
+            return _reply_in(response)
 
     @contextmanager
     def _answer(
@@ -257,7 +224,7 @@ class PeerClient:
         """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
 
         The TLS handshake of a new connection may also take `silence_seconds`, because a busy node is not a dead one.
-        `asker` identifies a request for a chunk in `abort`; other responses must be complete within WHOLE_SECONDS.
+        `asker` identifies a request for a chunk in the pool; other responses must be complete within WHOLE_SECONDS.
 
         Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node
         cannot be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
@@ -289,12 +256,11 @@ class PeerClient:
                 response.read(protocol.DOCUMENT_SIZE_MAX)
         except (OSError, UnicodeError) as error:  # The address that a node announces may not be a valid host name.
             raise failure(str(error) or type(error).__name__) from error
-        alternates = response.headers.get(protocol.ALTERNATES_HEADER, "")
-        raise Declined(_ANSWERS[response.status], alternates.split(",") if alternates else (), _status_in(response))
+        raise Declined(_reply_in(response))
 
 
 def _connect(member: Member, tls: ssl.SSLContext | None) -> Connection:
-    """Connect without the TLS handshake, which takes place later, where `abort` can interrupt it."""
+    """Connect without the TLS handshake, which takes place later, where the pool can interrupt it."""
     host, _, port = member.peer_addr.rpartition(":")
     connection = Connection(socket.create_connection((host.strip("[]"), int(port)), CONNECT_SECONDS))
     if tls is not None:
@@ -302,26 +268,7 @@ def _connect(member: Member, tls: ssl.SSLContext | None) -> Connection:
     return connection
 
 
-def _receive(response: Response, size: int, skip: int, sink: Lane) -> None:
-    """Write the next `size` bytes of a body to the sink, without the first `skip` bytes.
-
-    Raises SourceUnavailable if it ends early.
-    """
-    position = 0
-
-    def write(piece: memoryview) -> None:
-        nonlocal position
-        sink.count_received(len(piece))
-        if needed := piece[max(0, skip - position) :]:
-            sink.write(needed)
-        position += len(piece)
-
-    response.copy_to(write, size, seconds_max=PROGRESS_SECONDS)
-    if position < size:
-        raise SourceUnavailable(f"ended {size - position} bytes early")
-
-
-def _status_in(response: Response) -> NodeStatus:
+def _reply_in(response: Response) -> Reply:
     """Read what the node reports about itself; invalid headers are ignored."""
     try:
         chunks = protocol.read_bits(response.headers.get(protocol.CHUNKS_HEADER, ""))
@@ -331,7 +278,9 @@ def _status_in(response: Response) -> NodeStatus:
         protocol.parse_count(response.headers.get(name))
         for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER, protocol.RUN_HEADER)
     )
-    return NodeStatus(chunks, uploads, received or 0, _held_seconds(response), leased or 0)
+    answer, names = _ANSWERS.get(response.status, Answer.FAILED), response.headers.get(protocol.ALTERNATES_HEADER)
+    alternates = names.split(",") if names else ()
+    return Reply(answer, alternates, received or 0, _held_seconds(response), chunks, uploads, leased or 0)
 
 
 def _held_seconds(response: Response) -> float:

@@ -92,6 +92,6 @@ class RemoteNodes:
             async with self._places:
                 return await self._client.call(member, path, read, body, seconds)
         except Declined as error:
-            if error.answer is Answer.LACKS:
+            if error.reply.answer is Answer.LACKS:
                 raise
             raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error

@@ -1,13 +1,12 @@
 """Decides which node asks which for a chunk, and which goes to upstream. No I/O: the simulations run this code."""
 
-from app.swarm.policy import hedging
 from app.swarm.policy.admission import Admission
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.leases import Granted, HeldBy, Leases
 from app.swarm.policy.ranking import Ranking
-from app.swarm.policy.source_selection import Answer, Ask, Postpone, Role, SourceSelector
+from app.swarm.policy.source_selection import Answer, Ask, Postpone, Reply, Role, SourceSelector
 
 __all__ = [
     "Admission",
@@ -20,9 +19,9 @@ __all__ = [
     "Leases",
     "Postpone",
     "Ranking",
+    "Reply",
     "Role",
     "Roster",
     "SourceSelector",
     "chunk_hash",
-    "hedging",
 ]

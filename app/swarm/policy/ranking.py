@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from cachetools import FIFOCache, TTLCache
 
-from app.swarm.policy.hedging import ANSWER_SECONDS
+from app.swarm.policy.watch import ANSWER_SECONDS
 from peerd_gossip import Member
 
 FAILURE_SECONDS = 2.0
@@ -180,9 +180,9 @@ class Ranking:
         self._silent_in_a_row += member.name not in self.failing()
         self.failed(member)
 
-    def answer_seconds(self) -> float:
-        """Return the time-out for the beginning of the next node's response."""
-        return max(ANSWER_SECONDS * SILENCE_SHARE ** min(self._silent_in_a_row, 8), ANSWER_SECONDS_MIN)
+    def answer_seconds(self, used: float = 0.0) -> float:
+        """Return the time-out for the beginning of the next node's response, of which it has `used` some before."""
+        return max(ANSWER_SECONDS * SILENCE_SHARE ** min(self._silent_in_a_row, 8) - used, ANSWER_SECONDS_MIN)
 
     def sent_false_data(self, member: Member) -> None:
         """The node sent false data."""

@@ -35,6 +35,9 @@ from app.swarm.policy.home import Roster
 ALTERNATES_DEPTH_MAX = 3
 """How many alternates are asked in each round of the steps. Each may be busy too, and name others."""
 
+LEFT_MAX = 2
+"""How many slow nodes are left for another. If the next is slow too, this node's own link is probably the cause."""
+
 HOMES_MAX = 3
 """How many homes may fail before this node asks upstream without a lease."""
 
@@ -107,6 +110,29 @@ class Answer(Enum):
 
     TAKEN = "taken"
     """From a home: another node has the lease; it is the alternate."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """Why a node did not send the chunk, and what it has reported about itself; None or 0 if it has not.
+
+    Attributes:
+        received: grows while the node fetches (COMING) or hashes (BUSY) the blob.
+        held_seconds: how long it has held the request.
+        chunks: which chunks of the blob it has.
+        uploads: how many chunks it is sending or about to send.
+        leased_until: up to which position it has granted leases.
+        silent_seconds: how long it had been silent when this node left it for another.
+    """
+
+    answer: Answer = Answer.FAILED
+    alternates: Sequence[str] = ()
+    received: int = 0
+    held_seconds: float = 0.0
+    chunks: int | None = None
+    uploads: int | None = None
+    leased_until: int = 0
+    silent_seconds: float = 0.0
 
 
 class ClusterView(Protocol):
@@ -194,7 +220,7 @@ class SourceSelector:
     _far_lease_holder: str | None = None
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
-    _hedged: set[str] = field(default_factory=set)
+    _left: dict[str, float] = field(default_factory=dict)
     _rounds: int = 0
     _paused: float = 0.0
     _progressed_at: float = 0.0
@@ -205,7 +231,6 @@ class SourceSelector:
     # State of the current round:
     _asked: dict[str, Role] = field(default_factory=dict)
     _stages: list[_Stage] = field(default_factory=list)
-    _busy: set[str] = field(default_factory=set)
     _alternates: list[str] = field(default_factory=list)
     _followed: int = 0
     _is_held: bool = False
@@ -230,34 +255,30 @@ class SourceSelector:
                 return Postpone()
             self._begin_round()
 
-    def hedge(self) -> str | None:
-        """Return another node that has the chunk, to ask in addition to a slow one, or None. Never returns upstream."""
-        turn = self._turn()
-        across = turn is None or turn.across
+    def instead_of(self, slow: str) -> str | None:
+        """Return another node that has the chunk, for which to leave a slow one, or None. Each is left only once."""
+        if slow in self._left or len(self._left) >= LEFT_MAX:
+            return None
+        turn, unfit = self._turn(), {slow, *self._left, *self._failed}
         for find in (self.view.known_holders, self.view.whole_holders):
-            # Nodes that were busy may have capacity again. Otherwise the only option would be to wait until the slow
-            # node is given up.
-            others = (
-                member
-                for member in find(self.chunk)
-                if member not in self._hedged and (member in self._busy or self._may_ask(member))
-            )
-            for member in self.view.in_order(others, across=across):
-                self._hedged.add(member)
+            others = (member for member in find(self.chunk) if member not in unfit)
+            for member in self.view.in_order(others, across=turn is None or turn.across):
+                self._left[slow] = 0.0
                 return member
         return None
 
-    def answered(
-        self, member: str, answer: Answer, alternates: Sequence[str] = (), received: int = 0, held: float = 0.0
-    ) -> None:
-        """Process the answer of a node that did not send the chunk.
+    def silent_seconds(self, member: str) -> float:
+        """How much of its time-out a node had used up when it was left."""
+        return self._left.get(member, 0.0)
 
-        `received` must grow while the node fetches (COMING) or hashes (BUSY) the blob. `held` is for how many seconds
-        it has held the request.
-        """
-        if held:
-            self._paused, self._rounds = self._paused + held, 0
-        match answer:
+    def answered(self, member: str, reply: Reply) -> None:
+        """Process the reply of a node that did not send the chunk."""
+        alternates, received = reply.alternates, reply.received
+        if reply.held_seconds:
+            self._paused, self._rounds = self._paused + reply.held_seconds, 0
+        if reply.silent_seconds:
+            self._left[member] = reply.silent_seconds
+        match reply.answer:
             case Answer.LEASE:
                 self._leases_of.add(member)
                 self._far_lease_holder = next(iter(alternates), None)
@@ -272,7 +293,6 @@ class SourceSelector:
                 del self._asked[member]  # The home is asked again as soon as the lease holder fails.
             case Answer.BUSY:
                 self._is_held = True
-                self._busy.add(member)
                 self._alternates = list(alternates)
                 self._note_progress(received)
             case Answer.COMING:
@@ -330,7 +350,6 @@ class SourceSelector:
         self._rounds += 1
         self._asked.clear()
         self._stages.clear()
-        self._busy.clear()
         self._alternates = []
         self._followed = 0
         self._is_held = self._is_coming = False

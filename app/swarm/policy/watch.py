@@ -1,9 +1,8 @@
 """Detects that a node sends a chunk too slowly, or not at all.
 
 There are two thresholds. If a request takes several times as long as usual and its end is not near, the node is *slow*:
-another node that has the chunk is asked in addition, and the first to finish wins (hedged requests: "The tail at
-scale", Dean and Barroso, 2013). That node sends the whole chunk, and the loser's connection is closed, so a needless
-hedge takes time on this node's link and costs a TLS handshake.
+it is left for another node that has the chunk. That one sends the whole chunk, and the connection is closed, so a
+needless change takes time on this node's link and costs a TLS handshake.
 
 If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while.
 This limit is two seconds before the response begins, and one second after that. On slow links the second limit is up to
@@ -16,6 +15,7 @@ overloaded. Otherwise many nodes on a busy machine would consider each other dea
 """
 
 import math
+from dataclasses import dataclass
 from enum import Enum
 
 CHECK_SECONDS = 0.1
@@ -49,11 +49,8 @@ SLOW_TIMES = 3
 """A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is late."""
 
 REST_SHARE = 2 / 3
-"""A late request is hedged if its rest would take this share of the same limit, or if it has been silent for as long.
-After twice the limit it is always hedged, because the node may have slowed down near the end."""
-
-HEDGES_MAX = 6
-"""How many other nodes are asked in addition to a slow one, one after the other, because each may be busy."""
+"""A late request is slow if its rest would take this share of the same limit, or if it has been silent for as long.
+After twice the limit it always is, because the node may have slowed down near the end."""
 
 
 class Verdict(Enum):
@@ -76,38 +73,26 @@ def _slow_after(usual: float | None) -> float:
     return STALL_SECONDS if usual is None else max(SLOW_SECONDS_MIN, SLOW_TIMES * usual)
 
 
+@dataclass(slots=True)
 class Watch:
-    """Monitors a request for `size` bytes that began at `now`.
+    """Monitors a request for `size` bytes, from its beginning at `checked_at`. All times are in seconds.
 
-    `usual` is the usual duration for its size, or None if it is unknown.
-
-    The response may take `answer_seconds` to begin. All times are in seconds, of the same clock.
-
-    Attributes:
-        interval: the time until the next check.
+    `usual` is the usual duration for its size, or None if it is unknown. The response may take `answer_seconds` to
+    begin. `interval` is the time until the next check.
     """
 
-    __slots__ = (
-        "_answer_seconds",
-        "_checked_at",
-        "_received",
-        "_sending",
-        "_silent",
-        "_size",
-        "_slow_after",
-        "interval",
-        "waited",
-    )
+    size: int
+    usual: float | None
+    checked_at: float
+    answer_seconds: float = ANSWER_SECONDS
+    interval: float = 0.0
+    waited: float = 0.0
+    _silent: float = 0.0
+    _sending: float = 0.0
+    _received: int | None = None
 
-    def __init__(self, size: int, usual: float | None, now: float, answer_seconds: float = ANSWER_SECONDS) -> None:
-        self._answer_seconds = answer_seconds
-        self._size = size
-        self.waited = 0.0
-        self._slow_after = _slow_after(usual)
-        self.interval = first_check_seconds(usual)
-        self._checked_at = now
-        self._silent = self._sending = 0.0
-        self._received: int | None = None
+    def __post_init__(self) -> None:
+        self.interval = first_check_seconds(self.usual)
 
     def check(self, received: int | None, now: float, timeout_min: float = 0.0, held: float = 0.0) -> Verdict:
         """Check the request; must be called again after `interval`.
@@ -115,24 +100,24 @@ class Watch:
         `received` is the total number of bytes, or None before the response begins. `timeout_min`: `Delays.timeout`.
         The node may hold the request for `held` seconds before it responds.
         """
-        elapsed = min(now - self._checked_at, self.interval + CHECK_SECONDS)
-        self._checked_at = now
+        elapsed, slow_after = min(now - self.checked_at, self.interval + CHECK_SECONDS), _slow_after(self.usual)
+        self.checked_at = now
         self.waited += elapsed
         self._silent = 0.0 if received != self._received else self._silent + elapsed
         self._received = received
         self._sending += 0.0 if received is None else elapsed
-        until_late = 0.0 if self._silent else self._slow_after - self.waited
+        until_late = 0.0 if self._silent else slow_after - self.waited
         self.interval = max(min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
         stall_after = (
-            self._answer_seconds if received is None else min(max(STALL_SECONDS, self._slow_after), STALL_SECONDS_MAX)
+            self.answer_seconds if received is None else min(max(STALL_SECONDS, slow_after), STALL_SECONDS_MAX)
         )
-        least = min(TRICKLE_BYTES_PER_S, self._size / max(self._slow_after, TRICKLE_SECONDS * timeout_min))
+        least = min(TRICKLE_BYTES_PER_S, self.size / max(slow_after, TRICKLE_SECONDS * timeout_min))
         trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < least * self._sending
         stall_after = max(stall_after, timeout_min + held)
         if self._silent >= stall_after - CHECK_SECONDS / 2 or trickles:
             return Verdict.STALLED
-        rest = self.waited * (self._size - received) / received if received else math.inf
-        late = max(self._slow_after, timeout_min / SLOW_TIMES)
+        rest = self.waited * (self.size - received) / received if received else math.inf
+        late = max(slow_after, timeout_min / SLOW_TIMES)
         is_slow = self.waited >= late and max(rest, self._silent) >= REST_SHARE * late
         is_slow |= self._silent >= stall_after / 2  # Also if no usual duration is known yet.
         return Verdict.SLOW if is_slow or self.waited >= 2 * late else Verdict.ON_TIME

@@ -1,10 +1,10 @@
-"""Tests of `hedging`: when a request is slow, and when it has stalled."""
+"""Tests of `watch`: when a request is slow, and when it has stalled."""
 
 from collections.abc import Callable, Sequence
 
 import pytest
 
-from app.swarm.policy.hedging import (
+from app.swarm.policy.watch import (
     ANSWER_SECONDS,
     CHECK_SECONDS,
     CHECK_SECONDS_MAX,
@@ -92,12 +92,12 @@ def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float
     return results
 
 
-@pytest.mark.parametrize(("seconds", "is_hedged"), [(2, False), (4, False), (6, True), (30, True)])
-def test_a_late_request_is_hedged_only_if_its_end_is_far(seconds: float, is_hedged: bool) -> None:
-    assert any(verdict is Verdict.SLOW for _, verdict in checks(1.0, lambda now: now / seconds)) is is_hedged
+@pytest.mark.parametrize(("seconds", "is_slow"), [(2, False), (4, False), (6, True), (30, True)])
+def test_a_late_request_is_slow_only_if_its_end_is_far(seconds: float, is_slow: bool) -> None:
+    assert any(verdict is Verdict.SLOW for _, verdict in checks(1.0, lambda now: now / seconds)) is is_slow
 
 
-def test_a_request_that_stops_near_its_end_is_hedged_before_it_stalls() -> None:
+def test_a_request_that_stops_near_its_end_is_slow_before_it_stalls() -> None:
     assert next(now for now, verdict in checks(0.01, lambda _: 0.99) if verdict is Verdict.SLOW) < STALL_SECONDS / 2
 
 
@@ -112,7 +112,7 @@ def test_a_stall_between_rare_checks_is_found_in_time(stops_at: float) -> None:
     assert STALL_SECONDS * 0.9 <= now - stops_at <= REPLACED_WITHIN_SECONDS
 
 
-def test_a_request_that_slows_down_near_its_end_is_hedged() -> None:
+def test_a_request_that_slows_down_near_its_end_is_slow() -> None:
     assert next(now for now, verdict in checks(0.01, lambda now: 0.99 + now / 500) if verdict is Verdict.SLOW) <= 0.5
 
 

@@ -1,0 +1,106 @@
+"""Fetches a chunk or a run from one node, and ends the request if the node has stalled, or is slow.
+
+A slow node is only left if another one has the chunk, never for upstream. It then counts as a busy node that has named
+the other. The chunk is fetched anew, because only a whole one can be checked. `watch` decides whether a node is slow.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from app.content.byte_range import ByteRange
+from app.content.source import RunSink, Sink, SourceKind
+from app.errors import SourceUnavailable
+from app.swarm.client.peer_client import ChunkRequest, Declined, Lane
+from app.swarm.client.peers import Peers
+from app.swarm.policy import Answer, Reply
+from app.swarm.policy.watch import CHECK_SECONDS, Verdict, Watch, first_check_seconds
+
+
+@dataclass(slots=True)
+class PeerOffer:
+    """A node that may have the chunk, or the chunk's home, which may grant a lease.
+
+    `another` returns a node to ask instead if this one is slow, or None. The chunks before `run_stop` may be requested
+    too. After a failed `fetch`, `reply` has the reason.
+    """
+
+    peers: Peers
+    request: ChunkRequest
+    another: Callable[[], str | None] = lambda: None
+    delay: float = 0.0
+    run_stop: int = 0
+    reply: Reply = field(default_factory=Reply)
+    _watch: Watch | None = None
+    _chunks: int = 0
+    _arrived: int = 0
+    _timer: asyncio.TimerHandle | None = None
+
+    kind = SourceKind.PEER
+    trusted = False  # The chunk must have the right checksum first.
+
+    @property
+    def name(self) -> str:
+        """The node's name."""
+        return self.request.member.name
+
+    async def fetch(self, span: ByteRange, sink: Sink) -> None:
+        """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""
+        if self.delay:
+            await asyncio.sleep(self.delay)
+        if self.run_stop and isinstance(sink, RunSink):
+            span = sink.extend(self.run_stop)
+        lane = Lane(sink)
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._check_after(first_check_seconds(self._usual_seconds()), lane, limit)
+                await self.peers.ask(self.request, span, lane)
+        except Declined as declined:
+            self.reply = declined.reply
+            raise
+        except TimeoutError:
+            raise SourceUnavailable("is slow" if self.reply.alternates else "sent no data") from None
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+
+    def _usual_seconds(self) -> float | None:
+        return self.peers.ranking.usual_seconds(len(self.request.chunk))
+
+    def _check_after(self, seconds: float, lane: Lane, limit: asyncio.Timeout) -> None:
+        """Use a timer, because a task that wakes up for each check would cost as much as the request itself."""
+        due_at = time.perf_counter() + seconds
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._check, lane, limit, due_at)
+
+    def _check(self, lane: Lane, limit: asyncio.Timeout, due_at: float) -> None:
+        if (late := (now := time.perf_counter()) - due_at) > CHECK_SECONDS:
+            self.peers.delays.add(late)
+        if lane.began and not lane.is_writing and self._must_end(lane, now):  # Otherwise this node does not read.
+            limit.reschedule(0)
+        else:
+            self._check_after(CHECK_SECONDS if self._watch is None else self._watch.interval, lane, limit)
+
+    def _must_end(self, lane: Lane, now: float) -> bool:
+        """Judge the current chunk of the request."""
+        peers, request, size = self.peers, self.request, len(self.request.chunk)
+        before, self._arrived, chunks = self._arrived, lane.received + lane.pending(), lane.received // size
+        if 0 < before < self._arrived:
+            peers.delays.sending(self.name, (now - lane.began) * (1 << 20) / self._arrived)
+        if self._watch is None or chunks > self._chunks:
+            self._watch = Watch(size, self._usual_seconds(), now if chunks else lane.began, request.answer_seconds)
+        self._chunks, received = chunks, self._arrived - chunks * size if lane.has_answered else None
+        held = request.wait_seconds if received is None else 0.0
+        verdict = self._watch.check(received, now, peers.delays.timeout(), held)
+        if verdict is Verdict.STALLED:
+            peers.ranking.silent(request.member)
+            peers.bitfields.forget(request.content, self.name)
+        if verdict is not Verdict.SLOW:
+            return verdict is Verdict.STALLED
+        # A node that still waits for the chunk itself is not a slow one.
+        if not (held and self.name in peers.bitfields.lacking(request.content, request.index)):
+            peers.ranking.lags(request.member, received or 0, self._watch.waited)
+        if (other := self.another()) is not None:
+            peers.metrics.hedged.inc()
+            self.reply = Reply(Answer.BUSY, [other], silent_seconds=self._watch.waited if received is None else 0.0)
+        return other is not None
