@@ -7,6 +7,7 @@ used) and `eviction` (what is evicted first).
 
 import asyncio
 import contextlib
+import gc
 import heapq
 import logging
 import math
@@ -32,6 +33,7 @@ from app.cache.eviction import (
 )
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
+from app.cache.open_file import DataFile
 from app.cache.ownership import RECENT_SECONDS, Ownership, owned
 from app.cache.room import CHUNKS_MIN, NO_RESERVE, WATCH_SECONDS_MAX, Disk, room_on, surplus_entries
 from app.concurrency.single_flight import SingleFlight
@@ -48,6 +50,9 @@ TRUST_SECONDS = 600.0
 
 WARN_SECONDS = 3600.0
 """How often a disk with less than `--cache-min-free` is logged."""
+
+UNUSED_SECONDS = 15.0
+"""How long a file may stay open although nothing uses the cache."""
 
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
@@ -92,6 +97,7 @@ class ChunkCache:
         self._reserved_bytes = 0
         self._measured_at = 0.0
         self._needed_at = self._warned_at = -math.inf
+        self._collected_at = clock()
         self._deleting = 0
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._tasks = Tasks()
@@ -190,6 +196,17 @@ class ChunkCache:
         while True:
             await asyncio.sleep(self.room.watch_seconds if self.used_bytes else WATCH_SECONDS_MAX)
             await self.restore_reserve()
+            self.close_unused_files()
+
+    def close_unused_files(self) -> None:
+        """Close files that only garbage refers to. If they were deleted, that frees their space.
+
+        An error and its frames often form a cycle. Python collects these only while it allocates, so never when idle.
+        """
+        if DataFile.every and self.clock() - self._collected_at >= UNUSED_SECONDS:
+            self._collected_at = self.clock()
+            if not any(entry.is_in_use for entry in self._entries.values()):
+                gc.collect()
 
     async def restore_reserve(self) -> None:
         """Measure the disk, and free the bytes and inodes that other programs have taken from its reserve."""

@@ -10,9 +10,10 @@ import mmap
 import os
 import tempfile
 import threading
+import weakref
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import ClassVar, Self
 
 from app import linux
 from app.content.source import SourceKind
@@ -149,9 +150,12 @@ class DataFile(OpenFile):
 
     __slots__ = ("records",)
 
+    every: "ClassVar[weakref.WeakSet[DataFile]]" = weakref.WeakSet()
+
     def __init__(self, fd: int) -> None:
         super().__init__(fd)
         self.records: OpenFile | None = None
+        self.every.add(self)
 
     @classmethod
     def open(cls, path: str, *, may_create: bool) -> Self:

@@ -1,0 +1,26 @@
+"""Files that only garbage refers to are closed, also on a node that allocates nothing any more."""
+
+import gc
+import weakref
+from pathlib import Path
+
+from app.cache.chunk_cache import UNUSED_SECONDS
+from app.cache.open_file import DataFile
+from tests.content.core import Clock, running_core
+
+
+async def test_a_file_in_a_reference_cycle_is_closed_on_an_idle_node(tmp_path: Path) -> None:
+    clock = Clock()
+    async with running_core(tmp_path / "cache", [], clock=clock) as core:
+        gc.disable()
+        try:
+            error = LookupError(DataFile.open(str(tmp_path / "data"), may_create=True))
+            error.__cause__, file = error, weakref.ref(error.args[0])
+            del error
+            core.cache.close_unused_files()
+            assert file() is not None
+            clock.now += UNUSED_SECONDS
+            core.cache.close_unused_files()
+            assert file() is None
+        finally:
+            gc.enable()
