@@ -86,22 +86,20 @@ class Host:
 
     def __init__(self) -> None:
         self.window = Window()
-        self._prefetches, self._link_share = 0, 1.0
+        self._prefetches = 0
         self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
         self._running: dict[Want, Callable[[], None]] = {}
         self._for_prefetch: Queue[asyncio.Future[None]] = Queue()
         self._for_connection: Queue[asyncio.Future[None]] = Queue()
 
-    def prefetch(self, want: Want, number: int, link_share: float = 1.0) -> AbstractAsyncContextManager[None]:
-        """Wait for the turn of a file's worker `number`, which may then fetch from any source within the block.
-
-        The latest `link_share` applies to all that wait.
-        """
-        self._link_share = link_share
+    def prefetch(
+        self, want: Want, number: int, link_share: Callable[[], float] = lambda: 1.0
+    ) -> AbstractAsyncContextManager[None]:
+        """Wait for the turn of a file's worker `number`, which may then fetch from any source within the block."""
 
         def has_room() -> bool:
             most = max(PREFETCHES, self.window.size - 1)
-            return number < most and self._prefetches < prefetches(most, self._link_share)
+            return number < most and self._prefetches < prefetches(most, link_share())
 
         return self._turn(self._for_prefetch, want, has_room)
 

@@ -79,6 +79,7 @@ class _Plan:
     whole: bool
     scanned: int
     begun: int
+    link_share: float = 1.0
     has_failed: bool = False
 
 
@@ -161,9 +162,8 @@ class Prefetcher:
         put_back, dropped = 0, entry.dropped_bytes
         while True:
             with await self._turn(entry, worker):
-                async with host.prefetch(
-                    Want(awaited=False, begun=plan.begun), worker, self._asker.link_share(content)
-                ):
+                plan.link_share = self._asker.link_share(content)  # Also for the workers that already wait.
+                async with host.prefetch(Want(awaited=False, begun=plan.begun), worker, lambda: plan.link_share):
                     if entry.whole or plan.has_failed or not self._is_wanted(entry):
                         return
                     if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.

@@ -182,14 +182,17 @@ async def test_crowds_on_slow_links_prefetch_less_at_once(link_share: float, at_
     host, ended = Host(), []
 
     async def fetch(number: int) -> None:
-        async with host.prefetch(Want(False), number, link_share):
+        async with host.prefetch(Want(False), number, lambda: link_share):
             await asyncio.sleep(1)
             ended.append(number)
 
     fetches = asyncio.gather(*map(fetch, range(PREFETCHES)))
     await asyncio.sleep(1.5)
     assert len(ended) == at_once
-    async with host.prefetch(Want(False), 0, 1.0):  # The link has turned out to be fast.
-        await asyncio.sleep(1.1)
+    async with host.prefetch(Want(False), 0):  # Of a file that no other node fetches.
+        await asyncio.sleep(1)
+    assert len(ended) <= 2 * at_once
+    link_share = 1.0  # The link has turned out to be fast.
+    await asyncio.sleep(1.6)
     assert len(ended) >= PREFETCHES - 1
     await fetches
