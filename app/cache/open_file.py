@@ -150,7 +150,7 @@ class DataFile(OpenFile):
 
     __slots__ = ("records",)
 
-    every: "ClassVar[weakref.WeakSet[DataFile]]" = weakref.WeakSet()
+    every: ClassVar[weakref.WeakSet["DataFile"]] = weakref.WeakSet()
 
     def __init__(self, fd: int) -> None:
         super().__init__(fd)
