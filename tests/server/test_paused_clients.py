@@ -49,7 +49,7 @@ def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sin
     sink.write(b"\xff" * len(span))
 
 
-class Sources(Sources):
+class TwoSources(Sources):
     """For each file: a peer that sends corrupt data, while `is_peer_corrupt` is set, and then upstream."""
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class Sources(Sources):
 class Application:
     """Serves the files, and changes the cache while a client pauses."""
 
-    def __init__(self, core: RunningCore, sources: Sources, rng: random.Random) -> None:
+    def __init__(self, core: RunningCore, sources: TwoSources, rng: random.Random) -> None:
         self._core = core
         self._sources = sources
         self._rng = rng
@@ -185,7 +185,7 @@ async def test_bytes_in_a_socket_never_change(tmp_path: Path, file_system: str, 
     rng = random.Random(SEED)
     with disk(tmp_path, file_system, read_ahead_kib=read_ahead_kib) as root:
         for chunk_size in (64 << 10, 1 << 20, 300_000):
-            sources = Sources()
+            sources = TwoSources()
             async with running_core(root / str(chunk_size), sources, quota=QUOTA, chunk_size=chunk_size) as core:
                 application = Application(core, sources, rng)
                 async with for_clients(application, drain_seconds=1) as listener:
