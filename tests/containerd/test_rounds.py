@@ -94,7 +94,8 @@ def test_repeated_pulls_leak_nothing(fleet: Fleet, images: dict[str, OciImage], 
         memory = f"{resident_bytes(machine.node.program.pid) >> 20} MiB"
         figures(f"Held after {ROUNDS} rounds", {"machine": machine.node.name, **after, "memory": memory})
         # Connection pools, and the threads that use them, may grow up to their limits.
-        slack = {"open socket": 16, "threads": 35}
+        # Each of the two other nodes may have a second gossip stream, with four tasks. There are more pulls than that.
+        slack = {"open socket": 16, "threads": 35, "tasks": 8}
         grown = {kind: (earlier.get(kind, 0), now) for kind, now in after.items() if now > earlier.get(kind, 0)}
         leaks = {kind: both for kind, both in grown.items() if both[1] - both[0] > slack.get(kind, 0)}
         assert not leaks, "\n".join(open_files(machine.node.program.pid))
