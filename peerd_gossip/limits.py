@@ -54,3 +54,11 @@ class Limits:
         """
         rounds = max(2, math.ceil(math.log(others + 1, self.fanout + 1)))
         return self.interval_s * max(1.0, ROUNDS_OF_1000 / rounds)
+
+    def is_crowd(self, changed: int, others: int) -> bool:
+        """Return whether so many members have news in one round that the next round should collect more of it.
+
+        They are then downloading the same content, and are short of CPU time. A message costs far more of that than a
+        further delta in it.
+        """
+        return changed >= max(self.fanout, others // 8)

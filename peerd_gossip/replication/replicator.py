@@ -443,8 +443,11 @@ class Replica:
         for partner in partners:
             self.counters.deltas_sent += len(rumours.deltas)
             self._outbox.append((partner, rumours))
+        changed = {delta.stamp.member for delta in rumours.deltas} | {stamp.member for stamp in rumours.haves}
         if self._rumours.backlog_bytes_min > self._limits.message_bytes:
             interval /= 4  # more news than one message holds: under load, rounds are more frequent
+        elif self._limits.is_crowd(len(changed), len(self._others)):
+            interval *= 4
         self._next_round = now + interval
 
     def _exchange(self, now: float) -> None:

@@ -326,3 +326,13 @@ def test_checksum_of_one_bucket_changes_per_member() -> None:
     node.receive(A, Answer(filters=(filter_of(A),)))
     after = node.replica.versions().sums()
     assert [place for place in range(BUCKETS) if before[place] != after[place]] == [A % BUCKETS]
+
+
+@pytest.mark.parametrize(("members", "changed", "times"), [(24, 3, 1), (24, 4, 4), (200, 20, 1), (200, 25, 4)])
+def test_rounds_are_rarer_while_a_crowd_has_news(members: int, changed: int, times: int) -> None:
+    others = [MemberId(A + number) for number in range(members)]
+    node = Node(*others)
+    node.receive(A, Answer(filters=tuple(map(filter_of, others))))
+    node.now += 10
+    node.receive(A, Rumours(deltas=tuple(Delta(Stamp(member, 1, 1), (KEY,)) for member in others[:changed])))
+    assert node.replica.next_deadline() == pytest.approx(node.now + times * NO_PUSH_PULL.interval_between(members))
