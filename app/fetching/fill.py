@@ -57,7 +57,7 @@ class Fill:
         self.was_read = False
         self.waiting = 0
         self._loop = loop
-        self._waiters: list[asyncio.Future[None]] = []
+        self._changed = asyncio.Event()
         self._is_notified = False
         self._has_reserved = False
         self.lock = threading.Lock()
@@ -96,7 +96,7 @@ class Fill:
         self.waiting += 1  # Before the check: a thread that releases more bytes reads it afterwards.
         try:
             while self.released <= position and not self.has_ended:
-                await self.next_change()
+                await self._changed.wait()
         finally:
             self.waiting -= 1
 
@@ -105,26 +105,15 @@ class Fill:
         """Whether the chunk is complete or its fetch has failed."""
         return self.done or self.error is not None
 
-    def next_change(self) -> asyncio.Future[None]:
-        """A future that is done at the next change, or already done if the fill has ended."""
-        woken = self._loop.create_future()
-        if self.has_ended:
-            woken.set_result(None)
-        else:
-            self._waiters.append(woken)
-        return woken
-
     async def ended(self) -> None:
         """Wait until the chunk is complete or its fetch has failed. Does not count as a client that waits."""
         while not self.has_ended:
-            await self.next_change()
+            await self._changed.wait()
 
     def _notify(self) -> None:
         self._is_notified = False  # Before waking them, so that later releases notify again.
-        waiters, self._waiters = self._waiters, []
-        for woken in waiters:
-            if not woken.done():
-                woken.set_result(None)
+        self._changed.set()
+        self._changed.clear()
 
     # For `Flights`, on the event loop
 

@@ -54,7 +54,7 @@ class UncachedResponse:
         self._abandoned = False
         self._in_order = in_order
         self._loop = asyncio.get_running_loop()
-        self._changed: asyncio.Future[None] = self._loop.create_future()
+        self._changed = asyncio.Event()
         self._may_go_on = threading.Condition()
         # Each file has the bytes from its position on. A thread adds one in memory when the disk refuses them.
         self._files: list[tuple[int, OpenFile]] = []
@@ -103,7 +103,7 @@ class UncachedResponse:
         with self._may_go_on:
             self._may_go_on.notify()
         while not self._ended:
-            await asyncio.shield(self._changed)
+            await self._changed.wait()
         if self._error is not None or self.size is None:
             raise anew(self._error or Unobtainable("the size of the response is unknown"))
         return self.size
@@ -125,7 +125,7 @@ class UncachedResponse:
             elif self._ended:
                 return
             else:
-                await asyncio.shield(self._changed)
+                await self._changed.wait()
 
     def _was_read(self, position: int) -> None:
         if self._in_order:
@@ -140,10 +140,8 @@ class UncachedResponse:
             self._may_go_on.notify()
 
     def _notify(self) -> None:
-        if not self._changed.done():
-            self._changed.set_result(None)
-        if not self._ended:
-            self._changed = self._loop.create_future()
+        self._changed.set()
+        self._changed.clear()
 
     # Called by the thread of the offer
 
