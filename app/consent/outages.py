@@ -6,7 +6,7 @@ is known to the next client.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -105,7 +105,7 @@ class Outages:
         request: Hashable,
         location: Requested,
         ask: Callable[[], Awaitable[T]],
-        find_substitute: Callable[[], Awaitable[Substitute[T] | None]],
+        find_substitute: Callable[[], Coroutine[Any, Any, Substitute[T] | None]],
     ) -> T:
         """The result of `ask`, or else of its substitute.
 
@@ -164,13 +164,13 @@ class Outages:
         asking: asyncio.Task[T],
         request: Hashable,
         location: Requested,
-        find_substitute: Callable[[], Awaitable[Substitute[T] | None]],
+        find_substitute: Callable[[], Coroutine[Any, Any, Substitute[T] | None]],
     ) -> tuple[Substitute[T], PeerdError] | None:
         """The substitute and the reason for it, if it is to be served before `asking` ends."""
         began, is_known = self._clock(), self._down_hosts.get(location.host)
         seconds = KNOWN_SUSPICION_SECONDS if is_known else SUSPICION_SECONDS
         await asyncio.wait({asking}, timeout=seconds)
-        if asking.done() or (substitute := await find_substitute()) is None or asking.done():
+        if asking.done() or (substitute := await _unless_done(asking, find_substitute())) is None:
             return None
         # A server that accepts connections and hangs is only known to be down after a request has timed out.
         was_outage = None if is_known else self._hung.get(request)
@@ -204,3 +204,14 @@ class Outages:
             return
         self._without_client += 1
         self._tasks.create_task(wait(), name=asking.get_name()).add_done_callback(partial(ended, asking))
+
+
+async def _unless_done(asking: asyncio.Task[Any], search: Coroutine[Any, Any, T]) -> T | None:
+    """The result of `search`, or None as soon as `asking` has ended. A search may wait long for overloaded nodes."""
+    searching = asyncio.get_running_loop().create_task(search, name="find a substitute")
+    searching.add_done_callback(mark_retrieved)
+    try:
+        await asyncio.wait({asking, searching}, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        searching.cancel()
+    return None if asking.done() else searching.result()

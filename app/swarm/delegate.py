@@ -149,7 +149,10 @@ class NameDelegate:
         until = time.monotonic() + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
         while True:
             try:
-                return await self.client.call(member, path, read, text)
+                async with asyncio.timeout(POLL_SECONDS_MAX):  # If the client gave up, upstream would send far more.
+                    return await self.client.call(member, path, read, text)
+            except TimeoutError:
+                raise SourceUnavailable("is overloaded") from None
             except Declined as declined:
                 if declined.reply.answer is not Answer.COMING:
                     raise

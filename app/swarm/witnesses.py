@@ -7,6 +7,7 @@ public, and knows during an outage that it is private.
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from starlette.requests import Request
@@ -20,6 +21,7 @@ from app.content.names import Name
 from app.errors import SourceError
 from app.swarm import protocol
 from app.swarm.client import ASKED_MAX, Declined, PeerClient, Peers
+from app.swarm.client.peer_client import DOCUMENT_SECONDS
 from app.swarm.policy import Answer, Roster, chunk_hash
 from app.swarm.routes import route
 from peerd_gossip import Member
@@ -49,8 +51,11 @@ class NodeWitnesses:
             set(self.peers.holders([advertised.name(name.identity)], path)) for name in (Name.of_imports(scope), scope)
         )
         holders = sorted(holders, key=lambda member: (member not in importers, member not in in_scope))[:ASKED_MAX]
+        reports: Sequence[Report | None] = ()
         if not thorough:
-            reports = [await self.peers.first(holders, lambda member: self._report(member, path, is_holder=False))]
+            with suppress(TimeoutError):  # A crowd overloads the first holders. The home can answer instead.
+                async with asyncio.timeout(DOCUMENT_SECONDS):
+                    reports = [await self.peers.first(holders, lambda one: self._report(one, path, is_holder=False))]
         else:
             roster = self.roster()
             members = {*holders, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}

@@ -131,3 +131,12 @@ async def test_expired_substitute_leaves_the_memory_without_another_request() ->
     assert substitutes() == before + 1
     await asyncio.sleep(REUSE_SECONDS + 1)
     assert substitutes() == before
+
+
+@in_virtual_time
+async def test_a_late_answer_does_not_wait_for_the_search_for_a_substitute() -> None:
+    clock, location = asyncio.get_running_loop().time, FileAtUrl("http://store.test/file")
+    async with Tasks() as tasks:
+        outages, began = Outages(lambda *_: asyncio.sleep(0, False), tasks=tasks, ttl_seconds=60, clock=clock), clock()
+        answer = await outages.answer("key", location, lambda: asyncio.sleep(2, "late"), lambda: asyncio.sleep(20))
+    assert (answer, clock() - began) == ("late", pytest.approx(2))

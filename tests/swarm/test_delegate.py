@@ -1,5 +1,6 @@
 """Tests of `delegate`: which resolution of a tag a node accepts."""
 
+import asyncio
 import json
 from collections.abc import Callable
 from pathlib import Path
@@ -174,3 +175,11 @@ def test_older_nodes_send_a_file_as_url() -> None:
 def test_an_invalid_question_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"validation error|incomplete"):
         delegate._Question.model_validate_json(text).location()
+
+
+async def test_an_overloaded_home_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(delegate, "POLL_SECONDS_MAX", 0.01)
+    client = SimpleNamespace(call=lambda *_: asyncio.Event().wait())
+    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", client))
+    assert await asyncio.wait_for(names.manifest(TAG), 20) is None
+    assert not names.silent, "it stays the home"
