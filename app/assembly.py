@@ -83,6 +83,7 @@ from app.swarm.guides import find_guide
 from app.swarm.joining import joined
 from app.swarm.notices import ReplacedNotifier, notice_routes
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking
+from app.swarm.policy.ranking import FIRST_SHARE
 from app.swarm.server import MembersOnly, PeerListener, instruction_routes
 from app.swarm.shared_schedule import SharedSchedule, schedule_route
 from app.swarm.swarm import Swarm
@@ -312,6 +313,7 @@ class _Core:
     delegate: NameDelegate | NoDelegate
     leases: Leases
     ranking: Ranking
+    bitfields: Bitfields
     schedule: Keeper
     labels: Labels
     items: Items
@@ -341,14 +343,14 @@ def _core(
     catalogues: list[Catalogue] = [store]
     asker: Asker = InOrder([shared], upstream)
     delegate: NameDelegate | NoDelegate = NoDelegate()
-    leases, ranking = Leases(), Ranking(time.monotonic, _RANDOM)
+    leases, ranking, bitfields = Leases(), Ranking(time.monotonic, _RANDOM), Bitfields(_RANDOM)
     peers, announce, witnesses = None, None, None
     if gossip is not None:
         peers = Peers(
             gossip,
             client,
             ranking,
-            Bitfields(_RANDOM),
+            bitfields,
             metrics=metrics,
             received=download.charge,
         )
@@ -455,6 +457,7 @@ def _core(
         delegate,
         leases,
         ranking,
+        bitfields,
         schedule,
         labels,
         items,
@@ -552,9 +555,10 @@ def _peer_listener(
             uploads_max=node.settings.max_uploads,
             rate_max=node.settings.upload_limit,
             clock=time.monotonic,
-            link_share=core.ranking.link_share,
+            link_share=lambda: core.ranking.link_share() or (FIRST_SHARE if len(core.flights) else 1.0),
         ),
         leases=core.leases,
+        bitfields=core.bitfields,
         threads=threads,
         metrics=node.metrics,
         zone_of=zone_of,

@@ -6,7 +6,7 @@ an offer fails, it continues with the next one at the same byte.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
@@ -179,6 +179,7 @@ class Want:
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
         block: if only this range of the chunk is wanted.
         begun: the number of its file in the order in which the prefetcher started them.
+        held: returns a bit set of the chunks of its blob that this node has.
     """
 
     awaited: bool
@@ -188,6 +189,7 @@ class Want:
     until: int = 0
     block: ByteRange | None = None
     begun: int = 0
+    held: Callable[[], int] = int
 
     @property
     def is_urgent(self) -> bool:

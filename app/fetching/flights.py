@@ -253,6 +253,7 @@ class Flights:
 
     def _start(self, content: Content, entry: Entry, index: int, want: Want, is_endless: bool = False) -> Run:
         want.until = self._plan(content, entry, index, want.until, is_endless=is_endless)
+        want.held = lambda: entry.bits
         run = Run(self.supply, self, content, self._fill(content, entry, index), want)
         if is_endless:
             run.lead = self._cache.chunks_ahead(LEAD_CHUNKS)

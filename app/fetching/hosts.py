@@ -24,7 +24,7 @@ from app.fetching.window import Window
 
 Waiter = TypeVar("Waiter")
 
-PREFETCHES, PREFETCHES_MIN = 7, 2
+PREFETCHES, PREFETCHES_MIN = 7, 4
 """How many fetches for which no client waits may run at once, from any source: usually, and on the slowest links. More
 may if the window is larger."""
 

@@ -64,6 +64,10 @@ def busy_seconds(put_back: int, run_seconds: float) -> float:
     return longest * min(BUSY_SECONDS / BUSY_SECONDS_MAX * (1 << min(put_back, 10)), 1.0)
 
 
+def _is_postponed(fill: Fill) -> bool:
+    return isinstance(fill.error, FetchDeferred) and not isinstance(fill.error, Unwatched)
+
+
 @dataclass(slots=True)
 class _Plan:
     """The prefetching of one file.
@@ -171,9 +175,10 @@ class Prefetcher:
                         return
                     wanted = every & ~(entry.bits | self._flights.pending(entry))
                     fill = await self._fetch_next(content, entry, wanted) if wanted else None
+                    if fill is not None and _is_postponed(fill):  # Within the turn, or other workers would ask on.
+                        await asyncio.sleep(busy_seconds(put_back, self._run_seconds))
             fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
-            if isinstance(fill.error, FetchDeferred) and not isinstance(fill.error, Unwatched):
-                await asyncio.sleep(busy_seconds(put_back, self._run_seconds))
+            if _is_postponed(fill):
                 put_back += 1
             elif fill.error is not None or not fill.kept:
                 log.info("stopped prefetching %s at chunk %d: %s", content.key, fill.index, fill.error or "not cached")

@@ -124,7 +124,8 @@ class Run(Fetch):
 
     def _check(self) -> None:
         super()._check()
-        self.chunks.check_clients(self)
+        if self.is_stream or self.stop > self.first + 1:
+            self.chunks.check_clients(self)
 
     async def _receive(self, offer: Offer) -> None:
         is_upstream = offer.kind is SourceKind.UPSTREAM

@@ -39,6 +39,9 @@ HANDSHAKE_SECONDS = 10.0
 HANDSHAKES_MAX = 1024
 """Any host can begin a handshake, and a thousand nodes may do so at once. Another one aborts the oldest."""
 
+ACCEPTED_AT_ONCE = 8
+"""On an overloaded node, a turn of the event loop takes a second, in which many nodes connect."""
+
 REQUEST_BYTES_MAX = 2 << 20
 """Of a request with its body, which is read before the application runs. Instructions have 1 MiB at most."""
 
@@ -85,11 +88,12 @@ class _Server:
 
         def listen() -> None:
             if not self.stopped.is_set():
-                loop.add_reader(bound.fileno(), accept_one)
+                loop.add_reader(bound.fileno(), accept_some)
 
-        def accept_one() -> None:
+        def accept_some() -> None:
             try:
-                _Connection(self, bound.accept()[0])
+                for _ in range(ACCEPTED_AT_ONCE):
+                    _Connection(self, bound.accept()[0])
             except (BlockingIOError, ConnectionError, ssl.SSLError):
                 pass  # The client has disconnected, or the process that takes over has accepted it.
             except OSError as error:  # Too many open files. The event loop would call this continuously.

@@ -38,7 +38,8 @@ many it did. Older nodes may ignore both headers, and `until`. Other responses:
     423   from a home: another node has the lease; it is the alternate
 
 All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`write_bits`), if any, and
-`X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send.
+`X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send. A request for a chunk has the
+former too, so that the first node of a crowd learns of the others.
 
 If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as
 upstream has not answered: ask again. Older nodes do not send `waits`, and get a single response.

@@ -67,7 +67,7 @@ class Swarm:
         """Yield the sources for a chunk. Each is chosen when the one before has failed. Raises FetchDeferred."""
         for source in self._local:
             yield from source.offers(content, chunk)
-        view = _ClusterView(self, self._peers, content, self._chunk_size, want.block)
+        view = _ClusterView(self, self._peers, content, self._chunk_size, want)
         selector = SourceSelector(
             view,
             chunk,
@@ -77,6 +77,7 @@ class Swarm:
             upstream_allowed=content.location is not None,
             is_thorough=want.block is None,
             is_crowd=lambda: self.others(content) > 0,
+            is_occupied=self._peers.ranking.is_occupied,
             timeout_min=self._peers.delays.timeout,
             chunk_seconds=self._peers.ranking.usual_seconds(len(want.block or range(self._chunk_size))) or 0.0,
         )
@@ -109,7 +110,9 @@ class Swarm:
     def others(self, content: Content) -> int:
         """See `Asker`."""
         every = (1 << chunk_count(content.size, self._chunk_size)) - 1
-        return self._peers.bitfields.fetching(common_name(content.key.text), every)
+        name, location = common_name(content.key.text), content.location
+        group = (location.host, location.repository) if location is not None and location.repository else name
+        return self._peers.bitfields.crowd(name, every, group, time.monotonic())
 
     def link_share(self, content: Content) -> float:
         """See `Asker`."""
@@ -171,7 +174,7 @@ class Swarm:
             return None
         seconds = self._peers.ranking.answer_seconds(selector.silent_seconds(member.name))
         without = selector.without() if step.role is Role.HOME else None
-        request = view.request(member, selector.chunk, seconds, without, is_awaited=selector.awaited())
+        request = view.request(member, selector.chunk, seconds, without)
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
         stop = view.run_stop(selector.chunk) if member.zone == self._peers.gossip.me.zone else 0
         return PeerOffer(self._peers, request, partial(selector.instead_of, member.name), step.delay, stop)
@@ -180,7 +183,7 @@ class Swarm:
         """See `Asker`. Nodes that fetch the same blob begin with random pieces, so that they have some to trade."""
         if not self.others(content):
             return next_in_order(wanted, first)
-        chunk = self._peers.bitfields.choose(common_name(content.key.text), wanted)
+        chunk = self._peers.bitfields.choose(common_name(content.key.text), wanted, self._peers.ranking.is_occupied)
         return next_in_order(wanted, piece_of(chunk, content.size, self._chunk_size).start)
 
     def lease_holder(self, content: str, start: int) -> str | None:
@@ -221,10 +224,9 @@ class Swarm:
 class _ClusterView:
     """The `ClusterView` for one chunk, from gossip and from what peers have reported."""
 
-    def __init__(
-        self, swarm: Swarm, peers: Peers, content: Content, chunk_size: int, block: ByteRange | None = None
-    ) -> None:
-        self.block = block
+    def __init__(self, swarm: Swarm, peers: Peers, content: Content, chunk_size: int, want: Want) -> None:
+        self.block = want.block
+        self._want = want
         self._swarm = swarm
         self._peers = peers
         self.content = content
@@ -272,22 +274,16 @@ class _ClusterView:
         return chunk_count(self.content.size, self._chunk_size) if is_alone else self.piece_of(chunk).stop
 
     def request(
-        self,
-        member: Member,
-        chunk: int,
-        seconds: float,
-        without: frozenset[str] | None = None,
-        *,
-        is_awaited: bool = False,
+        self, member: Member, chunk: int, seconds: float, without: frozenset[str] | None = None
     ) -> ChunkRequest:
         """Return the request to a node, with the key under which that has the blob."""
-        span, key = (
-            chunk_range(chunk, self.content.size, self._chunk_size),
-            self._keys.get(member.name, self.content.key),
-        )
-        block_of = None if self.block is None else span.start
-        wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if is_awaited else 0.0
-        return ChunkRequest(member, key, self.name, self.block or span, without, seconds, block_of, wait, index=chunk)
+        size, key = self.content.size, self._keys.get(member.name, self.content.key)
+        span = chunk_range(chunk, size, self._chunk_size)
+        wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if self._want.awaited else 0.0
+        if self.block is not None:
+            return ChunkRequest(member, key, self.name, self.block, without, seconds, span.start, wait, index=chunk)
+        held = protocol.write_bits(self._want.held(), chunk_count(size, self._chunk_size), chunk)
+        return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk, held=held)
 
     def _holders(self, chunk: int, texts: Sequence[tuple[ContentKey, str]]) -> Iterator[str]:
         lacking = self._peers.bitfields.lacking(self.name, chunk)  # More recent than a node's filter.

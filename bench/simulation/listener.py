@@ -28,7 +28,7 @@ class Listener:
         progress: Callable[[Holding], int],
         promise: Callable[[Request], Flight | None],
         fetch: Callable[[SimulatedContent, int], None],
-        link_share: Callable[[], float | None],
+        link_share: Callable[[], float],
         choices: Choices,
     ) -> None:
         self._member = member
@@ -138,6 +138,7 @@ class Listener:
             alternates = self._admission.alternates(name, chunk, asker.member.name)
             self._answer(request, Answer.BUSY, alternates, holding.bits)
             return
+        self._admission.add_receiver(name, chunk, asker.member.name)
         status = self._status(holding.bits)
         request.transfer = Transfer(asker.down, partial(self._sent, request, status), partial(self.forget, request))
         self._up.send(request.transfer)
@@ -145,5 +146,4 @@ class Listener:
     def _sent(self, request: Request, status: NodeStatus) -> None:
         name, chunk = request.flight.holding.content.name, request.flight.chunk
         self._admission.ended(name, chunk)
-        self._admission.uploaded(name, chunk, request.asker.member.name)
         request.asker.arrive(request, status)

@@ -67,7 +67,7 @@ class Node:
             self._progress,
             self._promise,
             self._fetch_for_others,
-            self.ranking.link_share,
+            lambda: self.ranking.link_share() or (FIRST_SHARE if self._flights else 1.0),
             choices,
         )
         self._choices = choices
@@ -135,24 +135,28 @@ class Node:
             return
         chunk = 0
         if self._choices.by_chance and self._others(holding):
-            chunk = _piece_of(holding, self.bitfields.choose(holding.content.name, wanted)).start
+            chunk = _piece_of(
+                holding, self.bitfields.choose(holding.content.name, wanted, self.ranking.is_occupied)
+            ).start
         flight = self._join(holding, next_in_order(wanted, chunk), awaited=False)
         flight.waiters.append(partial(self._worked, holding, put_back, self._events.now))
 
     def _worked(self, holding: Holding, put_back: int, began: float, landed: bool) -> None:
-        self._release()
         if landed:
             self._run_seconds = self._events.now - began
+            self._release()
             self._work(holding)
         else:
-            self._events.after(busy_seconds(put_back, self._run_seconds), self._work, holding, put_back + 1)
+            pause = busy_seconds(put_back, self._run_seconds)
+            self._events.after(pause, self._release)
+            self._events.after(pause, self._work, holding, put_back + 1)
 
     def _release(self) -> None:
         self._prefetches -= 1
         self._call_workers()
 
     def _others(self, holding: Holding) -> int:
-        return self.bitfields.fetching(holding.content.name, holding.content.every)
+        return self.bitfields.crowd(holding.content.name, holding.content.every, "image", self._events.now)
 
     def _fetch_for_others(self, content: SimulatedContent, chunk: int) -> None:
         """Fetch a chunk as its home, if leases are disabled.
@@ -180,6 +184,7 @@ class Node:
             self._rng,
             awaited=lambda: flight.want.awaited,
             is_crowd=lambda: self._others(holding) > 0,
+            is_occupied=self.ranking.is_occupied,
             timeout_min=self._delays.timeout,
             chunk_seconds=self.ranking.usual_seconds(CHUNK_SIZE_BYTES) or 0.0,
         )
@@ -432,6 +437,9 @@ class Node:
 
     def _serve(self, request: Request) -> None:
         if self.alive:
+            theirs = request.flight.holding
+            if (mine := self.holdings.get(theirs.content.name)) is not None and mine.pending:
+                self.bitfields.learn(theirs.content.name, request.asker.member.name, theirs.bits)
             self.listener.receive(request)
         elif not self.without_power:  # Its machine refuses the connection.
             self._events.after(LATENCY_SECONDS, request.asker.hear, request, Answer.FAILED)

@@ -176,7 +176,7 @@ async def test_cancellations_neither_lose_nor_duplicate_turns() -> None:
         assert inside_max == PREFETCHES
 
 
-@pytest.mark.parametrize(("link_share", "at_once"), [(1.0, PREFETCHES), (0.4, 3), (0.0, 2)])
+@pytest.mark.parametrize(("link_share", "at_once"), [(1.0, PREFETCHES), (0.7, 5), (0.0, 4)])
 @in_virtual_time
 async def test_crowds_on_slow_links_prefetch_less_at_once(link_share: float, at_once: int) -> None:
     host, ended = Host(), []

@@ -19,7 +19,7 @@ from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.client.offer import PeerOffer
-from app.swarm.client.peer_client import CONNECT_SECONDS, HANDSHAKE_SECONDS, Lane
+from app.swarm.client.peer_client import CONNECT_SECONDS, SILENCE_SECONDS, Lane
 from app.swarm.client.peers import ChunkRequest, Peers
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.ranking import Ranking
@@ -129,7 +129,7 @@ async def test_cancelling_ends_a_tls_handshake(tmp_path: Path) -> None:
         connecting = asyncio.create_task(peer_client(certificates).get_chunk(request, span, Lane(None)))
         accepted, _ = await asyncio.to_thread(silent.accept)
         with accepted:
-            accepted.settimeout(HANDSHAKE_SECONDS / 2)
+            accepted.settimeout(SILENCE_SECONDS / 2)
             assert accepted.recv(1 << 16), "the handshake has begun"
             connecting.cancel()
             await asyncio.wait([connecting])

@@ -9,7 +9,7 @@ from tests.swarm.members import Clock
 def of_other_chunks(admission: Admission) -> int:
     """Return how many uploads are admitted of chunks that other nodes have already received from here."""
     for chunk in range(100):
-        admission.uploaded("others", chunk, "a")
+        admission.add_receiver("others", chunk, "a")
     return sum(admission.admit("others", chunk, 1) for chunk in range(100))
 
 
@@ -30,14 +30,14 @@ def test_new_chunks_may_use_additional_places(uploads_max: int, of_any: int, mor
     assert sum(admission.admit("c", chunk, 1) for chunk in range(100)) == more_of_new_ones
 
 
-def test_a_chunk_counts_as_new_until_its_first_upload_succeeds() -> None:
+def test_a_chunk_counts_as_new_until_it_has_a_receiver() -> None:
     admission = Admission(uploads_max=16, rate_max=None, clock=Clock())
     of_other_chunks(admission)
     assert [admission.admit("c", 0, 1), admission.admit("c", 0, 1)] == [True, False], "it is being sent"
     admission.ended("c", 0)
-    assert admission.admit("c", 0, 1), "the upload failed"
+    assert admission.admit("c", 0, 1), "the upload did not begin"
     admission.ended("c", 0)
-    admission.uploaded("c", 0, "b")
+    admission.add_receiver("c", 0, "b")
     assert not admission.admit("c", 0, 1)
 
 
@@ -56,14 +56,27 @@ def test_the_rate_limit_holds_over_time() -> None:
 def test_a_busy_node_names_recent_receivers_of_the_chunk() -> None:
     admission = Admission(uploads_max=1, rate_max=None, clock=Clock())
     for name in "abcdefgh":
-        admission.uploaded("c", 3, name)
-    admission.uploaded("c", 3, "b")
+        admission.add_receiver("c", 3, name)
+    admission.add_receiver("c", 3, "b")
     assert admission.alternates("c", 3, "x") == ["b", "h", "g", "f"][:ALTERNATES_MAX]
     assert "h" not in admission.alternates("c", 3, "h"), "no node is referred to itself"
     assert admission.alternates("c", 4, "x") == []
 
 
-@pytest.mark.parametrize(("link_share", "uploads"), [(None, 8), (1.0, 8), (0.75, 6), (0.01, 4)])
-def test_slow_links_have_fewer_uploads_at_once(link_share: float | None, uploads: int) -> None:
+@pytest.mark.parametrize(("link_share", "uploads"), [(1.0, 8), (0.8, 5), (0.01, 3)])
+def test_slow_links_have_fewer_uploads_at_once(link_share: float, uploads: int) -> None:
     admission = Admission(uploads_max=16, rate_max=None, clock=Clock(), link_share=lambda: link_share)
     assert of_other_chunks(admission) == uploads
+
+
+def test_waiting_clients_leave_places_for_chunks_that_no_other_node_has() -> None:
+    admission = Admission(uploads_max=16, rate_max=None, clock=Clock())
+    of_other_chunks(admission)
+    assert sum(admission.admit("others", chunk, 1 << 20, is_awaited=True) for chunk in range(50, 100)) == 1
+    assert admission.admit("new", 0, 1 << 20)
+
+
+@pytest.mark.parametrize(("size", "admitted"), [(1 << 20, 3), (128 << 10, 16)])
+def test_a_chunk_that_all_wait_for_goes_to_few_at_once_unless_it_is_small(size: int, admitted: int) -> None:
+    admission = Admission(uploads_max=16, rate_max=None, clock=Clock())
+    assert sum(admission.admit("c", 0, size, is_awaited=True) for _ in range(100)) == admitted

@@ -84,10 +84,29 @@ def test_the_latest_bit_field_of_a_node_counts_and_the_oldest_are_removed() -> N
     bitfields.learn("content", "a", 0b01)
     bitfields.learn("content", "a", 0b10)
     assert (bitfields.lacking("content", 0), bitfields.holders("content", 1)) == ({"a"}, ["a"])
-    assert [bitfields.has("content", member, 1) for member in "ab"] == [True, False]
+    assert bitfields.holders("content", 1) == ["a"]
     for number in range(MEMBERS_MAX):
         bitfields.learn("content", f"m{number}", 0)
     assert bitfields.holders("content", 1) == []
     bitfields.forget("content", "m1")
     assert bitfields.lacking("content", 1) == {f"m{number}" for number in range(MEMBERS_MAX)} - {"m1"}
     assert not bitfields.lacking("other", 1)
+
+
+def test_a_crowd_is_expected_for_the_next_layer_until_a_node_reports_on_it() -> None:
+    bitfields = Bitfields(random.Random(1))
+    for member, bits in (("a", 0b01), ("b", 0b00), ("complete", 0b11)):
+        bitfields.learn("first", member, bits)
+    assert bitfields.crowd("first", 0b11, "image", 0.0) == 2
+    assert bitfields.crowd("next", 0b11, "image", 1.0) == 2
+    assert bitfields.crowd("next", 0b11, "another image", 1.0) == 0
+    assert bitfields.crowd("next", 0b11, "image", 60.0) == 0
+    bitfields.learn("next", "complete", 0b11)
+    assert bitfields.crowd("next", 0b11, "image", 1.0) == 0
+
+
+def test_rare_chunks_are_chosen_more_often() -> None:
+    bitfields = Bitfields(random.Random(1))
+    for member, bits in (("free", 0b11), ("occupied", 0b01)):
+        bitfields.learn("content", member, bits)
+    assert sum(bitfields.choose("content", 0b11, "occupied".__eq__) for _ in range(1000)) > 650

@@ -41,6 +41,8 @@ def test_a_node_that_hashes_a_blob_answers_before_the_shortest_time_out() -> Non
 class Client:
     """All nodes except the last one that is asked are silent until the test is over."""
 
+    delays = None
+
     def __init__(self) -> None:
         self.asked: list[str] = []
         self.is_over = asyncio.Event()

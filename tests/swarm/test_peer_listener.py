@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import random
 import time
 from pathlib import Path
 from typing import Any
@@ -11,12 +12,13 @@ import pytest
 
 from app.cache.hashing import checksum_of
 from app.cache.table import NameTable
-from app.content.key import ContentKey
+from app.content.key import ContentKey, common_name
 from app.content.source import SourceKind
 from app.observability.metrics import Metrics
 from app.reading.resolver import Resolver
 from app.swarm import protocol
 from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
+from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.leases import Leases
 from app.swarm.server.peer_listener import PeerListener
 from tests.content.core import Clock, FakeSource, RunningCore, pattern, running_core
@@ -30,13 +32,16 @@ def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.swarm.server.peer_listener.RUN_CHECK_SECONDS", 20.0)
 
 
-def listener_of(it: RunningCore, admission: Admission | None = None) -> PeerListener:
+def listener_of(
+    it: RunningCore, admission: Admission | None = None, bitfields: Bitfields | None = None
+) -> PeerListener:
     return PeerListener(
         it.cache,
         it.flights,
         Resolver(NameTable(it.cache.layout), [], ttl_seconds=60.0),
         admission=admission or Admission(uploads_max=16, rate_max=None, clock=time.monotonic),
         leases=Leases(),
+        bitfields=bitfields or Bitfields(random.Random(1)),
         threads=it.threads,
         metrics=Metrics("node-0"),
         zone_of=lambda _: "",
@@ -274,3 +279,22 @@ async def test_home_does_not_let_a_node_wait_that_it_may_be_waiting_for(
         it.flights.join(content, entry, 0)
         await asyncio.sleep(0)
         assert (await ask(listener, content.key, span, {"without": without}, Node="a")).status_code == status
+
+
+@pytest.mark.parametrize(
+    ("held", "holders"), [(protocol.write_bits(0b100, 4, 0), ["asker"]), ("invalid", []), ("", [])]
+)
+async def test_a_fetching_node_learns_the_chunks_of_those_that_ask_it(
+    tmp_path: Path, held: str, holders: list[str]
+) -> None:
+    data, gate, bitfields = pattern(4 * CHUNK), asyncio.Event(), Bitfields(random.Random(1))
+    async with running_core(tmp_path, [FakeSource(data, gate=gate)], chunk_size=CHUNK) as it:
+        content, entry = it.content(data)
+        it.flights.join(content, entry, 0)
+        headers = {"Range": f"bytes=0-{CHUNK - 1}", protocol.NODE_HEADER: "asker", protocol.CHUNKS_HEADER: held}
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(listener_of(it, bitfields=bitfields))) as client:
+            response = await client.get(f"http://node.test{protocol.content_path(content.key)}", headers=headers)
+        gate.set()
+        await it.settled()
+    assert response.status_code == 202
+    assert bitfields.holders(common_name(content.key.text), 2) == holders

@@ -386,3 +386,13 @@ def test_prefetching_in_a_crowd_does_not_take_the_lease_of_a_silent_node(
     assert (holder not in asking.without()) is is_postponed
     asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
     assert (asking.next() == Postpone()) is is_postponed
+
+
+@pytest.mark.parametrize("awaited", [False, True])
+def test_only_a_waiting_client_justifies_a_further_request_to_an_occupied_lease_holder(awaited: bool) -> None:
+    holder = next(one.name for one in FIVE if one not in (ME, HOME))
+    asking = selector(FakeView(seen_from(ME, FIVE)), awaited=awaited)
+    asking.is_occupied = lambda _member: True
+    assert asking.next() == Ask(HOME.name, Role.HOME), "nothing suggests a crowd yet"
+    asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
+    assert asking.next() == (Ask(holder, Role.HOLDER) if awaited else Postpone())

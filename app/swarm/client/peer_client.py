@@ -36,9 +36,6 @@ T = TypeVar("T")
 CONNECT_SECONDS = 1.0
 """For TCP only, which the kernel of the other machine accepts even if its processors are busy."""
 
-HANDSHAKE_SECONDS = 10.0
-"""Maximum for TLS; the other node's listener uses the same limit."""
-
 DOCUMENT_SECONDS = 1.0
 """Time-out for a node's metadata about a blob or name."""
 
@@ -72,7 +69,7 @@ class ChunkRequest:
 
     `answer_seconds` is the time-out for the beginning of the response. If `chunk` is only a block, `block_of` is where
     its chunk begins. If a client waits, the node may hold the request for `wait_seconds`. `lease_until` asks for the
-    leases of the following chunks too. `index` is the number of the chunk.
+    leases of the following chunks too. `index` is the number of the chunk, and `held` this node's bit field.
     """
 
     member: Member
@@ -85,6 +82,7 @@ class ChunkRequest:
     wait_seconds: float = 0.0
     lease_until: int | None = None
     index: int = 0
+    held: str = ""
 
 
 class Unreachable(SourceUnavailable):
@@ -183,11 +181,13 @@ class PeerClient:
 
     def _chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> Reply:
         lane.began, chunk = time.perf_counter(), request.chunk
-        headers = {"Range": f"bytes={chunk.start}-{chunk.stop - 1}"}
-        if span.stop > chunk.stop:
-            headers[protocol.RUN_HEADER] = str(span.stop)
-        if request.wait_seconds:
-            headers[protocol.WAIT_HEADER] = str(int(1000 * request.wait_seconds))
+        optional = {
+            protocol.RUN_HEADER: span.stop if span.stop > chunk.stop else None,
+            protocol.WAIT_HEADER: int(1000 * request.wait_seconds),
+            protocol.CHUNKS_HEADER: request.held,
+        }
+        headers = {name: str(value) for name, value in optional.items() if value}
+        headers["Range"] = f"bytes={chunk.start}-{chunk.stop - 1}"
         path, body = protocol.content_path(request.key), None
         if request.without is not None:
             lease = {"without": sorted(request.without), "chunk": request.block_of, "until": request.lease_until}
@@ -239,8 +239,9 @@ class PeerClient:
         try:
             idle = pool.take(key)
             with pool.using(key, lambda: idle or _connect(member, tls), asker) as connection:
-                if idle is None:
-                    connection.in_thread(connection.shake_hands, min(silence_seconds, HANDSHAKE_SECONDS))
+                if idle is None and tls is not None:
+                    connection.in_thread(connection.shake_hands, silence_seconds)
+                    self.delays.add(time.monotonic() - began)
                 failure = SourceUnavailable
                 until = time.monotonic() + silence_seconds + WHOLE_SECONDS if asker is None else math.inf
                 response = ask(connection, method, path, headers, body, silence_seconds=silence_seconds, until=until)

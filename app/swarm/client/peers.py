@@ -21,7 +21,7 @@ from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client.peer_client import ChunkRequest, Declined, Lane, PeerClient
-from app.swarm.policy import Answer, Bitfields, Delays, Ranking, Reply
+from app.swarm.policy import Answer, Bitfields, Ranking, Reply
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -78,6 +78,7 @@ class Peers:
         self.ranking = ranking
         self.bitfields = bitfields
         self._client = client
+        self.delays = client.delays
         self.metrics = metrics
 
     async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> None:
@@ -108,11 +109,6 @@ class Peers:
         self._received(received)
         if member.zone != self.gossip.me.zone:
             self.metrics.cross_zone_bytes.labels("received").inc(received)
-
-    @property
-    def delays(self) -> Delays:
-        """How long responses have taken lately."""
-        return self._client.delays
 
     async def leased_until(self, request: ChunkRequest) -> int:
         """Ask a home for leases. Returns the position before which no other node has one, in any zone."""

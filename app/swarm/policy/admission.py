@@ -10,9 +10,15 @@ from collections.abc import Callable
 
 from cachetools import FIFOCache
 
-SENDING_AT_ONCE = 8
+SENDING_AT_ONCE, SENDING_MIN = 8, 3
 """Number of concurrent uploads, or half of `--max-uploads` if that is more. With fewer, the link idles if receivers are
 slow; with more, each chunk is complete later, and is passed on later."""
+
+SAME_MAX = 2
+"""A loaded node sends a chunk to this many at once. They can pass it on sooner than more receivers would have it."""
+
+SMALL_BYTES = 128 << 10
+"""Declining so few bytes would cost about as much as sending them."""
 
 CROWDED_SECONDS = 1.0
 """For this time after it has declined a request, a node sends single pieces: more would keep a place from others."""
@@ -25,9 +31,8 @@ CHUNKS_KEPT_MAX = 1024
 class Admission:
     """The uploads of one node. Sizes are in bytes, times in seconds.
 
-    If all `places` are in use, half as many more are admitted, but only for chunks that a client waits for, and for
-    those that no other node has received from here or is receiving: the first receiver can pass the chunk on. Otherwise
-    such a chunk would compete with a hundred other requests.
+    If all `places` are in use, one more is for a chunk that a client waits for. More are for chunks that no other node
+    has received from here or is receiving: the first receiver can pass one on, and until then all depend on it.
     """
 
     def __init__(
@@ -36,7 +41,7 @@ class Admission:
         uploads_max: int,
         rate_max: float | None,
         clock: Callable[[], float],
-        link_share: Callable[[], float | None] = lambda: None,
+        link_share: Callable[[], float] = lambda: 1.0,
     ) -> None:
         self.in_flight = 0
         self._uploads_max = uploads_max
@@ -51,18 +56,22 @@ class Admission:
 
     @property
     def places(self) -> int:
-        """The number of concurrent uploads; down to half of the usual one on a slow link (`Ranking.link_share`)."""
-        return round(max(SENDING_AT_ONCE, self._uploads_max // 2) * max(0.5, self._link_share() or 1.0))
+        """The number of concurrent uploads; fewer on a slow link (`Ranking.link_share`)."""
+        return max(SENDING_MIN, round(max(SENDING_AT_ONCE, self._uploads_max // 2) * self._link_share() ** 2))
 
     def admit(self, content: str, chunk: int, size: int, *, is_awaited: bool = False) -> bool:
         """Return whether a chunk of `size` bytes may be uploaded now.
 
         If so, it counts until `ended` is called.
         """
-        key = content, chunk
-        is_urgent = is_awaited or (key not in self._receivers and not self._sending[key])
-        is_full = self.in_flight >= min(self._uploads_max, self.places * (3 if is_urgent else 2) // 2)
-        if is_full or not self._allows(size):
+        key, most = (content, chunk), self.places + is_awaited
+        if is_awaited and size <= SMALL_BYTES:
+            most = self._uploads_max
+        elif not (key in self._receivers or self._sending[key]):
+            most = self.places + max(SENDING_MIN, self.places // 2)
+        elif self._sending[key] >= SAME_MAX:
+            most = SENDING_MIN
+        if self.in_flight >= min(most, self._uploads_max) or not self._allows(size):
             self._declined_at = self._clock()
             return False
         self.in_flight += 1
@@ -80,14 +89,14 @@ class Admission:
         if not self._sending[content, chunk]:
             del self._sending[content, chunk]
 
-    def uploaded(self, content: str, chunk: int, member: str) -> None:
-        """Record that the member has received the chunk."""
+    def add_receiver(self, content: str, chunk: int, member: str) -> None:
+        """Record that the member is being sent the chunk. It holds requests for it until that has arrived."""
         key = content, chunk
         others = [name for name in self._receivers.get(key, ()) if name != member]
         self._receivers[key] = (member, *others[: RECEIVERS_KEPT_MAX - 1])
 
     def alternates(self, content: str, chunk: int, asker: str) -> list[str]:
-        """Return nodes that recently received the chunk from here, the latest first."""
+        """Return nodes that were recently sent the chunk, the latest first."""
         return [name for name in self._receivers.get((content, chunk), ()) if name != asker][:ALTERNATES_MAX]
 
     def _allows(self, size: int) -> bool:

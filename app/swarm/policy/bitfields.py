@@ -1,6 +1,6 @@
 """Remembers which chunks of a blob other nodes have, with one bit per chunk.
 
-Every response of a node contains its bit field for the blob. A node keeps the latest ones, and prefers to request
+Requests and responses have their sender's field for the blob. A node keeps the latest ones, and prefers to request
 chunks that one of these nodes has. With this, thousands of nodes that start the same image take no longer than a
 hundred; without it, nodes would have to ask at random (docs/swarm.md has the simulation).
 
@@ -8,15 +8,16 @@ Bit fields are integers: bit i is chunk i.
 """
 
 import random
+from collections.abc import Callable, Hashable
 
 from cachetools import FIFOCache
 
 MEMBERS_MAX = 16
 """How many bit fields are kept for each blob; more made no difference in the simulation."""
 
-CONTENTS_MAX = 64
-PICKS = 6
-"""How many nodes' bit fields are considered when choosing the next chunk."""
+CONTENTS_MAX, CROWD_SECONDS = 64, 5.0
+PICKS = 3
+"""Of this many chunks that a node has, the rarest is chosen."""
 
 ANY_SHARE = 0.4
 """Share of chunks that are chosen regardless of which nodes have them."""
@@ -29,6 +30,7 @@ class Bitfields:
         self._rng = rng
         # The inner dictionaries are plain ones, because they are iterated for each chunk.
         self._contents: FIFOCache[str, dict[str, int]] = FIFOCache(CONTENTS_MAX)
+        self._crowds: FIFOCache[Hashable, tuple[int, float]] = FIFOCache(CONTENTS_MAX)
 
     def _of(self, content: str) -> dict[str, int]:
         return self._contents.get(content) or {}
@@ -50,10 +52,6 @@ class Bitfields:
         for content in self._contents:
             self.forget(content, member)
 
-    def has(self, content: str, member: str, chunk: int) -> bool:
-        """Whether the node reported to have the chunk."""
-        return bool(self._of(content).get(member, 0) >> chunk & 1)
-
     def holders(self, content: str, chunk: int) -> list[str]:
         """Return the nodes that reported to have the chunk."""
         return [member for member, bits in self._of(content).items() if bits >> chunk & 1]
@@ -62,11 +60,20 @@ class Bitfields:
         """Return the nodes that reported not to have the chunk."""
         return {member for member, bits in self._of(content).items() if not bits >> chunk & 1}
 
-    def fetching(self, content: str, every: int) -> int:
-        """Return how many nodes lack any of the chunks in `every`, and so are probably downloading them."""
-        return sum(bits & every != every for bits in self._of(content).values())
+    def crowd(self, content: str, every: int, image: Hashable, now: float) -> int:
+        """Return how many nodes lack any of the chunks in `every`, and so are probably downloading them.
 
-    def choose(self, content: str, wanted: int) -> int:
+        Until a node has reported on this blob, those count that have just been downloading another of the same `image`.
+        Otherwise the first node of a crowd would take all leases of the next layer, and all would wait for its link.
+        """
+        if not (known := self._of(content)):
+            count, seen_at = self._crowds.get(image, (0, now))
+            return count if now - seen_at < CROWD_SECONDS else 0
+        if count := sum(bits & every != every for bits in known.values()):
+            self._crowds[image] = count, now
+        return count
+
+    def choose(self, content: str, wanted: int, is_occupied: Callable[[str], bool] = lambda _member: False) -> int:
         """Choose the next chunk to fetch from `wanted` (not 0): usually one that a known node has, sometimes any.
 
         The choice is random, so that nodes download different chunks and can exchange them. Sometimes any chunk is
@@ -74,10 +81,11 @@ class Bitfields:
         nodes wait in the end.
         """
         if self._rng.random() >= ANY_SHARE:
-            members = list(self._of(content).values())
-            for bits in self._rng.sample(members, min(PICKS, len(members))):
-                if can := bits & wanted:
-                    return random_bit(can, self._rng)
+            members = [bits for member, bits in self._of(content).items() if bits & wanted and not is_occupied(member)]
+            if members:
+                offered = self._rng.choice(members) & wanted
+                picks = (random_bit(offered, self._rng) for _ in range(PICKS))
+                return min(picks, key=lambda chunk: len(self.holders(content, chunk)))
         return random_bit(wanted, self._rng)
 
 

@@ -159,6 +159,10 @@ class Ranking:
             return None
         return min(1.0, self._usual_speed / TRANSFER_BYTES_PER_S)
 
+    def is_occupied(self, name: str) -> bool:
+        """Whether a further request to the node would cost a handshake, only to share a link that may be slow."""
+        return name in self._in_flight and self.link_share() != 1.0
+
     def lags(self, member: Member, size: int, seconds: float) -> None:
         """The node has sent at most `size` bytes in `seconds` and is not done; others are preferred from now on."""
         self._speeds[member.name] = _Speed(size / max(seconds, 1e-6), self._clock() + SPEED_SECONDS)

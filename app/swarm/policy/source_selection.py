@@ -66,7 +66,7 @@ CRAWL_SECONDS, CRAWL_BYTES_PER_S = 10.0, 8 << 10
 upstream is the cause, and more copies would not help."""
 
 PAUSE_SHARE, PAUSE_SECONDS_MAX = 0.125, 1.0
-"""On slow links, the pause between two rounds may grow to this share of the usual time for a chunk."""
+"""On slow links, the pause between two rounds is this share of the usual time for a chunk."""
 
 
 class Role(Enum):
@@ -202,7 +202,7 @@ class SourceSelector:
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
     asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
     than a second copy. `timeout_min` returns `Delays.timeout`, and `chunk_seconds` is the usual time for a chunk.
-    `is_crowd` returns whether other nodes fetch the blob.
+    `is_crowd` returns whether other nodes fetch the blob. See `Ranking` for `is_occupied`.
     """
 
     view: ClusterView
@@ -215,6 +215,7 @@ class SourceSelector:
     timeout_min: Callable[[], float] = float
     chunk_seconds: float = 0.0
     is_crowd: Callable[[], bool] = bool
+    is_occupied: Callable[[str], bool] = lambda _member: False
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
@@ -244,7 +245,8 @@ class SourceSelector:
             if (step is None or step.role is Role.HOME) and self._may_wait() and self._depends_on_failing():
                 return Postpone()
             if step is not None:
-                return step
+                is_first_sign = self._is_coming and not (self.awaited() or self._leases_of)  # Of a crowd.
+                return Postpone() if self.is_occupied(step.member) and (is_first_sign or self._may_wait()) else step
             # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
             own_turn = self.upstream_allowed and self._turn() is None
             waited = self._paused - self._progressed_at
@@ -274,7 +276,7 @@ class SourceSelector:
     def answered(self, member: str, reply: Reply) -> None:
         """Process the reply of a node that did not send the chunk."""
         alternates, received = reply.alternates, reply.received
-        if reply.held_seconds:
+        if reply.held_seconds >= ROUND_SECONDS:
             self._paused, self._rounds = self._paused + reply.held_seconds, 0
         if reply.silent_seconds:
             self._left[member] = reply.silent_seconds
@@ -344,8 +346,9 @@ class SourceSelector:
 
     def _begin_round(self) -> None:
         pause_max = BUSY_ROUND_SECONDS_MAX if self._is_held else COMING_ROUND_SECONDS_MAX
-        pause_max = max(pause_max, min(PAUSE_SHARE * self.chunk_seconds, PAUSE_SECONDS_MAX))
         self._pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
+        if self._rounds:
+            self._pause = max(self._pause, min(PAUSE_SHARE * self.chunk_seconds, PAUSE_SECONDS_MAX))
         self._paused += self._pause
         self._rounds += 1
         self._asked.clear()

@@ -35,15 +35,13 @@ from app.reading.resolver import Resolver
 from app.server.messages import send_slice
 from app.swarm import protocol
 from app.swarm.guides import GuideRoutes, check_anew
-from app.swarm.policy import Admission, Granted, HeldBy, Leases
+from app.swarm.policy import Admission, Bitfields, Granted, HeldBy, Leases
 from app.swarm.routes import route
 
 log = logging.getLogger(__name__)
 
 _CONTENTS = "/contents/"
-_HEADERS = [
-    name.lower().encode() for name in ("Range", protocol.NODE_HEADER, protocol.RUN_HEADER, protocol.WAIT_HEADER)
-]
+_HEADERS = ("Range", protocol.NODE_HEADER, protocol.RUN_HEADER, protocol.WAIT_HEADER, protocol.CHUNKS_HEADER)
 
 RUN_CHUNKS_MAX = 16
 """The head of a response has a checksum for each."""
@@ -87,6 +85,7 @@ class PeerListener:
         *,
         admission: Admission,
         leases: Leases,
+        bitfields: Bitfields,
         threads: Threads,
         metrics: Metrics,
         zone_of: Callable[[str], str | None],
@@ -101,6 +100,7 @@ class PeerListener:
         self._resolver = resolver
         self._admission = admission
         self._leases = leases
+        self._bitfields = bitfields
         self._threads = threads
         self._metrics = metrics
         self._zone_of = zone_of
@@ -125,12 +125,17 @@ class PeerListener:
             await self._routes(scope, receive, send)
             return
         headers = dict(reversed(scope["headers"]))  # The first header with a name counts, as everywhere.
-        range_, asker, run, wait = (headers.get(name, b"").decode("latin-1") for name in _HEADERS)
+        range_, asker, run, wait, held = (
+            headers.get(name.lower().encode(), b"").decode("latin-1") for name in _HEADERS
+        )
         if (span := _one_range(range_)) is None:
             await Response(status_code=416)(scope, receive, send)
             return
         wait_seconds = min((protocol.parse_count(wait) or 0) / 1000, protocol.WAIT_SECONDS_MAX)
         asked = _Asked(key, span, asker, protocol.parse_count(run) or 0, wait_seconds)
+        if held and (entry := self._entry(key)) is not None and self._flights.pending(entry):
+            with contextlib.suppress(ValueError):
+                self._bitfields.learn(common_name(key), asker, protocol.read_bits(held))
         answer = await self._answer(asked, Request(scope, receive).stream() if what else None)
         if asked.held_seconds:
             answer.raw_headers.append((protocol.WAIT_HEADER.encode(), b"%d" % (1000 * asked.held_seconds)))
@@ -139,9 +144,7 @@ class PeerListener:
     def _entry(self, key: str) -> Entry | None:
         """Return the cached entry for a key. A verified blob also serves requests for its unverified variant."""
         entry = self._cache.get(ContentKey(key))
-        if entry is None and "@" in key:
-            entry = self._cache.get(ContentKey(common_name(key)))
-        return entry
+        return self._cache.get(ContentKey(common_name(key))) if entry is None and "@" in key else entry
 
     async def _get_stat(self, request: Request, _body: bytes) -> bytes | None:
         key = request.path_params["key"]
@@ -366,6 +369,9 @@ class PeerListener:
         """Send an admitted chunk."""
         entry, chunks, part = answer.entry, answer.chunks, answer.part
         name = common_name(entry.meta.key.text)
+        for index in ByteRange(part.offset, part.offset + part.count).chunks(entry.meta.chunk_size):
+            if part.count >= len(entry.span(index)):  # Not only a block.
+                self._admission.add_receiver(name, index, answer.asker)
         try:
             await send({"type": "http.response.start", "status": 206, "headers": answer.raw_headers})
             await send_slice(part, send)
@@ -373,9 +379,6 @@ class PeerListener:
         finally:
             entry.unpin(chunks.start, chunks.stop)
             self._admission.ended(name, chunks.start)
-        for index in ByteRange(part.offset, part.offset + part.count).chunks(entry.meta.chunk_size):
-            if part.count >= len(entry.span(index)):  # Not only a block.
-                self._admission.uploaded(name, index, answer.asker)
         self._count(answer.asker, part.count)
 
     def _count(self, asker: str, sent: int) -> None:
