@@ -68,7 +68,7 @@ from app.reading.replaced import Replaced
 from app.reading.resolver import Resolver
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
-from app.routes.responses import Shortcut
+from app.routes.responses import MirrorTimeout, Shortcut
 from app.server.for_clients import serve_clients
 from app.server.for_peers import serve_peers
 from app.server.handover import Handover, Inherited
@@ -236,6 +236,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             recent_errors=recent_errors,
             transfers=transfers,
             shortcut=Shortcut(core.reader, transfers, metrics),
+            mirror_timeout=MirrorTimeout(settings.mirror_timeout, client.delays.timeout),
             metrics=metrics,
             gossip=gossip,
             certificates=certificates,

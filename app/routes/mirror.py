@@ -5,11 +5,9 @@ reports success only when it has the first bytes, and clients that can fall back
 `--mirror-timeout`. The exception are lists, for which clients take a 404 to mean that there is nothing to list.
 """
 
-import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from urllib.parse import urlencode
 
 from fastapi import Request
@@ -145,7 +143,7 @@ async def get_blob(
     authorization: str | None,
 ) -> Response:
     """A blob or ranges of it; see openapi/peerd.yaml."""
-    node = node_of(request)
+    node, began = node_of(request), time.monotonic()
     wanted = Digest.parse(digest)
     registry, repository = _image(request, name, ns or oci_namespace)
     location = BlobInRegistry(registry, repository, wanted, authorization)
@@ -168,10 +166,10 @@ async def get_blob(
         )
     if request.method == "HEAD":
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
-    timeout_seconds = node.settings.mirror_timeout
-    content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, timeout_seconds)
+    content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
     node.shortcut.remember(request, content)
-    return await content.respond(parse_range(range_) if if_range_holds(if_range, etag, None) else None, request.scope)
+    requested = parse_range(range_) if if_range_holds(if_range, etag, None) else None
+    return await content.respond(requested, request.scope, time.monotonic() - began)
 
 
 async def list_referrers(
@@ -258,18 +256,10 @@ def _turn(request: Request) -> Turn | None:
     return Turn.FIRST if asks_registry_next(headers) else Turn.SECOND
 
 
-@asynccontextmanager
-async def _mirror_timeout(request: Request, *, is_last_resort: bool = False) -> AsyncIterator[None]:
+def _mirror_timeout(request: Request, *, is_last_resort: bool = False) -> AbstractAsyncContextManager[None]:
     """Limit the time to find the content, if the client can fall back to the registry. Raises Unobtainable."""
     is_limited = falls_back(request.scope["headers"]) and not is_last_resort
-    seconds = node_of(request).settings.mirror_timeout if is_limited else None
-    try:
-        async with asyncio.timeout(seconds) as limit:
-            yield
-    except TimeoutError as error:
-        if not limit.expired():
-            raise
-        raise Unobtainable(f"no source responded within {seconds:g} s (--mirror-timeout)") from error
+    return node_of(request).mirror_timeout.limit() if is_limited else nullcontext()
 
 
 def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str]:

@@ -21,7 +21,7 @@ from app.operations.items import ClusterItems, Items
 from app.operations.loads import Loads
 from app.operations.preheat import Preheats
 from app.operations.purge import Purges
-from app.routes.responses import Shortcut
+from app.routes.responses import MirrorTimeout, Shortcut
 from app.server.certificates import Certificates
 from app.settings import Settings
 from peerd_gossip import Gossip
@@ -53,6 +53,7 @@ class Node:
     recent_errors: RecentErrors
     transfers: Transfers
     shortcut: Shortcut
+    mirror_timeout: MirrorTimeout
     metrics: Metrics
     gossip: Gossip | None
     certificates: Certificates | None

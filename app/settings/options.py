@@ -301,7 +301,7 @@ class UpstreamOptions(Options):
     mirror_timeout: Seconds = _option(
         "5s",
         "How long a /v2 request may wait for its first byte without progress. After that it fails, and "
-        "containerd falls back to the registry.",
+        "containerd falls back to the registry. While other nodes are overloaded, it grows to at most 18 s.",
         gt=0,
     )
 
@@ -358,8 +358,8 @@ class TransferOptions(Options):
     upload_limit: BytesPerSecond | None = _option(None, "Maximum bytes per second sent to other nodes in total.", gt=0)
     max_uploads: int = _option(
         16,
-        "Maximum number of transfers to other nodes, running or waiting. Half of them run at once, but at least 8, and "
-        "half as many again may wait: by default 8 and 4. Further requests are refused with the names of other sources.",
+        "Maximum number of transfers to other nodes. Half of them, but at least 8, are for any chunk, or fewer on slow "
+        "links; the rest is for urgent ones. Further requests are refused with the names of other sources.",
         ge=1,
         le=4096,
     )

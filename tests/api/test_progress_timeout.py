@@ -12,21 +12,29 @@ import pytest
 from app.cache.open_file import MemoryFile, Slice
 from app.content.source import SourceKind
 from app.errors import Unobtainable
-from app.routes.responses import sending
-from app.routes.responses.sending import _answer, _ProgressTimeout, first_slice
+from app.routes.responses import MirrorTimeout, sending
+from app.routes.responses.sending import _answer, first_slice
 from tests.server.serving import for_clients
+from tests.support.virtual_time import in_virtual_time
 
 
-async def test_progress_at_the_moment_of_the_timeout_is_too_late() -> None:
-    loop, failures = asyncio.get_running_loop(), list[Any]()
-    loop.set_exception_handler(lambda _, context: failures.append(context))
-    with pytest.raises(TimeoutError):
-        async with asyncio.timeout(None) as limit:
-            timeout = _ProgressTimeout(limit, itertools.count().__next__, 60.0)
-            limit.reschedule(loop.time())
-            loop.call_soon(timeout._check)
-            await asyncio.sleep(60)
-    assert not failures
+@pytest.mark.parametrize(("seconds", "delay", "waited"), [(5, 0, 5), (5, 4, 9), (5, 20, 18), (60, 20, 60)])
+@in_virtual_time
+async def test_the_timeout_grows_with_delays_that_appear_meanwhile(seconds: int, delay: int, waited: int) -> None:
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    with pytest.raises(Unobtainable, match="--mirror-timeout"):
+        async with MirrorTimeout(seconds, lambda: delay if clock() - began > 3 else 0).limit():
+            await asyncio.sleep(1000)
+    assert clock() - began == pytest.approx(waited)
+
+
+@in_virtual_time
+async def test_the_time_for_the_head_includes_that_for_finding_the_content() -> None:
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    assert await first_slice(late_bytes(asyncio.Event())(), itertools.count().__next__, MirrorTimeout(5), 15) is None
+    assert clock() - began == pytest.approx(5)
 
 
 def late_bytes(arrived: asyncio.Event) -> Callable[..., AsyncGenerator[Slice, None]]:
@@ -47,7 +55,14 @@ async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progre
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
         described: dict[str, Any] = {"size": 4, "ranges": None, "headers": {}, "media_type": "a/b", "transfer": None}
-        answer = await _answer(readable, timeout_seconds=0.1, transfers=transfers, life=AsyncExitStack(), **described)
+        answer = await _answer(
+            readable,
+            mirror_timeout=MirrorTimeout(0.1),
+            waited_seconds=0,
+            transfers=transfers,
+            life=AsyncExitStack(),
+            **described,
+        )
         await answer(scope, receive, send)
 
     async with for_clients(app) as listener, asyncio.timeout(20):
@@ -63,4 +78,4 @@ async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progre
 async def test_without_progress_no_head_is_sent(monkeypatch, timeout_seconds: float) -> None:
     monkeypatch.setattr(sending, "HEAD_SECONDS", 0.3 if timeout_seconds > 0.3 else 60.0)
     with pytest.raises(Unobtainable):
-        await first_slice(late_bytes(asyncio.Event())(), int, timeout_seconds)
+        await first_slice(late_bytes(asyncio.Event())(), int, MirrorTimeout(timeout_seconds))

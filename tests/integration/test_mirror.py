@@ -223,7 +223,7 @@ def test_status_line_of_head_names_the_cause(node: Node) -> None:
         connection.request("HEAD", "/v2/team/app/manifests/v1?ns=away.test", headers=CONTAINERD)
         reply = connection.getresponse()
     assert reply.status == 502
-    assert re.search(r"cannot be reached: .*refused|no source responded", reply.reason, re.IGNORECASE)
+    assert re.search(r"cannot be reached: .*refused|no source made progress", reply.reason, re.IGNORECASE)
 
 
 @pytest.mark.parametrize(

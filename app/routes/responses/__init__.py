@@ -16,12 +16,14 @@ from app.routes.responses.conditions import (
     if_unmodified_since_holds,
 )
 from app.routes.responses.http_range import parse_range
+from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.sending import CACHE_STATUS, FoundContent, Opener
 from app.routes.responses.shortcut import Shortcut
 
 __all__ = [
     "CACHE_STATUS",
     "FoundContent",
+    "MirrorTimeout",
     "Opener",
     "Shortcut",
     "asks_registry_next",

@@ -7,8 +7,8 @@ or have been making progress for a long time.
 import asyncio
 import itertools
 import logging
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, contextmanager
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol
 
@@ -18,7 +18,7 @@ from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
-from app.errors import PeerdError, Unobtainable
+from app.errors import PeerdError
 from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
@@ -26,6 +26,7 @@ from app.reading.library import Found, Readable
 from app.reading.reader import Reading
 from app.routes.responses.clients import falls_back
 from app.routes.responses.http_range import RequestedRange, resolve
+from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.multipart import ByteRanges
 from app.server.messages import BodyBrokenOff, Send, send_slice
 
@@ -109,65 +110,25 @@ def broken_off(transfer: Transfer, error: Exception) -> BodyBrokenOff:
 
 
 async def first_slice(
-    slices: AsyncGenerator[Slice, None], progress: Callable[[], int], timeout_seconds: float | None
+    slices: AsyncGenerator[Slice, None],
+    progress: Callable[[], int],
+    mirror_timeout: MirrorTimeout | None,
+    waited_seconds: float = 0.0,
 ) -> Slice | None:
-    """Wait for the first bytes. Raises Unobtainable if there is no progress for `timeout_seconds`.
+    """Wait for the first bytes, for a client that has `waited_seconds` already. Raises Unobtainable without progress.
 
     Returns None, and ends `slices`, if there are no bytes, or if progress has brought none within HEAD_SECONDS.
     """
-    if timeout_seconds is None:
+    if mirror_timeout is None:
         return await anext(slices, None)
-    head_seconds = HEAD_SECONDS if timeout_seconds < HEAD_SECONDS else None
+    head_seconds = HEAD_SECONDS - waited_seconds if mirror_timeout.seconds < HEAD_SECONDS else None
     try:
-        async with asyncio.timeout(head_seconds) as head, asyncio.timeout(None) as limit:
-            with _ProgressTimeout(limit, progress, timeout_seconds).extended():
-                return await anext(slices, None)
-    except TimeoutError as error:
-        if limit.expired():
-            raise Unobtainable(f"no source made progress for {timeout_seconds:g} s") from error
-        if head.expired():
-            return None
-        raise
-
-
-class _ProgressTimeout:
-    """Ends a time limit when there was no progress for `seconds`.
-
-    It checks immediately before it ends the limit, because received data does not always wake the event loop. This is
-    an object and not a closure: a closure that refers to itself would keep the content's file open until the garbage
-    collector runs.
-    """
-
-    def __init__(self, limit: asyncio.Timeout, progress: Callable[[], int], seconds: float) -> None:
-        self._limit = limit
-        self._progress = progress
-        self._seconds = seconds
-        self._loop = asyncio.get_running_loop()
-        self._seen = progress()
-        self._seen_at = self._loop.time()
-        self._timer: asyncio.TimerHandle | None = None
-
-    @contextmanager
-    def extended(self) -> Iterator[None]:
-        """Check for progress periodically within this block."""
-        self._check()
-        try:
-            yield
-        finally:
-            if self._timer is not None:
-                self._timer.cancel()
-                self._timer = None
-
-    def _check(self) -> None:
-        if self._limit.expired():  # The limit has cancelled the reader, which has not run since.
-            return
-        now, at = self._progress(), self._loop.time()
-        if now != self._seen:
-            self._seen, self._seen_at = now, at
-        elif at >= self._seen_at + self._seconds:
-            self._limit.reschedule(at)
-            return
-        self._timer = self._loop.call_later(self._seconds / 10, self._check)
+        async with asyncio.timeout(head_seconds) as head, mirror_timeout.limit(progress):
+            return await anext(slices, None)
+    except TimeoutError:
+        if not head.expired():
+            raise
+    return None
 
 
 class Opener(Protocol):
@@ -183,7 +144,7 @@ class FoundContent:
 
     Attributes:
         headers: of every response.
-        timeout_seconds: how long clients that can fall back to the registry wait without progress; None for files.
+        mirror_timeout: for clients that can fall back to the registry; None for files.
     """
 
     found: Found
@@ -192,9 +153,11 @@ class FoundContent:
     kind: Literal["blob", "file"]
     library: Opener
     transfers: Transfers
-    timeout_seconds: float | None = None
+    mirror_timeout: MirrorTimeout | None = None
 
-    async def respond(self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any]) -> Response:
+    async def respond(
+        self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any], waited_seconds: float = 0.0
+    ) -> Response:
         """Respond to the request of this ASGI scope with all of the content, or with the requested ranges.
 
         Raises:
@@ -225,7 +188,8 @@ class FoundContent:
                 ranges=ranges,
                 headers=dict(self.headers),
                 media_type=self.media_type,
-                timeout_seconds=self.timeout_seconds if falls_back(scope["headers"]) else None,
+                waited_seconds=waited_seconds,
+                mirror_timeout=self.mirror_timeout if falls_back(scope["headers"]) else None,
                 transfer=transfer,
                 transfers=self.transfers,
                 life=stack,
@@ -239,7 +203,8 @@ async def _answer(
     ranges: Sequence[ByteRange] | None,
     headers: dict[str, str],
     media_type: str,
-    timeout_seconds: float | None,
+    waited_seconds: float,
+    mirror_timeout: MirrorTimeout | None,
     transfer: Transfer,
     transfers: Transfers,
     life: AsyncExitStack,
@@ -256,7 +221,7 @@ async def _answer(
     parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
     if wanted:
         slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
-        first = await first_slice(slices, readable.progress, timeout_seconds)
+        first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
         begun = [] if first is None else [slices]
         parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
     if isinstance(readable, Reading) and readable.is_streamed:

@@ -1,0 +1,71 @@
+"""Limits how long a client waits that can fall back to the registry (`--mirror-timeout`)."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from app.errors import Unobtainable
+
+EXTENDED_SECONDS_MAX = 18.0
+"""Shorter than the time after which the client gets a head without bytes (`sending.HEAD_SECONDS`)."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorTimeout:
+    """A time-out of `seconds`, extended by `delay`: how long a silent peer may currently still be alive.
+
+    In an overloaded crowd, all clients would otherwise ask the registry at the same time, and none would be faster.
+    """
+
+    seconds: float
+    delay: Callable[[], float] = float
+
+    def extended_seconds(self) -> float:
+        """The current time-out."""
+        return max(self.seconds, min(self.seconds + self.delay(), EXTENDED_SECONDS_MAX))
+
+    @asynccontextmanager
+    async def limit(self, progress: Callable[[], int] = int) -> AsyncIterator[None]:
+        """End the block with Unobtainable if the result of `progress` has not changed within the time-out."""
+        try:
+            async with asyncio.timeout(None) as limit:
+                checks = _Checks(limit, progress, self)
+                try:
+                    yield
+                finally:
+                    checks.stop()
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            seconds = self.extended_seconds()
+            raise Unobtainable(f"no source made progress for {seconds:.1f} s (--mirror-timeout)") from error
+
+
+class _Checks:
+    """Looks for progress periodically, because received data does not always wake the event loop.
+
+    This is an object and not a closure: a closure that refers to itself would keep the content's file open until the
+    garbage collector runs.
+    """
+
+    def __init__(self, limit: asyncio.Timeout, progress: Callable[[], int], timeout: MirrorTimeout) -> None:
+        self._limit = limit
+        self._progress = progress
+        self._timeout = timeout
+        self._loop = asyncio.get_running_loop()
+        self._seen, self._seen_at = progress(), self._loop.time()
+        self._timer = self._loop.call_later(timeout.seconds / 10, self._check)
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        del self._timer
+
+    def _check(self) -> None:
+        progress, now = self._progress(), self._loop.time()
+        if progress != self._seen:
+            self._seen, self._seen_at = progress, now
+        if (left := self._seen_at + self._timeout.extended_seconds() - now) > 0:
+            self._timer = self._loop.call_later(min(left, self._timeout.seconds / 10), self._check)
+        else:
+            self._limit.reschedule(now)
