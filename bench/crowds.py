@@ -91,7 +91,7 @@ def title(case: Case) -> str:
 def row(case: Case, result: Crowd) -> tuple[str, ...]:
     """Return the row of a crowd in the table."""
     slowest = f"{result.slowest:.1f} s" + (f" ({multiple(case, result):.2f})" if case.link else "")
-    cpu = f"{1000 * result.cpu_seconds / (case.nodes * case.size):.0f} ms/MiB"
+    cpu = f"{1000 * result.cpu_seconds / (case.nodes * case.size):.1f} ms/MiB"
     return title(case), slowest, f"{result.copies:.2f}", cpu, f"{result.longest_wait:.0f} s"
 
 

@@ -271,7 +271,10 @@ def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Ho
     result, size = Crowd(), want.what.size
     known = {str(digest): data for digest, data in want.what.image.blobs.items()}
     node = DOOR if nodes else None
-    clients = {name: Client(host, node, known=known, body_seconds=BODY_SECONDS) for name, host in hosts.items()}
+    clients = {
+        name: Client(host, node, known=known, body_seconds=BODY_SECONDS, agent="containerd/2")
+        for name, host in hosts.items()
+    }
 
     def run(names: Sequence[str]) -> None:
         for name in names:

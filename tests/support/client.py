@@ -97,6 +97,8 @@ class Client:
     benchmarks, the nodes need the CPU."""
     body_seconds: float = SILENCE_SECONDS_MAX
     """After what silence within a body the client fails."""
+    agent: str = "tests"
+    """Its User-Agent. With containerd's, `--mirror-timeout` applies to it."""
 
     def pull(self, place_of: Callable[[str], Place], tag: str, target: str, held: set[str]) -> None:
         """Pull an image whose index must have the digest `target`.
@@ -176,7 +178,7 @@ class Client:
     def _open(self, place: Place, start: int, stop: int | None, method: str = "GET") -> tuple[Wire, Head, bool]:
         """The first successful response: its connection, its head, and whether it comes from the node."""
         asked = "" if not start and stop is None else f"bytes={start}-{'' if stop is None else stop - 1}"
-        headers = {"Accept": _ACCEPT, **({"Range": asked} if asked else {})}
+        headers = {"Accept": _ACCEPT, "User-Agent": self.agent, **({"Range": asked} if asked else {})}
         endpoints: list[tuple[Address, str]] = [(self.node, place.at_node)] if self.node is not None else []
         endpoints.append((place.origin, place.at_origin))
         why: object = None

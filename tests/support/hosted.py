@@ -4,6 +4,7 @@ Tests send them HTTP requests.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -52,6 +53,8 @@ def running_hosted_nodes(
         for node in nodes.values():
             node.program.wait_until(partial(node.sees_alive, len(nodes)), f"seeing {len(nodes)} members alive")
         yield nodes
+        with ThreadPoolExecutor(len(nodes)) as threads:  # One after another, a large cluster would take minutes.
+            list(threads.map(end_node, nodes.values()))
 
 
 def _started(folder: Path, name: str, host: Host, options: Sequence[str], program: Path | None) -> HostedNode:
