@@ -29,7 +29,7 @@ few = st.lists(st.sampled_from(UNIVERSE), unique=True, max_size=6)
 
 
 ROUND_S = 0.6
-"""Longer than the time between two rounds in a cluster of this size."""
+"""Longer than the usual time between two rounds in a cluster of this size."""
 
 
 class Replicas(RuleBasedStateMachine):
@@ -147,7 +147,7 @@ class Replicas(RuleBasedStateMachine):
                 self._deliver(*self.in_flight.pop(0))
                 self._send()
             if all(replica.versions() == self.replicas[0].versions() for replica in self.replicas) and not any(
-                replica.missing for replica in self.replicas
+                replica.missing or replica.has_unpublished_changes for replica in self.replicas
             ):
                 break
         else:
