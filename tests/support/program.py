@@ -16,7 +16,9 @@ import pytest
 from tests.support.needs import installed
 
 READY_WITHIN_SECONDS = 60.0
-ENDED_WITHIN_SECONDS = 20.0
+ENDED_WITHIN_SECONDS = 12.0 + 30.0
+"""The `--drain-timeout` of hosted nodes, and the time that the chart gives a pod in addition."""
+
 LOG_LINES_SHOWN = 25
 
 _PARENT = ThreadPoolExecutor(1, thread_name_prefix="parent")
