@@ -169,7 +169,10 @@ class Connection:
             count -= _RECORD_BYTES if self.tls is self._socket else 4 * _RECORD_BYTES
             if count <= 0 and not is_drained:
                 return
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, count))  # See socket(7).
+        # Linux enlarges the receive window to the highest mark. New kernels enlarge it further only if more is read in
+        # a round trip than waits in the socket, so a window of just `count` bytes would stay that small.
+        for mark in (4 * count, count):
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, mark))  # See socket(7).
         self._poll(select.POLLIN, seconds)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 

@@ -435,3 +435,10 @@ def test_a_deadline_ends_a_body_before_the_time_out(ends: Ends) -> None:
 def test_a_deadline_ends_the_wait_for_a_head(ends: Ends) -> None:
     with pytest.raises(TimeoutError):
         get(ends[0], 600, until=time.monotonic() + 0.2)
+
+
+def test_the_receive_window_is_larger_than_what_a_thread_waits_for(ends: Ends) -> None:
+    """Otherwise a distant server sends only that much in each round trip."""
+    client, count = ends[0], 256 << 10
+    client.collect(count, 0, is_drained=True)
+    assert client._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP) >= 3 * count
