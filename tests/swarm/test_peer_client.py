@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from app.cache.hashing import checksum_of
 from app.cli.authority import new_authority
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
-from app.errors import SourceUnavailable
+from app.errors import SourceError, SourceLied, SourceUnavailable
 from app.http1 import pool
 from app.server.certificates import Certificates
 from app.swarm import protocol
@@ -46,6 +46,7 @@ class Speaker:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._threads: list[threading.Thread] = []
         self.connections = 0
+        self.status = "206 Partial Content"
         address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.member = Member(NAME, 1, address, address)
         self._start(self._accept)
@@ -77,7 +78,7 @@ class Speaker:
         last = request.lower().partition(b"bytes=0-")[2].split(b"\r\n")[0]
         size = int(last) + 1 if last else len(DATA)
         head = (
-            f"HTTP/1.1 206 Partial Content\r\nContent-Length: {size}\r\n"
+            f"HTTP/1.1 {self.status}\r\nContent-Length: {size}\r\n"
             f"Content-Range: bytes 0-{size - 1}/{len(DATA)}\r\n"
             f"{protocol.CHECKSUM_HEADER}: {checksum_of(DATA[:size]).hex()}\r\n"
         )
@@ -237,3 +238,11 @@ def test_a_slow_chunk_shows_progress_before_it_is_complete(certificates: Certifi
         client.close()
     assert early[0] > 0
     assert received.data == DATA
+
+
+@pytest.mark.parametrize(("status", "error"), [("403 Forbidden", SourceUnavailable), ("418 Teapot", SourceLied)])
+async def test_a_node_that_does_not_know_this_one_yet_is_no_liar(status: str, error: type[SourceError]) -> None:
+    with speaking(lambda _connection, _size: None) as speaker, closing(peer_client()) as client:
+        speaker.status = status
+        with pytest.raises(error, match=f"sent status {status[:3]}"):
+            await client.call(speaker.member, "/", bytes, seconds=30)

@@ -252,8 +252,8 @@ class PeerClient:
                     if response.read(1):
                         raise SourceLied("sent more data than requested")
                     return
-                if response.status not in _ANSWERS:
-                    raise SourceLied(f"sent status {response.status}")
+                if response.status not in _ANSWERS:  # 403: it has just started, and does not know this node yet.
+                    raise (failure if response.status == 403 else SourceLied)(f"sent status {response.status}")
                 response.read(protocol.DOCUMENT_SIZE_MAX)
         except (OSError, UnicodeError) as error:  # The address that a node announces may not be a valid host name.
             raise failure(str(error) or type(error).__name__) from error
