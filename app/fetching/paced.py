@@ -1,13 +1,13 @@
 """Applies the limits to responses of upstream that are too long to wait for in advance (`fetch`, `uncached`).
 
-Their thread waits before it passes each piece on, and TCP slows the sender
-down. They are always urgent, because upstream closes a connection that is not read.
+Their thread waits before it passes each piece on, and TCP slows the sender down. They are always urgent, because
+upstream closes a connection that is not read.
 """
 
 import asyncio
 import concurrent.futures
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 
 from app.content.byte_range import ByteRange
@@ -64,16 +64,10 @@ class _PacedSink:
         self._has_ended = True
 
 
-@contextmanager
-def _paced(sink: Sink, limits: Limits, want: Want) -> Iterator[Sink]:
+def _paced(sink: Sink, limits: Limits, want: Want) -> AbstractContextManager[Sink]:
     if limits.download.rate is None and limits.upstream.rate is None:
-        yield sink
-        return
-    paced = _PacedSink(sink, limits, want)
-    try:
-        yield paced
-    finally:
-        paced.close()
+        return nullcontext(sink)
+    return closing(_PacedSink(sink, limits, want))
 
 
 @dataclass(frozen=True, slots=True)

@@ -215,8 +215,7 @@ class Swarm:
                     self._peers.ranking.rejoined(member)
                 for member in set(alive).symmetric_difference(before.members.members) - {me}:
                     self._peers.bitfields.forget_all(member.name)
-            # Just after its start a node knows no others, and would ask upstream for everything, so do not keep that
-            # state.
+            # Just after its start a node knows no others, and would ask upstream for everything. Do not keep that.
             self._roster_until = now + ROSTER_SECONDS if alive else now
         return self._roster
 

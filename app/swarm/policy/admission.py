@@ -60,10 +60,7 @@ class Admission:
         return max(SENDING_MIN, round(max(SENDING_AT_ONCE, self._uploads_max // 2) * self._link_share() ** 2))
 
     def admit(self, content: str, chunk: int, size: int, *, is_awaited: bool = False) -> bool:
-        """Return whether a chunk of `size` bytes may be uploaded now.
-
-        If so, it counts until `ended` is called.
-        """
+        """Return whether a chunk of `size` bytes may be uploaded now. If so, it counts until `ended` is called."""
         key, most = (content, chunk), self.places + is_awaited
         if is_awaited and size <= SMALL_BYTES:
             most = self._uploads_max
