@@ -172,8 +172,7 @@ class Want:
     Attributes:
         awaited: whether a client waits for the chunk. If not, its fetch may be postponed while all nodes that have it
             are busy.
-        elsewhere: if this node waits while another node fetches the chunk: how many bytes of the content that node has
-            received.
+        elsewhere: grows while this node waits for another that is receiving the content, or is busy or overloaded.
         asked_for: whether another node has asked for the chunk, and relies on this fetch.
         waited: grows while the fetch waits for a limit, as if bytes were received.
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.

@@ -46,6 +46,10 @@ CHECK_SECONDS = 0.5
 IDLE_SECONDS = 15.0
 """A fetch ends when no client has read its blob for this time, and no other node has asked for it."""
 
+OVERDUE_SECONDS = 3.0
+"""A silent peer gets more time than this only if the cluster is overloaded. That wait counts as progress: after it, the
+node would ask upstream for a chunk, but a client that gave up would ask for the whole blob."""
+
 SLOW_CHECKS = 2
 """A connection is replaced if it was slow at this many checks in a row."""
 
@@ -261,6 +265,8 @@ class Fetch(ABC):
         self.idle_seconds = 0.0 if self.entry.readers else self.idle_seconds + CHECK_SECONDS
         if self.idle_seconds >= IDLE_SECONDS:
             self.end()
+        elif self.transfer is not None and self.transfer.offer.kind is SourceKind.PEER:
+            self.want.elsewhere += time.monotonic() - self._checked[1] > OVERDUE_SECONDS
         elif self.transfer is not None and self.transfer.is_replaceable and self._is_slow(self.transfer):
             log.debug("chunk %d of %s continues on another connection", self.first, self.content.key)
             self.host.window.replaced()

@@ -18,7 +18,7 @@ from tests.server.serving import for_clients
 from tests.support.virtual_time import in_virtual_time
 
 
-@pytest.mark.parametrize(("seconds", "delay", "waited"), [(5, 0, 5), (5, 4, 9), (5, 20, 18), (60, 20, 60)])
+@pytest.mark.parametrize(("seconds", "delay", "waited"), [(5, 0, 5), (5, 2, 11), (5, 20, 18), (60, 20, 60)])
 @in_virtual_time
 async def test_the_timeout_grows_with_delays_that_appear_meanwhile(seconds: int, delay: int, waited: int) -> None:
     clock = asyncio.get_running_loop().time

@@ -18,7 +18,7 @@ from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
 from app.errors import FetchDeferred, PeerdError, RangesUnsupported, SourceUnavailable, Unobtainable, UpstreamRefused
-from app.fetching import flights
+from app.fetching import fetch, flights
 from app.fetching.fetch import UNWATCHED_ATTEMPTS_MAX
 from app.fetching.fill import Fill
 from app.fetching.flights import ASIDE_CHUNKS
@@ -562,3 +562,25 @@ async def test_empty_file_has_no_bytes(tmp_path: Path) -> None:
         content, entry = core.content(b"")
         with core.reader.reading(content, entry) as reading:
             assert await read(reading) == b""
+
+
+@pytest.mark.parametrize(
+    ("kind", "overdue_seconds", "is_progress"),
+    [(SourceKind.PEER, 0, True), (SourceKind.PEER, 1000, False), (SourceKind.UPSTREAM, 0, False)],
+)
+async def test_only_the_wait_for_an_overdue_peer_counts_as_progress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: SourceKind, overdue_seconds: int, is_progress: bool
+) -> None:
+    monkeypatch.setattr(fetch, "OVERDUE_SECONDS", overdue_seconds)
+    monkeypatch.setattr(fetch, "CHECK_SECONDS", 0.01)
+    gate = asyncio.Event()
+    source = FakeSource(DATA, kind=kind, gate=gate)
+    async with running_core(tmp_path, [source]) as core:
+        content, entry = core.content(DATA)
+        core.flights.join(content, entry, 0)
+        while not source.fetched:
+            await asyncio.sleep(0.001)
+        await asyncio.sleep(0.03)
+        progress, for_peers = core.flights.progress(entry), core.flights.received(entry)
+        gate.set()
+    assert (progress > 0, for_peers) == (is_progress, 0)

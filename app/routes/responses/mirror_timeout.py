@@ -10,10 +10,13 @@ from app.errors import Unobtainable
 EXTENDED_SECONDS_MAX = 18.0
 """Shorter than the time after which the client gets a head without bytes (`sending.HEAD_SECONDS`)."""
 
+PEERS_IN_TURN = 3
+"""A request may need a witness, a home and a lease holder, one after another."""
+
 
 @dataclass(frozen=True, slots=True)
 class MirrorTimeout:
-    """A time-out of `seconds`, extended by `delay`: how long a silent peer may currently still be alive.
+    """A time-out of `seconds`, extended for each peer by `delay`: how long a silent one may currently be alive.
 
     In an overloaded crowd, all clients would otherwise ask the registry at the same time, and none would be faster.
     """
@@ -23,7 +26,7 @@ class MirrorTimeout:
 
     def extended_seconds(self) -> float:
         """The current time-out."""
-        return max(self.seconds, min(self.seconds + self.delay(), EXTENDED_SECONDS_MAX))
+        return max(self.seconds, min(self.seconds + PEERS_IN_TURN * self.delay(), EXTENDED_SECONDS_MAX))
 
     @asynccontextmanager
     async def limit(self, progress: Callable[[], int] = int) -> AsyncIterator[None]:
