@@ -37,14 +37,14 @@ BENCHMARKS = {
     "dataplane": "reads from the cache, compared with nginx and Go's net/http",
     "consent": "the cost of checking who may read a private blob",
     "memory": "peak memory of a node while it serves a large file",
-    "swarm": "simulated flash crowds of up to 1,000 nodes",
+    "swarm": "simulated flash crowds of up to 10,000 nodes",
     "node": "memory and idle CPU time of a node that knows 3,000 members",
     "gossip": "replication of filters among 1,000 simulated members",
 }
 
 OPTIONS = {
     "gossip": ("--up-to", "1000", "--without", "busy", "--seed", "1"),
-    "swarm": ("--up-to", "1000", "--lines", "crowd", "zones", "rolling", "registry"),
+    "swarm": ("--up-to", "1000", "--lines", "processors", "crowd", "zones", "rolling", "registry"),
 }
 """The part of the longest benchmarks that the page shows."""
 

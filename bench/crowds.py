@@ -1,13 +1,14 @@
 """Measures flash crowds of many real nodes, up to sizes at which they are short of CPU time.
 
-Such a crowd may be slower than its links allow, but must not flood the registry. The set-up is that of `flashcrowd`,
-with one round for each crowd. `--against FILE` measures another version in turn with this one. Exits with 1 if a
-crowd misses its goals.
+Such a crowd may be slower than its links allow, but must not flood the registry. The set-up is that of `flashcrowd`.
+The crowd without limits has five rounds, of which the one with the median CPU time counts; the others have one.
+`--against FILE` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
 """
 
 import argparse
 import sys
 import tempfile
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,12 +26,13 @@ class Case:
     upstream: int | None
     size: int
     layers: int = 4
+    rounds: int = 1
     multiple_max: float = 1.5
     copies_max: float = 1.2
 
 
 CASES = {
-    "fast": Case(4, None, None, 512, layers=2),
+    "fast": Case(4, None, None, 512, layers=2, rounds=5),
     "4": Case(4, 16, 40, 64),
     "12": Case(12, 16, 40, 64),
     "24": Case(24, 16, 40, 64),
@@ -47,24 +49,34 @@ def main() -> int:
     rows: list[tuple[str, ...]] = []
     is_met = True
     for case in (CASES[name] for name in arguments.cases or CASES):
-        try:
-            result = measure(case, None)
-        except RuntimeError as error:
-            rows.append((title(case), str(error), "", "", ""))
+        result, *others = medians(case, [None, arguments.against] if arguments.against else [None])
+        if result is None:
+            rows.append((title(case), "a client failed", "", "", ""))
             is_met = False
             continue
         rows.append(row(case, result))
-        print("peerd:", *rows[-1], sep="  ", flush=True)
         if case.link is not None:
             is_met &= check("time relative to the link", multiple(case, result), at_most=case.multiple_max)
         is_met &= check("copies", result.copies, at_most=case.copies_max)
-        if arguments.against:
-            try:
-                print("other version:", *row(case, measure(case, arguments.against)), sep="  ", flush=True)
-            except RuntimeError as error:
-                print(f"other version: {error}", flush=True)
+        for other in filter(None, others):
+            print(f"CPU time relative to the other version: {result.cpu_seconds / other.cpu_seconds:.2f}", flush=True)
     print_table(("nodes, link, image", "slowest node", "copies", "CPU time", "longest wait for a byte"), rows)
     return 0 if is_met else 1
+
+
+def medians(case: Case, programs: Sequence[Path | None]) -> list[Crowd | None]:
+    """Measure the programs in turn. Returns each one's round with the median CPU time, or None if a round failed."""
+    results: list[list[Crowd]] = [[] for _ in programs]
+    for _ in range(case.rounds):
+        for program, rounds in zip(programs, results, strict=True):
+            name = "other version:" if program else "peerd:"
+            try:
+                rounds.append(measure(case, program))
+                print(name, *row(case, rounds[-1]), sep="  ", flush=True)
+            except RuntimeError as error:
+                print(name, error, flush=True)
+    ordered = (sorted(rounds, key=lambda one: one.cpu_seconds) for rounds in results)
+    return [rounds[case.rounds // 2] if len(rounds) == case.rounds else None for rounds in ordered]
 
 
 def measure(case: Case, program: Path | None) -> Crowd:

@@ -24,11 +24,11 @@ class Machine:
 
 UNLIMITED = Machine()
 
-# Measured on a Xeon at 2 GHz with `python -m bench.crowds fast 4`, which is four real nodes. The cost of a request is
-# the difference that one request for each MiB more makes on unlimited links.
-FAST_LINKS = Machine(mib_seconds=0.0155, request_seconds=0.0036)
+# Measured on an AMD EPYC with `python -m bench.crowds fast 4`, which is four real nodes. The cost of a request is
+# the difference that one request for each MiB more made on unlimited links, on a Xeon at 2 GHz.
+FAST_LINKS = Machine(mib_seconds=0.008, request_seconds=0.0036)
 
-SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.062, request_seconds=0.0036, shared=True)
+SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.053, request_seconds=0.0036, shared=True)
 """A MiB in small packets costs more. It includes the clients, Serf and the registry, which run there too."""
 
 
