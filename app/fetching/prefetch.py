@@ -44,7 +44,7 @@ RETRY_SECONDS = 30.0
 """After a chunk could not be obtained, the file is not prefetched again for this time, however often it is read."""
 
 LOOK_SECONDS = 0.05
-"""How often paused prefetching checks whether it may go on."""
+"""How often a file's first worker checks whether a pause has ended. The others begin later, and check less often."""
 
 BUSY_SECONDS, BUSY_SECONDS_MAX = 0.01, 0.16
 """Pause after a chunk was postponed because all nodes that have it are busy or still fetching it; doubled each time up
@@ -156,9 +156,9 @@ class Prefetcher:
         """Wait until this worker may fetch a chunk, within the returned block, or until there is nothing left to do."""
         plan = self._plans[entry]
         while not (plan.whole or worker < plan.scanned or entry.whole) and self._is_wanted(entry):
-            if self._pause.may_begin():
+            if worker < PREFETCHES and self._pause.may_begin():  # The others may never get the host's turn.
                 return self._pause.running()
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(LOOK_SECONDS * (1 + worker))
         return nullcontext()
 
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:

@@ -1,7 +1,8 @@
 """How often the prefetcher requests a chunk while its source is busy or still fetching it."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from app.cache.chunk_cache import ChunkCache
@@ -42,8 +43,8 @@ class NeverReady:
         return 1.0
 
 
-@in_virtual_time
-async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: Path) -> None:
+@asynccontextmanager
+async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool) -> AsyncIterator[NeverReady]:
     source, meta = NeverReady(), Meta(ContentKey("url:test"), 64 * CHUNK, CHUNK)
     layout = Layout(tmp_path)
     layout.prepare()
@@ -54,9 +55,27 @@ async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: P
     entry.readers = 1
     async with Tasks() as tasks:
         flights = Flights(cache, source, tasks=tasks, tally=Counts(), on_committed=lambda *_: None, on_changed=ignore)
-        prefetcher = Prefetcher(cache, flights, source, tasks=tasks, enabled=True, pause=Pause())
+        prefetcher = Prefetcher(cache, flights, source, tasks=tasks, enabled=True, pause=pause)
         assert prefetcher.read(
-            Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=True
+            Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=whole
         )
+        yield source
+
+
+@in_virtual_time
+async def test_postponed_chunks_are_requested_a_few_times_per_second(tmp_path: Path) -> None:
+    async with prefetching(tmp_path, Pause(), whole=True) as source:
         await asyncio.sleep(SECONDS)
     assert PREFETCHES * SECONDS < source.requests < 10 * PREFETCHES * SECONDS
+
+
+@in_virtual_time
+async def test_prefetching_goes_on_while_a_miss_waits_for_a_distant_upstream(tmp_path: Path) -> None:
+    pause = Pause(asyncio.get_running_loop().time)
+    async with prefetching(tmp_path, pause, whole=False) as source:
+        await asyncio.sleep(1)
+        with pause.miss(is_far=True):
+            await asyncio.sleep(1)
+            before = source.requests
+            await asyncio.sleep(1)
+        assert source.requests > before
