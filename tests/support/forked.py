@@ -1,10 +1,12 @@
 """Starts `peerd` without its imports, which take seconds of CPU time: a loaded process forks for each command.
 
 Each command still has its own process, and the surroundings that the caller gives it (see `fork_server.py`). All have
-the same seed for Python's hashes, and share memory pages. So tests of start-up, imports and memory use `EXECUTABLE`.
+the same seed for Python's hashes, and share memory pages. So tests of start-up, imports and memory use `EXECUTABLE`,
+and so does all that runs outside pytest, such as benchmarks.
 """
 
 import atexit
+import os
 import shutil
 import socket
 import subprocess
@@ -24,6 +26,8 @@ _HERE = Path(__file__).parent
 @cache
 def forked_peerd() -> str:
     """The path of a program that behaves like `EXECUTABLE`. Its folder can be put in PATH."""
+    if "PYTEST_VERSION" not in os.environ:
+        return EXECUTABLE
     folder = Path(tempfile.mkdtemp(prefix="peerd-tests-"))
     launcher = folder / "peerd"
     launcher.write_text(f"#!{sys.executable} -IS\n{(_HERE / 'launcher.py').read_text()}")
