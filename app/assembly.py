@@ -406,7 +406,11 @@ def _core(
     records = Records(cache, store.images)
     labels = Labels(cache.layout, settings.consent)
     outages = Outages(
-        upstream.is_down, tasks=tasks, ttl_seconds=min(settings.tag_ttl, settings.consent_ttl), clock=time.monotonic
+        upstream.is_down,
+        tasks=tasks,
+        ttl_seconds=min(settings.tag_ttl, settings.consent_ttl),
+        clock=time.monotonic,
+        peer_delay=client.delays.timeout,
     )
 
     def gated(mode: Mode) -> Access:

@@ -24,8 +24,12 @@ SUSPICION_SECONDS, PROBE_SECONDS = 1.0, 2.0
 """How long to wait for an answer before the host is probed, and then for the probe. Together they are less than
 `--mirror-timeout`, so that pulls work if packets to the registry are dropped."""
 
+LATE_SUSPICION_SECONDS = 7.0
+"""The first of these grows up to this while peers respond late. The answer then waits for them, and not for upstream.
+The search for a substitute would connect to several more, from all nodes of a crowd at once."""
+
 KNOWN_SUSPICION_SECONDS, KNOWN_PROBE_SECONDS = 0.05, 0.5
-"""The same, for a host that has just been found down."""
+"""Both times for a host that has just been found down."""
 
 KNOWN_SECONDS = 60.0
 """How long an outage counts as known, unless upstream answers."""
@@ -79,6 +83,7 @@ class Outages:
         tasks: owns the requests.
         ttl_seconds: limits the reuse of a substitute.
         clock: in seconds.
+        peer_delay: how many seconds a live peer may currently need to respond.
     """
 
     def __init__(
@@ -88,7 +93,9 @@ class Outages:
         tasks: Tasks,
         ttl_seconds: float,
         clock: Callable[[], float],
+        peer_delay: Callable[[], float] = float,
     ) -> None:
+        self._peer_delay = peer_delay
         self._is_down = is_down
         self._tasks = tasks
         self._clock = clock
@@ -168,8 +175,8 @@ class Outages:
     ) -> tuple[Substitute[T], PeerdError] | None:
         """The substitute and the reason for it, if it is to be served before `asking` ends."""
         began, is_known = self._clock(), self._down_hosts.get(location.host)
-        seconds = KNOWN_SUSPICION_SECONDS if is_known else SUSPICION_SECONDS
-        await asyncio.wait({asking}, timeout=seconds)
+        seconds = min(SUSPICION_SECONDS + self._peer_delay(), LATE_SUSPICION_SECONDS)
+        await asyncio.wait({asking}, timeout=KNOWN_SUSPICION_SECONDS if is_known else seconds)
         if asking.done() or (substitute := await _unless_done(asking, find_substitute())) is None:
             return None
         # A server that accepts connections and hangs is only known to be down after a request has timed out.

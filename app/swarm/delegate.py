@@ -146,10 +146,11 @@ class NameDelegate:
         """Return a node's answer, for which it may have to wait for upstream. Raises SourceError."""
         text = json.dumps({**question, "waits": True}).encode()
         what = f"{member.name}{path}"  # A tag takes more requests to upstream than a manifest.
-        until = time.monotonic() + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
+        late = min(self.client.delays.timeout(), POLL_SECONDS_MAX)  # If the client gave up, upstream would send more.
+        until = time.monotonic() + late + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
         while True:
             try:
-                async with asyncio.timeout(POLL_SECONDS_MAX):  # If the client gave up, upstream would send far more.
+                async with asyncio.timeout(POLL_SECONDS_MAX + late):
                     return await self.client.call(member, path, read, text)
             except TimeoutError:
                 raise SourceUnavailable("is overloaded") from None

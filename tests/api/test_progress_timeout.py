@@ -18,7 +18,7 @@ from tests.server.serving import for_clients
 from tests.support.virtual_time import in_virtual_time
 
 
-@pytest.mark.parametrize(("seconds", "delay", "waited"), [(5, 0, 5), (5, 2, 11), (5, 20, 18), (60, 20, 60)])
+@pytest.mark.parametrize(("seconds", "delay", "waited"), [(5, 0, 5), (5, 2, 11), (5, 20, 26), (60, 20, 60)])
 @in_virtual_time
 async def test_the_timeout_grows_with_delays_that_appear_meanwhile(seconds: int, delay: int, waited: int) -> None:
     clock = asyncio.get_running_loop().time
@@ -27,6 +27,12 @@ async def test_the_timeout_grows_with_delays_that_appear_meanwhile(seconds: int,
         async with MirrorTimeout(seconds, lambda: delay if clock() - began > 3 else 0).limit():
             await asyncio.sleep(1000)
     assert clock() - began == pytest.approx(waited)
+
+
+@in_virtual_time
+async def test_without_progress_an_extended_timeout_ends_before_the_head_is_sent() -> None:
+    with pytest.raises(Unobtainable, match=r"18\.0 s"):
+        await first_slice(late_bytes(asyncio.Event())(), int, MirrorTimeout(5, lambda: 20))
 
 
 @in_virtual_time

@@ -23,12 +23,15 @@ class Upstream:
     seconds: float = 0.0
     error: PeerdError | None = None
     drops_packets: bool = False
+    peer_delay: float = 0.0
     ended: int = 0
     tasks: Tasks = field(default_factory=Tasks)
 
     def __post_init__(self) -> None:
         self.clock = asyncio.get_running_loop().time
-        self._outages = Outages(self._is_down, tasks=self.tasks, ttl_seconds=30, clock=self.clock)
+        self._outages = Outages(
+            self._is_down, tasks=self.tasks, ttl_seconds=30, clock=self.clock, peer_delay=lambda: self.peer_delay
+        )
 
     async def _is_down(self, _location: object, seconds: float) -> bool:
         await asyncio.sleep(seconds if self.drops_packets else 0.1)
@@ -140,3 +143,12 @@ async def test_a_late_answer_does_not_wait_for_the_search_for_a_substitute() -> 
         outages, began = Outages(lambda *_: asyncio.sleep(0, False), tasks=tasks, ttl_seconds=60, clock=clock), clock()
         answer = await outages.answer("key", location, lambda: asyncio.sleep(2, "late"), lambda: asyncio.sleep(20))
     assert (answer, clock() - began) == ("late", pytest.approx(2))
+
+
+@pytest.mark.parametrize(("peer_delay", "waited"), [(0, 3), (2, 5), (20, 9)])
+@in_virtual_time
+async def test_an_outage_is_suspected_later_while_peers_respond_late(peer_delay: int, waited: int) -> None:
+    """But before huggingface_hub gives up, after ten seconds."""
+    upstream = Upstream(seconds=30, error=DOWN, drops_packets=True, peer_delay=peer_delay)
+    async with upstream.tasks:
+        assert await upstream.get(needs_outage=True) == ("old", waited)

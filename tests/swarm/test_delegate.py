@@ -25,6 +25,7 @@ from app.reading.manifests import Manifests as RealManifests
 from app.swarm import delegate
 from app.swarm.client.peer_client import Declined, PeerClient
 from app.swarm.delegate import NameDelegate, NameRoutes
+from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from app.swarm.policy.source_selection import Answer, Reply
 from peerd_gossip import Member
@@ -41,6 +42,7 @@ class Members:
     def __init__(self, letters: str) -> None:
         self._letters = dict(zip((member.name for member in ORDER), letters, strict=False))
         self.asked = 0
+        self.delays = Delays(float)
 
     async def call(self, member: Member, _path: str, read: Callable[[bytes], object], _question: bytes) -> object:
         self.asked += 1
@@ -179,7 +181,7 @@ def test_an_invalid_question_is_refused(text: str) -> None:
 
 async def test_an_overloaded_home_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delegate, "POLL_SECONDS_MAX", 0.01)
-    client = SimpleNamespace(call=lambda *_: asyncio.Event().wait())
+    client = SimpleNamespace(delays=Delays(float), call=lambda *_: asyncio.Event().wait())
     names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", client))
     assert await asyncio.wait_for(names.manifest(TAG), 20) is None
     assert not names.silent, "it stays the home"

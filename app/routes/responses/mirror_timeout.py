@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from app.errors import Unobtainable
 
-EXTENDED_SECONDS_MAX = 18.0
-"""Shorter than the time after which the client gets a head without bytes (`sending.HEAD_SECONDS`)."""
+EXTENDED_SECONDS_MAX = 26.0
+"""containerd waits 30 s for a response."""
 
 PEERS_IN_TURN = 3
 """A request may need a witness, a home and a lease holder, one after another."""
@@ -23,10 +23,11 @@ class MirrorTimeout:
 
     seconds: float
     delay: Callable[[], float] = float
+    extended_max: float = EXTENDED_SECONDS_MAX
 
     def extended_seconds(self) -> float:
         """The current time-out."""
-        return max(self.seconds, min(self.seconds + PEERS_IN_TURN * self.delay(), EXTENDED_SECONDS_MAX))
+        return max(self.seconds, min(self.seconds + PEERS_IN_TURN * self.delay(), self.extended_max))
 
     @asynccontextmanager
     async def limit(self, progress: Callable[[], int] = int) -> AsyncIterator[None]:

@@ -9,7 +9,7 @@ import itertools
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, Protocol
 
 from starlette.responses import Response
@@ -122,6 +122,7 @@ async def first_slice(
     if mirror_timeout is None:
         return await anext(slices, None)
     head_seconds = HEAD_SECONDS - waited_seconds if mirror_timeout.seconds < HEAD_SECONDS else None
+    mirror_timeout = replace(mirror_timeout, extended_max=0.9 * HEAD_SECONDS)  # Without progress, an error comes first.
     try:
         async with asyncio.timeout(head_seconds) as head, mirror_timeout.limit(progress):
             return await anext(slices, None)
