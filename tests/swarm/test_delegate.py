@@ -29,6 +29,7 @@ from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from app.swarm.policy.source_selection import Answer, Reply
 from peerd_gossip import Member
+from tests.support.virtual_time import in_virtual_time
 
 TAG = ManifestInRegistry("reg.test", "team/app", "v1")
 NAME = Name.of_tag("reg.test", "team/app", "v1")
@@ -103,6 +104,8 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
     monkeypatch.setattr(delegate, "time", SimpleNamespace(monotonic=lambda: now))
 
     class Waiting:
+        delays = Delays(float)
+
         async def call(self, _member: Member, _path: str, _read: object, _question: bytes) -> bytes:
             nonlocal asked, now
             asked += 1
@@ -179,9 +182,13 @@ def test_an_invalid_question_is_refused(text: str) -> None:
         delegate._Question.model_validate_json(text).location()
 
 
-async def test_an_overloaded_home_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delegate, "POLL_SECONDS_MAX", 0.01)
-    client = SimpleNamespace(delays=Delays(float), call=lambda *_: asyncio.Event().wait())
-    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", client))
-    assert await asyncio.wait_for(names.manifest(TAG), 20) is None
+@pytest.mark.parametrize(("usual_delay", "waited"), [(0, 4), (0.2, 6), (2, 8)])
+@in_virtual_time
+async def test_the_wait_for_an_overloaded_home_is_limited(usual_delay: float, waited: int) -> None:
+    clock = asyncio.get_running_loop().time
+    client = SimpleNamespace(delays=Delays(clock), call=lambda *_: asyncio.Event().wait())
+    client.delays.add(usual_delay)
+    names, began = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", client)), clock()
+    assert await names.manifest(TAG) is None
+    assert clock() - began == pytest.approx(waited)
     assert not names.silent, "it stays the home"
