@@ -16,7 +16,7 @@ from cachetools import TTLCache
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
 from app.content.location import Requested
-from app.errors import PeerdError, UpstreamUnavailable
+from app.errors import PeerdError, UpstreamUnavailable, anew, without_frames
 
 T = TypeVar("T")
 
@@ -130,11 +130,12 @@ class Outages:
                     return await asyncio.shield(asking)
                 substitute, reason = given_up
             except NoAnswer as failure:
-                substitute, reason = await find_substitute(), failure.error
+                reason = without_frames(without_frames(failure).error)
+                substitute = await find_substitute()
                 if substitute is None or (
                     substitute.needs_outage and not (failure.is_outage or await self._probe(location))
                 ):
-                    raise reason from None
+                    raise anew(reason) from None
             finally:
                 self._continue(asking)
             if substitute.is_reusable:

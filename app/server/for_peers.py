@@ -218,6 +218,7 @@ class _Connection:
                     self._close()
                 else:  # Its thread may still use the socket.
                     self._sending.add_done_callback(self._close)
+                    self._sending = None  # Its error refers to this object, and that cycle would keep the file open.
 
     async def _shake_hands(self, wire: ssl.SSLSocket) -> float:
         handshakes = self._server.handshakes

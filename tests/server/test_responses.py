@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import logging
 import os
 import threading
 import weakref
@@ -259,3 +260,25 @@ async def test_reason_phrase_is_one_line_of_ascii(served):
     async with served(app) as address:
         response = await served.exchange(address, CLOSE)
     assert response.startswith(b"HTTP/1.1 502 no DNS???X-Added: 1\r\n")
+
+
+@on_all_listeners
+async def test_failed_response_releases_its_objects(served, file):
+    """Without the garbage collector, which an idle node never runs. They would keep a deleted file open."""
+    fd, data = file
+    kept = []
+
+    async def app(scope, receive, send):
+        too_long = app_sending([(fd, len(data), 10)], 10)
+        kept.append(weakref.ref(too_long))
+        await too_long(scope, receive, send)
+
+    gc.disable()
+    logging.disable()  # pytest keeps the records, and their errors.
+    try:
+        async with served(app) as address:
+            await served.exchange(address, CLOSE)
+            await until(lambda: kept[0]() is None)
+    finally:
+        logging.disable(logging.NOTSET)
+        gc.enable()
