@@ -8,6 +8,7 @@ from collections.abc import Callable
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm.client.peers import ASKED_MAX, Peers
+from app.swarm.policy import Delays
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
 from app.swarm.policy.watch import ANSWER_SECONDS
@@ -41,7 +42,7 @@ def test_a_node_that_hashes_a_blob_answers_before_the_shortest_time_out() -> Non
 class Client:
     """All nodes except the last one that is asked are silent until the test is over."""
 
-    delays = None
+    delays = Delays(float)
 
     def __init__(self) -> None:
         self.asked: list[str] = []
