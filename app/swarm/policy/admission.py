@@ -82,9 +82,7 @@ class Admission:
     def ended(self, content: str, chunk: int) -> None:
         """The upload has ended, successfully or not."""
         self.in_flight -= 1
-        self._sending[content, chunk] -= 1
-        if not self._sending[content, chunk]:
-            del self._sending[content, chunk]
+        self._sending -= Counter([(content, chunk)])  # Also removes a count of zero.
 
     def add_receiver(self, content: str, chunk: int, member: str) -> None:
         """Record that the member is being sent the chunk. It holds requests for it until that has arrived."""

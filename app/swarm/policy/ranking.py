@@ -7,6 +7,7 @@ all nodes. Nodes that failed are avoided for a while.
 
 import math
 import random
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple
 
@@ -85,7 +86,7 @@ class Ranking:
     def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
         self._clock = clock
         self._rng = rng
-        self._in_flight: dict[str, int] = {}
+        self._in_flight: Counter[str] = Counter()
         self._failures: FIFOCache[str, _Failures] = FIFOCache(FAILED_KEPT_MAX)
         self._denials: TTLCache[tuple[str, Hashable], None] = TTLCache(DENIALS_MAX, DENIAL_SECONDS, timer=clock)
         self._speeds: FIFOCache[str, _Speed] = FIFOCache(SPEEDS_KEPT_MAX)
@@ -113,14 +114,11 @@ class Ranking:
 
     def begin(self, member: Member) -> None:
         """A request to the node has started."""
-        self._in_flight[member.name] = self._in_flight.get(member.name, 0) + 1
+        self._in_flight[member.name] += 1
 
     def end(self, member: Member) -> None:
         """A request to the node has ended."""
-        if (left := self._in_flight[member.name] - 1) > 0:
-            self._in_flight[member.name] = left
-        else:
-            del self._in_flight[member.name]
+        self._in_flight -= Counter([member.name])  # Also removes a count of zero.
 
     def served(self, member: Member) -> None:
         """The node sent what was requested, or correctly reported that it does not have it."""
@@ -214,7 +212,7 @@ class Ranking:
 
     def _cost(self, name: str, now: float) -> tuple[bool, float, float]:
         """Return the sort key: own requests plus the reported load, whose influence decreases with its age."""
-        load = self._usual_load + OWN_WEIGHT * self._in_flight.get(name, 0)
+        load = self._usual_load + OWN_WEIGHT * self._in_flight[name]
         if (report := self._loads.get(name)) is not None and (age := now - report.reported_at) < LOAD_SECONDS:
             load += (report.uploads - self._usual_load) * (1 - age / LOAD_SECONDS)
         speed = self._speeds.get(name)
