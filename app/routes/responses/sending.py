@@ -122,7 +122,8 @@ async def first_slice(
     if mirror_timeout is None:
         return await anext(slices, None)
     head_seconds = HEAD_SECONDS - waited_seconds if mirror_timeout.seconds < HEAD_SECONDS else None
-    mirror_timeout = replace(mirror_timeout, extended_max=0.9 * HEAD_SECONDS)  # Without progress, an error comes first.
+    # Without progress, an error precedes the head, unless finding the content has used up the time between the two.
+    mirror_timeout = replace(mirror_timeout, extended_max=0.9 * HEAD_SECONDS)
     try:
         async with asyncio.timeout(head_seconds) as head, mirror_timeout.limit(progress):
             return await anext(slices, None)
