@@ -76,7 +76,7 @@ class Swarm:
             awaited=lambda: want.awaited,
             upstream_allowed=content.location is not None,
             is_thorough=want.block is None,
-            is_crowd=lambda: self.others(content) > 0,
+            others=lambda: self.others(content),
             is_occupied=self._peers.ranking.is_occupied,
             timeout_min=self._peers.delays.timeout,
             chunk_seconds=self._peers.ranking.usual_seconds(len(want.block or range(self._chunk_size))) or 0.0,

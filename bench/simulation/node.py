@@ -183,7 +183,7 @@ class Node:
             self._cluster.hash_of(name, _piece_of(holding, chunk).start),
             self._rng,
             awaited=lambda: flight.want.awaited,
-            is_crowd=lambda: self._others(holding) > 0,
+            others=lambda: self._others(holding),
             is_occupied=self.ranking.is_occupied,
             timeout_min=self._delays.timeout,
             chunk_seconds=self.ranking.usual_seconds(CHUNK_SIZE_BYTES) or 0.0,

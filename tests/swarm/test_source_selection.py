@@ -381,7 +381,7 @@ def test_prefetching_in_a_crowd_does_not_take_the_lease_of_a_silent_node(
 ) -> None:
     holder = next(one.name for one in FIVE if one not in (ME, HOME))
     asking = selector(FakeView(seen_from(ME, FIVE), failed=frozenset([holder])), awaited=awaited)
-    asking.is_crowd = lambda: is_crowd
+    asking.others = lambda: int(is_crowd)
     assert asking.next() == Ask(HOME.name, Role.HOME)
     assert (holder not in asking.without()) is is_postponed
     asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
@@ -396,3 +396,10 @@ def test_only_a_waiting_client_justifies_a_further_request_to_an_occupied_lease_
     assert asking.next() == Ask(HOME.name, Role.HOME), "nothing suggests a crowd yet"
     asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
     assert asking.next() == (Ask(holder, Role.HOLDER) if awaited else Postpone())
+
+
+@pytest.mark.parametrize(("others", "is_postponed"), [(1, False), (3, False), (4, True), (16, True)])
+def test_prefetching_passes_over_an_occupied_node_only_if_there_is_a_choice(others: int, is_postponed: bool) -> None:
+    asking = selector(FakeView(seen_from(ME, FIVE)), awaited=False)
+    asking.is_occupied, asking.others = lambda _member: True, lambda: others
+    assert asking.next() == (Postpone() if is_postponed else Ask(HOME.name, Role.HOME))

@@ -41,6 +41,9 @@ LEFT_MAX = 2
 HOMES_MAX = 3
 """How many homes may fail before this node asks upstream without a lease."""
 
+CHOICE_MIN = 4
+"""Among fewer other nodes, an occupied one is asked anyway. Otherwise all would follow it in the client's order."""
+
 ROUND_SECONDS = 0.02
 """Pause before the steps are repeated for the first time. It doubles each time, up to one of the next two limits."""
 
@@ -202,7 +205,7 @@ class SourceSelector:
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
     asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
     than a second copy. `timeout_min` returns `Delays.timeout`, and `chunk_seconds` is the usual time for a chunk.
-    `is_crowd` returns whether other nodes fetch the blob. See `Ranking` for `is_occupied`.
+    `others` returns how many other nodes fetch the blob. See `Ranking` for `is_occupied`.
     """
 
     view: ClusterView
@@ -214,7 +217,7 @@ class SourceSelector:
     is_thorough: bool = True
     timeout_min: Callable[[], float] = float
     chunk_seconds: float = 0.0
-    is_crowd: Callable[[], bool] = bool
+    others: Callable[[], int] = int
     is_occupied: Callable[[str], bool] = lambda _member: False
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
@@ -246,7 +249,8 @@ class SourceSelector:
                 return Postpone()
             if step is not None:
                 is_first_sign = self._is_coming and not (self.awaited() or self._leases_of)  # Of a crowd.
-                return Postpone() if self.is_occupied(step.member) and (is_first_sign or self._may_wait()) else step
+                has_choice = self._may_wait() and self.others() >= CHOICE_MIN
+                return Postpone() if self.is_occupied(step.member) and (is_first_sign or has_choice) else step
             # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
             own_turn = self.upstream_allowed and self._turn() is None
             waited = self._paused - self._progressed_at
@@ -329,7 +333,7 @@ class SourceSelector:
         return self._failed - self.view.failing() if self._may_wait() else self._failed | self.view.failing()
 
     def _may_wait(self) -> bool:
-        return not (self.awaited() or self._leases_of) and self.is_crowd()
+        return not (self.awaited() or self._leases_of) and self.others() > 0
 
     def _depends_on_failing(self) -> bool:
         """Whether a home or the lease holder of the chunk has failed recently."""
