@@ -58,7 +58,7 @@ PREPARED = Update("`--prepare`, with time", REGISTRY_NAME, "prepared/app", pause
 def main() -> int:
     """Measure and print the table; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3, help="updates of each kind; the result is the median")
+    parser.add_argument("--rounds", type=int, default=5, help="updates of each kind; the result is the median")
     parser.add_argument("--size", type=int, default=128, help="compressed size of the image in MiB")
     arguments = parser.parse_args()
     image = real_image(arguments.size * MIB)
@@ -73,7 +73,10 @@ def main() -> int:
             host.limit(LINK_MBIT_PER_S, both_ways=True)
         for machine in fleet.machines:
             (machine.mirrors / UNMIRRORED).symlink_to(machine.plain / REGISTRY_NAME)
-        for update in [*rounds] * arguments.rounds:
+        # A machine flushes its disk at intervals. In a fixed order, that can delay the same pull in every round.
+        kinds = list(rounds)
+        starts = (number % len(kinds) for number in range(arguments.rounds))
+        for update in (kind for start in starts for kind in kinds[start:] + kinds[:start]):
             sent = fleet.registry.sent(image)
             rounds[update].append(measure(fleet, update, image))
             copies[update] = max(
