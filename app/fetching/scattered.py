@@ -24,7 +24,7 @@ from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import Content, Guide, Offer, SourceKind, Want
 from app.errors import PeerdError, SourceError, SourceLied, SourceUnavailable
-from app.fetching.fetch import Fetch, Supply, Transfer
+from app.fetching.fetch import Fetch, Transfer
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.pause import Pause
@@ -75,7 +75,7 @@ class Distance:
     chunk_seconds: float = math.inf
 
     def sent_block(self, seconds: float) -> None:
-        """Upstream has sent a block in this time."""
+        """Upstream has sent a block in this time, and no chunk beside it: waiting behind one looks like distance."""
         self.blocks, self.block_seconds = self.blocks + 1, min(self.block_seconds, seconds)
 
     def sent_chunk(self, seconds: float) -> None:
@@ -134,8 +134,6 @@ class Scattered:
         self._flights = flights
         self._find_guide = find_guide
         self._tasks = tasks
-        self._tally = flights.supply.tally
-        self._limits = flights.supply.limits
         self._pause = pause
         self._blobs: dict[Entry, _Blob] = {}
 
@@ -209,7 +207,7 @@ class Scattered:
         for number in span.chunks(BLOCK_BYTES):
             block = chunk_range(number, content.size, BLOCK_BYTES)
             if not blob.parts.is_coming(ByteRange(max(block.start, span.start), min(block.stop, span.stop))):
-                fetch = _BlockFetch(self._flights.supply, blob, content, block)
+                fetch = _BlockFetch(self._flights, blob, content, block)
                 fetch.task = self._tasks.create_task(fetch.run_quietly(), name=f"block of {content.key}")
                 blob.parts.expect(block.chunks(PART_BYTES), fetch.task)
 
@@ -225,22 +223,22 @@ class Scattered:
             await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
 
     async def _fetch_batches(self, blob: _Blob, guide: Guide, wanted: Iterator[int]) -> None:
-        want, count = Want(awaited=True), BATCH_PARTS_MIN
+        supply, want, count = self._flights.supply, Want(awaited=True), BATCH_PARTS_MIN
         while batch := list(itertools.islice(wanted, count)):
             arrived, began = asyncio.get_running_loop().create_future(), time.monotonic()
             blob.parts.expect(batch, arrived)
             try:
-                await self._limits.download.hold(len(batch) * PART_BYTES, want)
+                await supply.limits.download.hold(len(batch) * PART_BYTES, want)
                 async with asyncio.timeout(BATCH_SECONDS):
                     fetched = await guide.fetch(batch)
                 for part, data in zip(batch, fetched, strict=True):
-                    self._tally.count_received(SourceKind.PEER, len(data))
+                    supply.tally.count_received(SourceKind.PEER, len(data))
                     blob.parts.add(part, data, SourceKind.PEER)
             except (SourceError, OSError) as error:
                 log.debug("stopped following another node's order of %s: %s", blob.content.key, error)
                 return
             finally:
-                self._limits.release(want)
+                supply.limits.release(want)
                 arrived.set_result(None)
             if time.monotonic() - began < QUICK_BATCH_SECONDS:
                 count = min(2 * count, BATCH_PARTS_MAX)
@@ -249,8 +247,9 @@ class Scattered:
 class _BlockFetch(Fetch):
     """The fetch of one block into the blob's parts."""
 
-    def __init__(self, supply: Supply, blob: _Blob, content: Content, block: ByteRange) -> None:
-        super().__init__(supply, content, blob.entry, blob.chunk_of(block.start), Want(awaited=True, block=block))
+    def __init__(self, flights: Flights, blob: _Blob, content: Content, block: ByteRange) -> None:
+        super().__init__(flights.supply, content, blob.entry, blob.chunk_of(block.start), Want(True, block=block))
+        self._flights = flights
         self._blob = blob
         self._block = block
         self._has_arrived = False
@@ -283,11 +282,13 @@ class _BlockFetch(Fetch):
 
     async def _receive(self, offer: Offer) -> None:
         blob, block, transfer, began = self._blob, self._block, _BlockTransfer(offer, self._block), time.monotonic()
+        held = blob.entry.bits
         await self._transfer(transfer)
         if transfer.position < block.stop:
             raise SourceUnavailable("ended early")
         blob.source, self._has_arrived = offer.kind, True
-        if offer.kind is SourceKind.UPSTREAM and len(block) == BLOCK_BYTES:
+        was_alone = blob.entry.bits == held and not self._flights.pending(blob.entry)
+        if offer.kind is SourceKind.UPSTREAM and len(block) == BLOCK_BYTES and was_alone:
             blob.distance.sent_block(time.monotonic() - began)
         for place, part in enumerate(block.chunks(PART_BYTES)):
             blob.parts.add(part, memoryview(transfer.data)[place * PART_BYTES :][:PART_BYTES], offer.kind)

@@ -1,6 +1,7 @@
 """Scattered reads get blocks instead of chunks, own the link, and follow the order of another node."""
 
 import asyncio
+import threading
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -87,6 +88,28 @@ async def test_concurrent_misses_share_a_block(tmp_path: Path) -> None:
         content, _ = core.content(DATA)
         await asyncio.gather(*(read(core, content, start, 10) for start in range(0, 5000, 1000)))
     assert spans(upstream) == [(0, BLOCK_BYTES)]
+
+
+@pytest.mark.parametrize(("beside_a_chunk", "next_miss"), [(False, CHUNK), (True, BLOCK_BYTES)])
+async def test_slow_blocks_show_a_distant_upstream_only_on_a_free_link(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, beside_a_chunk: bool, next_miss: int
+) -> None:
+    monkeypatch.setattr("app.fetching.scattered.NEAR_SECONDS", 0)
+    arrives = threading.Event()
+
+    def holds_first_chunk(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        assert span.start or arrives.wait(30)
+        sends(behaviour, data, span, sink)
+
+    upstream = FakeSource(DATA, [Behaviour(holds_first_chunk)])
+    async with node(tmp_path, upstream) as core:
+        content, entry = core.content(DATA)
+        if beside_a_chunk:
+            core.flights.join(content, entry, 0)
+        for index in (1, 3, 5):
+            await read(core, content, index * CHUNK, 10)
+        arrives.set()
+    assert spans(upstream)[-1] == (5 * CHUNK, next_miss)
 
 
 async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
