@@ -33,7 +33,7 @@ from app.cache.eviction import (
 )
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
-from app.cache.open_file import DataFile
+from app.cache.open_file import OpenFile
 from app.cache.ownership import RECENT_SECONDS, Ownership, owned
 from app.cache.room import CHUNKS_MIN, NO_RESERVE, WATCH_SECONDS_MAX, Disk, room_on, surplus_entries
 from app.concurrency.single_flight import SingleFlight
@@ -203,7 +203,7 @@ class ChunkCache:
 
         An error and its frames often form a cycle. Python collects these only while it allocates, so never when idle.
         """
-        if DataFile.every and self.clock() - self._collected_at >= UNUSED_SECONDS:
+        if OpenFile.every and self.clock() - self._collected_at >= UNUSED_SECONDS:
             self._collected_at = self.clock()
             if not any(entry.is_in_use for entry in self._entries.values()):
                 gc.collect()

@@ -47,11 +47,14 @@ class OpenFile:
 
     __slots__ = ("__weakref__", "_closing", "_fd", "_writing")
 
+    every: ClassVar[weakref.WeakSet["OpenFile"]] = weakref.WeakSet()
+
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._closing = _Closing(fd)
         # The kernel also lets only one thread write to a file at a time, but the others spin while they wait.
         self._writing = threading.Lock()
+        self.every.add(self)
 
     def fileno(self) -> int:
         """The file descriptor, valid as long as this object exists."""
@@ -150,12 +153,9 @@ class DataFile(OpenFile):
 
     __slots__ = ("records",)
 
-    every: ClassVar[weakref.WeakSet["DataFile"]] = weakref.WeakSet()
-
     def __init__(self, fd: int) -> None:
         super().__init__(fd)
         self.records: OpenFile | None = None
-        self.every.add(self)
 
     @classmethod
     def open(cls, path: str, *, may_create: bool) -> Self:

@@ -1,8 +1,8 @@
 """Scattered reads get blocks instead of chunks, own the link, and follow the order of another node."""
 
 import asyncio
-import threading
 import math
+import threading
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

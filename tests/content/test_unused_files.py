@@ -2,19 +2,29 @@
 
 import gc
 import weakref
+from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from app.cache.chunk_cache import UNUSED_SECONDS
-from app.cache.open_file import DataFile
+from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
 from tests.content.core import Clock, running_core
 
 
-async def test_a_file_in_a_reference_cycle_is_closed_on_an_idle_node(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "opened",
+    [lambda folder: DataFile.open(str(folder / "data"), may_create=True), nameless, lambda _: MemoryFile("test")],
+    ids=["cached", "unnamed", "in memory"],
+)
+async def test_a_file_in_a_reference_cycle_is_closed_on_an_idle_node(
+    tmp_path: Path, opened: Callable[[Path], OpenFile]
+) -> None:
     clock = Clock()
     async with running_core(tmp_path / "cache", [], clock=clock) as core:
         gc.disable()
         try:
-            error = LookupError(DataFile.open(str(tmp_path / "data"), may_create=True))
+            error = LookupError(opened(tmp_path))
             error.__cause__, file = error, weakref.ref(error.args[0])
             del error
             core.cache.close_unused_files()
