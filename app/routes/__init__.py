@@ -1,6 +1,14 @@
 """The functions that the generated routes call. They translate between HTTP and the rest of peerd."""
 
 from starlette.convertors import PathConvertor, register_url_convertor
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+
+
+def require_exact_path(request: Request) -> None:
+    """For routes that end in fixed text. Starlette's patterns end with `$`, which also matches before a line break."""
+    if request.scope["path"].endswith("\n"):
+        raise HTTPException(404)
 
 
 class _AnyPath(PathConvertor):

@@ -191,7 +191,7 @@ def test_writes_are_405(node: Node, method: str) -> None:
 
 
 def test_unknown_path_is_problem_document(node: Node) -> None:
-    for path in ("/nowhere", "/blob", "/v1/x", "/api/v1/nothing"):
+    for path in ("/nowhere", "/blob", "/v1/x", "/api/v1/nothing", "/readyz%0A", "/api/v1/status%0A"):
         assert problem(node.ask(path))["status"] == 404
 
 

@@ -164,6 +164,7 @@ def test_writes_are_405(node: Node, method: str, path: str) -> None:
         pytest.param("/v2/team/app/manifests/latest?ns=away.test", 404, "UNAVAILABLE", id="tag of an unreachable registry"),
         pytest.param(f"/v2/team/app/blobs/{ABSENT}?ns=127.0.0.5", 404, "DENIED", id="forbidden registry"),
         pytest.param("/v2/_catalog", 404, "UNSUPPORTED", id="catalogue"),
+        pytest.param("/v2/%0A", 404, "UNSUPPORTED", id="line break after a known path"),
         pytest.param("/v2/team/absent/tags/list", 404, "UNSUPPORTED", id="tags of an unknown repository"),
         pytest.param("/v2/team/app/referrers/x", 400, "DIGEST_INVALID", id="referrers without a digest"),
         pytest.param("/v2/team/app", 404, "UNSUPPORTED", id="unknown path"),

@@ -5,7 +5,7 @@
 
 from fastapi import APIRouter, Request, Response
 
-from app.routes import docs
+from app.routes import docs, require_exact_path
 
 router = APIRouter(tags=["docs"])
 
@@ -13,6 +13,7 @@ router = APIRouter(tags=["docs"])
 @router.api_route("/docs", methods=["GET", "HEAD"], response_model=None)
 async def get_docs(request: Request) -> Response:
     """Get the API documentation."""
+    require_exact_path(request)
     return await docs.get_docs(request)
 
 
@@ -25,4 +26,5 @@ async def get_docs_asset(request: Request, file: str) -> Response:
 @router.api_route("/openapi.json", methods=["GET", "HEAD"], response_model=None)
 async def get_openapi(request: Request) -> Response:
     """Get the OpenAPI document."""
+    require_exact_path(request)
     return await docs.get_openapi(request)

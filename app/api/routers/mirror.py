@@ -8,7 +8,7 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Request, Response
 
 from app.api.models import TagList
-from app.routes import mirror
+from app.routes import mirror, require_exact_path
 
 router = APIRouter(tags=["mirror"])
 
@@ -95,16 +95,19 @@ async def list_tags(
     authorization: Annotated[str | None, Header()] = None,
 ) -> TagList | Response:
     """List the tags of a repository."""
+    require_exact_path(request)
     return await mirror.list_tags(request, name=name, ns=ns, oci_namespace=oci_namespace, authorization=authorization)
 
 
 @router.api_route("/v2/", methods=["GET", "HEAD"], response_model=None)
 async def get_version(request: Request) -> Response:
     """Check API version."""
+    require_exact_path(request)
     return await mirror.get_version(request)
 
 
 @router.api_route("/v2", methods=["GET", "HEAD"], response_model=None)
 async def get_version_without_slash(request: Request) -> Response:
     """Check API version, without the slash."""
+    require_exact_path(request)
     return await mirror.get_version(request)

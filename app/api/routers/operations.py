@@ -20,7 +20,7 @@ from app.api.models import (
     Status,
     TransferList,
 )
-from app.routes import operations
+from app.routes import operations, require_exact_path
 
 router = APIRouter(tags=["operations"])
 
@@ -28,30 +28,35 @@ router = APIRouter(tags=["operations"])
 @router.api_route("/healthz", methods=["GET", "HEAD"], response_model=None)
 async def get_health(request: Request) -> Response:
     """Liveness probe."""
+    require_exact_path(request)
     return await operations.get_health(request)
 
 
 @router.api_route("/readyz", methods=["GET", "HEAD"], response_model=None)
 async def get_readiness(request: Request) -> Response:
     """Readiness probe."""
+    require_exact_path(request)
     return await operations.get_readiness(request)
 
 
 @router.api_route("/metrics/prometheus", methods=["GET", "HEAD"], response_model=None)
 async def get_metrics(request: Request, accept: Annotated[str | None, Header()] = None) -> Response:
     """Metrics for Prometheus."""
+    require_exact_path(request)
     return await operations.get_metrics(request, accept=accept)
 
 
 @router.api_route("/api/v1/status", methods=["GET", "HEAD"], response_model=Status)
 async def get_status(request: Request) -> Status | Response:
     """Get this node's status."""
+    require_exact_path(request)
     return await operations.get_status(request)
 
 
 @router.api_route("/api/v1/members", methods=["GET", "HEAD"], response_model=MemberList)
 async def list_members(request: Request) -> MemberList | Response:
     """List the members of the cluster."""
+    require_exact_path(request)
     return await operations.list_members(request)
 
 
@@ -60,12 +65,14 @@ async def list_items(
     request: Request, all_nodes: bool = False, limit: Annotated[int, Query(ge=1, le=10000)] = 1000
 ) -> ItemList | Response:
     """List images, files and models by name."""
+    require_exact_path(request)
     return await operations.list_items(request, all_nodes=all_nodes, limit=limit)
 
 
 @router.api_route("/api/v1/goals", methods=["GET", "HEAD"], response_model=GoalList)
 async def list_goals(request: Request, reference: str | None = None) -> GoalList | Response:
     """List what is kept or prepared."""
+    require_exact_path(request)
     return await operations.list_goals(request, reference=reference)
 
 
@@ -74,6 +81,7 @@ async def list_contents(
     request: Request, limit: Annotated[int, Query(ge=1, le=1000)] = 100, after: str | None = None
 ) -> ContentList | Response:
     """List this node's cached content."""
+    require_exact_path(request)
     return await operations.list_contents(request, limit=limit, after=after)
 
 
@@ -86,24 +94,28 @@ async def purge_content(request: Request, key: str, all_nodes: bool = False) -> 
 @router.api_route("/api/v1/transfers", methods=["GET", "HEAD"], response_model=TransferList)
 async def list_transfers(request: Request) -> TransferList | Response:
     """List transfers to this node's clients."""
+    require_exact_path(request)
     return await operations.list_transfers(request)
 
 
 @router.api_route("/api/v1/history", methods=["GET", "HEAD"], response_model=SampleList)
 async def get_history(request: Request) -> SampleList | Response:
     """Get the bytes sent to clients over the last ten minutes."""
+    require_exact_path(request)
     return await operations.get_history(request)
 
 
 @router.api_route("/api/v1/images", methods=["GET", "HEAD"], response_model=ImageList)
 async def list_images(request: Request) -> ImageList | Response:
     """Show how often upstream sent the same bytes."""
+    require_exact_path(request)
     return await operations.list_images(request)
 
 
 @router.api_route("/api/v1/events", methods=["GET", "HEAD"], response_model=None)
 async def stream_events(request: Request) -> Response:
     """Stream changes of status, members, transfers and images."""
+    require_exact_path(request)
     return await operations.stream_events(request)
 
 
@@ -112,6 +124,7 @@ async def start_preheat(
     request: Request, body: PreheatRequest, x_hub_authorization: Annotated[str | None, Header()] = None
 ) -> Preheat | Response:
     """Pre-pull images and files onto nodes."""
+    require_exact_path(request)
     return await operations.start_preheat(request, body=body, x_hub_authorization=x_hub_authorization)
 
 

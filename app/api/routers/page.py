@@ -5,7 +5,7 @@
 
 from fastapi import APIRouter, Request, Response
 
-from app.routes import page
+from app.routes import page, require_exact_path
 
 router = APIRouter(tags=["page"])
 
@@ -13,6 +13,7 @@ router = APIRouter(tags=["page"])
 @router.api_route("/", methods=["GET", "HEAD"], response_model=None)
 async def get_page(request: Request) -> Response:
     """Get the live status page."""
+    require_exact_path(request)
     return await page.get_page(request)
 
 

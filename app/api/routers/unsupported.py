@@ -5,7 +5,7 @@
 
 from fastapi import APIRouter, Request, Response
 
-from app.routes import unsupported
+from app.routes import require_exact_path, unsupported
 
 router = APIRouter(tags=["unsupported"])
 
@@ -13,6 +13,7 @@ router = APIRouter(tags=["unsupported"])
 @router.api_route("/v2", methods=["POST", "PUT", "PATCH", "DELETE"], response_model=None)
 async def refuse_write(request: Request) -> Response:
     """Not supported, because the mirror is read-only."""
+    require_exact_path(request)
     return await unsupported.refuse_write(request)
 
 
