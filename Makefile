@@ -14,8 +14,8 @@ BENCH ?=
 SOAK ?= tests/compare tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
 	tests/consent/test_properties.py tests/content/test_events_during_reads.py tests/gossip/properties tests/gossip/simulation
-# Number of test processes. With two cores, two more processes use the time in which the others wait.
-JOBS ?= 4
+# Number of test processes. Many tests wait for real time-outs, so each of two cores needs three to stay busy.
+JOBS ?= 6
 NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 
 # Overrides the environment, because tests start many Python processes, and each would compile the whole project first.
