@@ -18,10 +18,33 @@ from tests.support.program import RUNNING
 from tests.support.registry import Registry, running_registry
 from tests.support.seeds import SEED
 from tests.support.tables import figures, print_slowest_files, print_tables
+from tests.upstream.certificates import Authority
 
 __all__ = ["figures"]
 
 Cluster = Callable[..., list[Node]]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_public_authorities(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Replace the system's CAs with one that signs nothing, except in files with tests that use the internet.
+
+    Every node and HTTP client parses them all, which takes a third of a forked node's start.
+    """
+    tests = (item for item in request.session.items if item.path == request.path)
+    with pytest.MonkeyPatch.context() as patch:
+        if not any(item.get_closest_marker("internet") for item in tests):
+            unused = Authority(tmp_path_factory.mktemp("system-ca"), "unused")  # httpx rejects an empty file.
+            patch.setenv("SSL_CERT_FILE", str(unused.ca))
+            patch.setenv("SSL_CERT_DIR", str(unused.folder))
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def frozen_heap() -> None:
+    """Hide what earlier files left in memory from the garbage collector, which some tests run for each example."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="module")

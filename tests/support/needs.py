@@ -15,6 +15,8 @@ from typing import NoReturn
 import pytest
 
 _SCRIPTS = Path(__file__).parents[2] / "scripts"
+_USERS_ENVIRONMENT = dict(os.environ)
+"""Installations need the user's proxies and CAs, which tests replace."""
 
 
 def unavailable(reason: str) -> NoReturn:
@@ -63,7 +65,7 @@ def installed_by(script: str, name: str) -> Path:
 
 @cache
 def _run(*command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return subprocess.run(command, env=_USERS_ENVIRONMENT, capture_output=True, text=True, check=False)
 
 
 def print_skipped(terminal: pytest.TerminalReporter) -> None:
