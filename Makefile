@@ -24,7 +24,7 @@ export PYTHONDONTWRITEBYTECODE :=
 PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help venv demo check test test-packages test-go test-conda soak bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
+.PHONY: help venv demo check test test-packages test-go test-conda test-collection soak bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -39,7 +39,7 @@ check: lint  ## Run lint and the unit tests, which need no root, no network and 
 	$(PYTEST) -m "not system and not slow" $(TESTS)
 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests that this machine can run
-	$(MAKE) --jobs --output-sync --no-print-directory test-packages test-go test-conda lint check-generated
+	$(MAKE) --jobs --output-sync --no-print-directory test-packages test-go test-conda test-collection lint check-generated
 	$(PYTEST) $(TESTS)
 
 test-packages:
@@ -52,6 +52,11 @@ test-go:
 test-conda:
 	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd crane oras
 	scripts/npm_programs.sh azurite
+
+# Compiles the tests and their imports once, while lint runs. Otherwise each test process would do that.
+# The real run reports errors.
+test-collection: $(VENV)/.installed-dev
+	-$(BIN)/python -m pytest --collect-only $(TESTS) >/dev/null
 
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_TEST_SEED ?= $(NEW_SEED)
@@ -165,13 +170,14 @@ $(VENV)/.installed-run: $(VENV)/pyvenv.cfg requirements/build.txt requirements/r
 	@rm $(INSTALLING)
 	@touch $@
 
+# Most modules of these tools are never imported, and Python compiles the others on first use.
 $(VENV)/.installed-dev: $(VENV)/.installed-run requirements/dev.txt requirements/azure.txt requirements/helm.txt requirements/hub.txt requirements/old-hub.txt
 	@echo "Installing the development tools into $(CURDIR)/$(VENV)"
 	@touch $(INSTALLING)
-	@$(PIP_INSTALL) --require-hashes --requirement requirements/dev.txt
-	@$(PIP_INSTALL) --require-hashes --no-deps --requirement requirements/azure.txt --requirement requirements/helm.txt --requirement requirements/hub.txt
+	@$(PIP_INSTALL) --no-compile --require-hashes --requirement requirements/dev.txt
+	@$(PIP_INSTALL) --no-compile --require-hashes --no-deps --requirement requirements/azure.txt --requirement requirements/helm.txt --requirement requirements/hub.txt
 	@rm -rf $(VENV)/old-hub
-	@$(PIP_INSTALL) --require-hashes --no-deps --target $(VENV)/old-hub --requirement requirements/old-hub.txt
+	@$(PIP_INSTALL) --no-compile --require-hashes --no-deps --target $(VENV)/old-hub --requirement requirements/old-hub.txt
 	@rm $(INSTALLING)
 	@touch $@
 
