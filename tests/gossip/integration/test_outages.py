@@ -95,7 +95,8 @@ async def test_warning_names_address_and_reason(until: Until, caplog: pytest.Log
         assert refused.startswith(f"b at {addresses[0]} has been unreachable for 60 s: ")
         assert "Connection refused" in refused
         assert silence == f"b at {addresses[1]} has been unreachable for 60 s: it did not answer in time"
-        async with running_transport("127.0.0.2", "b") as (_, _, member):
+        # On another host, because it could get the silent listener's port, to which gRPC delays new connections.
+        async with running_transport("127.0.0.4", "b") as (_, _, member):
             transport._outages.failed(member.gossip_addr, "refused")
             clock.now += WARN_AFTER_S
             transport._outages.failed(member.gossip_addr, "refused")

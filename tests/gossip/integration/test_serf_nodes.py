@@ -202,11 +202,12 @@ async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str], until: 
     async with AsyncExitStack() as stack:
         seed, host = next(hosts), next(hosts)
         a = await stack.enter_async_context(node(seed, name="a"))
-        async with process("b", host, seed) as child:
-            await until(lambda: "b" in alive(a))
-            child.kill()
+        previous = await stack.enter_async_context(process("b", next(hosts), seed))
+        await until(lambda: "b" in alive(a))
         async with process("b", host, seed):
-            await until(lambda: a.holders(BLOB), within_s=5)
+            await until(lambda: peers(a) == [("b", f"{host}:5001")])
+            # Only now: an agent that joins does not learn of members that are suspected (memberlist's `suspectNode`).
+            previous.kill()
             agent = a._membership._agent
             assert agent is not None
             async with SerfClient.connected(agent.rpc_addr, auth_key=agent.auth_key) as client:
