@@ -15,7 +15,7 @@ from tests.support.registry import Sent
 
 _CONFIG = """\
 daemon off;
-worker_processes 1;
+master_process off; # A worker would keep serving when a test kills or pauses the master.
 pid {folder}/nginx.pid;
 error_log stderr warn;
 user root;
