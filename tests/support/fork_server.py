@@ -5,6 +5,7 @@ exit code. That process takes on the launcher's streams, environment, folder, li
 network namespaces. If the launcher differs in anything else, it starts the real executable instead.
 """
 
+import atexit
 import contextlib
 import ctypes
 import gc
@@ -168,8 +169,27 @@ def _serve(listener: socket.socket) -> None:
     os._exit(0)
 
 
-if __name__ == "__main__":
+def _main() -> None:
+    code: object = None
+
+    @atexit.register  # The first handler runs last, after all threads have ended.
+    def end_without_freeing_modules() -> None:
+        """Freeing them would copy the pages shared with the server, which costs more than most commands."""
+        if isinstance(code, int):
+            with contextlib.suppress(OSError, ValueError):  # Python's own exit handles unusable streams.
+                sys.stdout.flush()
+                sys.stderr.flush()
+                os._exit(code)
+
     del sys.path[0]  # This file's folder, whose modules would hide others.
     _load()
     _serve(socket.socket(fileno=int(sys.argv[1])))
-    sys.modules["peerd"].main()
+    try:
+        sys.modules["peerd"].main()
+    except SystemExit as ending:
+        code = ending.code
+        raise
+
+
+if __name__ == "__main__":
+    _main()

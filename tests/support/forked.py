@@ -1,8 +1,8 @@
 """Starts `peerd` without its imports, which take seconds of CPU time: a loaded process forks for each command.
 
 Each command still has its own process, and the surroundings that the caller gives it (see `fork_server.py`). All have
-the same seed for Python's hashes, and share memory pages. So tests of start-up, imports and memory use `EXECUTABLE`,
-and so does all that runs outside pytest, such as benchmarks.
+the same seed for Python's hashes, share memory pages, and end without freeing their modules. So tests of start-up,
+imports and memory use `EXECUTABLE`, and so does all that runs outside pytest, such as benchmarks.
 """
 
 import atexit
