@@ -5,6 +5,7 @@ Commands that run tests only collect them, because the current test run already 
 """
 
 import json
+import os
 import re
 import subprocess
 from collections.abc import Callable, Sequence
@@ -17,6 +18,7 @@ from tests.conftest import Cluster
 from tests.docs.consoles import Line, lines, lines_for
 from tests.docs.markdown import ROOT
 from tests.docs.reader import own_namespaces, reader_environ
+from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.oci import make_image
 from tests.support.registry import Registry
@@ -117,7 +119,8 @@ def test_preheat_pull_and_purge(registry: Registry, cluster: Cluster, new_folder
     preheat, pull, to_layout, purge, status = [line.text for line in ON_A_NODE]
 
     def run_on_node(command: str) -> str:
-        return run(command, folder, PEERD_NODE=f"http://{nodes[0].netloc}")
+        forked = ("env", "--unset=PYTHONPATH", f"PATH={search_path(os.defpath)}")
+        return run(command, folder, around=forked, PEERD_NODE=f"http://{nodes[0].netloc}")
 
     def held() -> list[int]:
         return [json.loads(node.ask("/api/v1/status").body)["cache"]["contents"] for node in nodes]
