@@ -23,6 +23,8 @@ export PYTHONDONTWRITEBYTECODE :=
 
 PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+UV := $(BIN)/uv
+UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --python $(BIN)/python
 
 .PHONY: help venv demo check test test-packages test-go test-conda test-collection soak bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
 
@@ -101,13 +103,6 @@ check-generated: $(VENV)/.installed-dev  ## Fail if generated files are out of d
 	$(BIN)/python scripts/generate_grpc.py --check
 	$(BIN)/python scripts/write_options.py --check
 
-# Neither a node nor the tests need uv, so it is installed in a separate folder.
-UV := $(VENV)/lock/bin/uv
-$(UV): $(VENV)/pyvenv.cfg
-	$(PYTHON) -m venv $(VENV)/lock
-	$(VENV)/lock/bin/python -m pip install --quiet --disable-pip-version-check uv
-	@touch $@
-
 COMPILE = $(UV) pip compile --quiet --upgrade --generate-hashes --no-emit-index-url --python-version 3.11 \
 	--custom-compile-command "make lock"
 
@@ -115,6 +110,7 @@ lock: $(UV)  ## Pin the newest dependencies that pyproject.toml allows
 	$(COMPILE) pyproject.toml --extra dev --output-file requirements/dev.txt
 	$(COMPILE) pyproject.toml --constraint requirements/dev.txt --output-file requirements/run.txt
 	$(COMPILE) requirements/build.in --constraint requirements/dev.txt --output-file requirements/build.txt
+	$(COMPILE) requirements/uv.in --output-file requirements/uv.txt
 	$(COMPILE) requirements/helm.in --no-deps --output-file requirements/helm.txt
 	$(COMPILE) requirements/azure.in --no-deps --output-file requirements/azure.txt
 	$(COMPILE) requirements/hub.in --no-deps --output-file requirements/hub.txt
@@ -170,16 +166,22 @@ $(VENV)/.installed-run: $(VENV)/pyvenv.cfg requirements/build.txt requirements/r
 	@rm $(INSTALLING)
 	@touch $@
 
-# Most modules of these tools are never imported, and Python compiles the others on first use.
-$(VENV)/.installed-dev: $(VENV)/.installed-run requirements/dev.txt requirements/azure.txt requirements/helm.txt requirements/hub.txt requirements/old-hub.txt
-	@echo "Installing the development tools into $(CURDIR)/$(VENV)"
-	@touch $(INSTALLING)
-	@$(PIP_INSTALL) --no-compile --require-hashes --requirement requirements/dev.txt
-	@$(PIP_INSTALL) --no-compile --require-hashes --no-deps --requirement requirements/azure.txt --requirement requirements/helm.txt --requirement requirements/hub.txt
-	@rm -rf $(VENV)/old-hub
-	@$(PIP_INSTALL) --no-compile --require-hashes --no-deps --target $(VENV)/old-hub --requirement requirements/old-hub.txt
-	@rm $(INSTALLING)
+$(UV): $(VENV)/pyvenv.cfg requirements/uv.txt
+	@$(PIP_INSTALL) --require-hashes --requirement requirements/uv.txt
 	@touch $@
+
+# pip needs over a minute for these, uv some seconds. They include a node's packages, which alone are compiled:
+# most modules of the tools are never imported.
+$(VENV)/.installed-dev: $(UV) $(wildcard requirements/*.txt) pyproject.toml
+	@echo "Installing peerd and the development tools into $(CURDIR)/$(VENV)"
+	@touch $(INSTALLING)
+	@$(UV_INSTALL) --compile-bytecode --require-hashes --requirement requirements/build.txt --requirement requirements/run.txt
+	@$(UV_INSTALL) --no-deps --no-build-isolation --editable .
+	@$(UV_INSTALL) --require-hashes --no-deps $(patsubst %,--requirement requirements/%.txt,dev azure helm hub)
+	@rm -rf $(VENV)/old-hub
+	@$(UV_INSTALL) --require-hashes --no-deps --target $(VENV)/old-hub --requirement requirements/old-hub.txt
+	@rm $(INSTALLING)
+	@touch $(VENV)/.installed-run $@
 
 # In a separate folder, for the system's Python, which has PyTorch.
 $(VENV)/.installed-transformers: $(VENV)/.installed-dev requirements/transformers.txt

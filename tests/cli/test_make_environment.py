@@ -1,5 +1,6 @@
-"""`make` recreates an unusable Python environment. These tests install no packages."""
+"""How `make` creates its Python environment, and recreates an unusable one. These tests install no packages."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -80,3 +81,19 @@ def test_unusable_environment_is_recreated(clone: Path, damage: Callable[[Path],
     assert not (clone / ".venv/bin/peerd").exists()
     assert "Installing" in result.stdout
     assert "Installing" not in make(clone).stdout, "nothing is left to do"
+
+
+@pytest.mark.parametrize(
+    ("variables", "index"),
+    [({}, "https://file.example"), ({"PIP_INDEX_URL": "https://a.example"}, "https://a.example")],
+)
+def test_uv_gets_the_settings_of_pip(tmp_path: Path, variables: dict[str, str], index: str) -> None:
+    config = tmp_path / "pip.conf"
+    config.write_text("[global]\nindex-url = https://file.example\ncert = /our CAs.pem\n[install]\ntimeout = 90\n")
+    names = ("UV_INDEX_URL", "SSL_CERT_FILE", "UV_HTTP_TIMEOUT")
+    output = subprocess.check_output(
+        [ROOT / "scripts/like_pip.sh", sys.executable, "printenv", *names],
+        env={"PATH": os.defpath, "PIP_CONFIG_FILE": str(config), **variables},
+        text=True,
+    )
+    assert output.splitlines() == [index, "/our CAs.pem", "90"]
