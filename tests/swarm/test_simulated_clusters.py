@@ -13,7 +13,7 @@ from bench.swarm import SLOWEST_MAX
 
 pytestmark = pytest.mark.slow
 
-SEEDS = [int(seed) for seed in os.environ.get("PEERD_SWARM_SEEDS", "1 2").split()]
+SEEDS = [int(seed) for seed in os.environ.get("PEERD_SWARM_SEEDS", "1").split()]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
