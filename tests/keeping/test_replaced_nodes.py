@@ -101,7 +101,10 @@ def replaced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         nodes[0].program.wait_until(
             lambda: all(goal["remarks"] for goal in goals(nodes[0]).values()), "noticing that upstream has nothing"
         )
-        assert pull(nodes[0], "open.test/other:1")[0] == 404, "it is cached, but not kept"
+        # Its --tag-ttl began later than that of the kept tags.
+        nodes[0].program.wait_until(
+            lambda: pull(nodes[0], "open.test/other:1")[0] == 404, "refusing a tag that is cached, but not kept"
+        )
 
         for place, old in enumerate(nodes.copy()):
             old.program.end(signal.SIGKILL if place == 1 else signal.SIGTERM)
