@@ -231,7 +231,6 @@ class _ClusterView:
         self.content = content
         self.name = common_name(content.key.text)
         self._chunk_size = chunk_size
-        self._keys: dict[str, ContentKey] = {}
 
     def roster(self) -> Roster:
         return self._swarm.roster()
@@ -243,11 +242,11 @@ class _ClusterView:
         return self._peers.bitfields.holders(self.name, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
-        return self._holders(chunk, [(key, advertised.whole(key)) for key in keys_of(self.content)])
+        return self._holders(chunk, [advertised.whole(key) for key in keys_of(self.content)])
 
     def near_holders(self, chunk: int) -> Iterator[str]:
         offset = chunk * self._chunk_size
-        return self._holders(chunk, [(key, advertised.stretch(key, offset)) for key in keys_of(self.content)])
+        return self._holders(chunk, [advertised.stretch(key, offset) for key in keys_of(self.content)])
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:
@@ -275,8 +274,12 @@ class _ClusterView:
     def request(
         self, member: Member, chunk: int, seconds: float, without: frozenset[str] | None = None
     ) -> ChunkRequest:
-        """Return the request to a node, with the key under which that has the blob."""
-        size, key = self.content.size, self._keys.get(member.name, self.content.key)
+        """Return the request to a node.
+
+        It names this node's key, which also finds the verified blob. The key that the other node's filter has matched
+        may be a false positive.
+        """
+        size, key = self.content.size, self.content.key
         span = chunk_range(chunk, size, self._chunk_size)
         wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if self._want.awaited else 0.0
         if self.block is not None:
@@ -284,12 +287,11 @@ class _ClusterView:
         held = protocol.write_bits(self._want.held(), chunk_count(size, self._chunk_size), chunk)
         return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk, held=held)
 
-    def _holders(self, chunk: int, texts: Sequence[tuple[ContentKey, str]]) -> Iterator[str]:
+    def _holders(self, chunk: int, texts: Sequence[str]) -> Iterator[str]:
         lacking = self._peers.bitfields.lacking(self.name, chunk)  # More recent than a node's filter.
-        for key, text in texts:
+        for text in texts:
             for member in self._peers.gossip.holders(key_hash(text)):
                 if member.name not in lacking:
-                    self._keys.setdefault(member.name, key)
                     yield member.name
 
 

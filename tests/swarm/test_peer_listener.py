@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,10 @@ import httpx
 import pytest
 
 from app.cache.hashing import checksum_of
+from app.cache.layout import Meta
+from app.cache.small import store
 from app.cache.table import NameTable
+from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
 from app.content.source import SourceKind
 from app.observability.metrics import Metrics
@@ -119,6 +123,19 @@ async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected:
         assert await run_from(listener_of(it), content.key, data, first, until) == expected
         del file
         await it.assert_nothing_is_left_behind()
+
+
+@pytest.mark.parametrize("key_of", [ContentKey.of_unverified, ContentKey.of_private])
+async def test_incomplete_variant_does_not_hide_the_verified_blob(
+    tmp_path: Path, key_of: Callable[[Digest, str], ContentKey]
+) -> None:
+    data = pattern(CHUNK)
+    digest = Digest.of(data)
+    key = key_of(digest, "registry.test")
+    async with running_core(tmp_path, [], chunk_size=CHUNK) as it:
+        it.cache.create(Meta(key, CHUNK, CHUNK, digest))
+        store(it.cache, Meta(ContentKey.of_digest(digest), CHUNK, CHUNK, digest), data)
+        assert await run_from(listener_of(it), key, data, 0, "") == 1
 
 
 async def test_node_that_has_declined_a_request_sends_single_chunks_for_a_while(tmp_path: Path) -> None:

@@ -144,7 +144,10 @@ class PeerListener:
     def _entry(self, key: str) -> Entry | None:
         """Return the cached entry for a key. A verified blob also serves requests for its unverified variant."""
         entry = self._cache.get(ContentKey(key))
-        return self._cache.get(ContentKey(common_name(key))) if entry is None and "@" in key else entry
+        if "@" not in key or (entry is not None and entry.whole):
+            return entry
+        verified = self._cache.get(ContentKey(common_name(key)))
+        return verified if entry is None or (verified is not None and verified.whole) else entry
 
     async def _get_stat(self, request: Request, _body: bytes) -> bytes | None:
         key = request.path_params["key"]
