@@ -149,16 +149,18 @@ def test_xet_access_for_clients_that_remember_it(node: Node) -> None:
     assert [headers[f"x-xet-{name}"] for name in ("access-token", "cas-url", "token-expiration")] == ["a", "b", "1"]
 
 
-def test_uploads_and_unknown_hubs_are_refused(hub: Hub, node: Node) -> None:
-    request_count = len(hub.requests)
-    with node.connect() as wire:
-        reply = wire.ask("/hf/api/repos/create", method="POST", body=b"{}")
-    assert (reply.status, reply.headers["allow"]) == (405, "GET, HEAD")
-    assert "without HF_ENDPOINT" in reply.headers["x-error-message"]
-    assert node.ask("/other/org/model/resolve/main/config.json").status == 404
-    assert node.ask("/hf/org/model/resolve/main/../../../x").status == 400
-    assert len(hub.requests) == request_count
-    assert node.ask("/mirror/org/model/resolve/main/config.json").body == SMALL["config.json"]
+def test_uploads_and_unknown_hubs_are_refused(tmp_path: Path) -> None:
+    # The shared node may still be repeating a request that failed in another test.
+    with running_hub() as hub, running_alone(tmp_path, *options(hub)) as node:
+        hub.repository("org/model").push(SMALL)
+        with node.connect() as wire:
+            reply = wire.ask("/hf/api/repos/create", method="POST", body=b"{}")
+        assert (reply.status, reply.headers["allow"]) == (405, "GET, HEAD")
+        assert "without HF_ENDPOINT" in reply.headers["x-error-message"]
+        assert node.ask("/other/org/model/resolve/main/config.json").status == 404
+        assert node.ask("/hf/org/model/resolve/main/../../../x").status == 400
+        assert not hub.requests
+        assert node.ask("/mirror/org/model/resolve/main/config.json").body == SMALL["config.json"]
 
 
 def test_hub_listener_serves_only_models(node: Node) -> None:
