@@ -34,9 +34,16 @@ done
 
 image=$REGISTRY/peerd
 chart=$REGISTRY/charts/peerd
-if oras resolve --plain-http="$PLAIN_HTTP" "$chart:$version" >/dev/null 2>&1; then
+if answer=$(oras resolve --plain-http="$PLAIN_HTTP" "$chart:$version" 2>&1); then
     fail "$chart:$version exists, and a release is never replaced; raise the version"
 fi
+# oras has one exit code for all errors.
+case $answer in
+    *":$version: not found"* | *": name unknown"*) ;;
+    # Some registries deny access to a repository until its first push. With a wrong login, that push fails too.
+    *"status code 40"[13]* | *": unauthorized"* | *": denied"*) echo "release: assuming that $chart is new: $answer" >&2 ;;
+    *) fail "cannot check whether $chart:$version exists: $answer" ;;
+esac
 
 # A copy of the commit, so that no untracked file is published.
 work=$(mktemp --directory)
