@@ -74,13 +74,14 @@ def main() -> int:
         against = ["--against", arguments.against] if arguments.against and name in COMPARING else []
         output, code = run([f"bench.{name}", *OPTIONS.get(name, ()), *against])
         shares = processors.since(ticks)
-        print(f"CPUs busy {shares.busy:.0%}; the host withheld {shares.kept_back / shares.busy:.0%}")
+        withheld = f"the host withheld {100 * shares.kept_back / shares.busy:.0f} %"
+        print(f"CPUs busy {100 * shares.busy:.0f} %; {withheld}")
         print(
             f"== {name}: {'MISSED' if code else 'met its goals'} after {time.monotonic() - began:.0f} s\n", flush=True
         )
         has_missed |= code != 0
         today = datetime.datetime.now(datetime.UTC).date()
-        caption = f"`make bench BENCH={name}` on {today}; {processor()}, {os.cpu_count()} cores."
+        caption = f"`make bench BENCH={name}` on {today}; {processor()}, {os.cpu_count()} cores; {withheld}."
         PAGE.write_text(with_table(PAGE.read_text(), name, output, caption))
     return int(has_missed)
 
