@@ -61,7 +61,8 @@ EMPTY_MAX = 4096
 class ChunkCache:
     """Entries by key, each with its cached chunks.
 
-    `quota` is the configured limit in bytes; `limit` is the current one, which is lower if the disk has less `room`.
+    `quota` is the configured limit in bytes, and `limit` the current one. `kept_bytes` is the part of `used_bytes` that
+    is never evicted (`keep`).
     """
 
     def __init__(
@@ -81,17 +82,18 @@ class ChunkCache:
     ) -> None:
         self.layout = layout
         self._ownership = ownership
-        self.quota = self.limit = quota
+        self.quota = quota
         self.room = room_on(Disk(quota, quota), NO_RESERVE, used=0)
         self._min_free = min_free
         self.chunk_size = chunk_size
-        self.used_bytes = 0
+        self.used_bytes = self.kept_bytes = 0
         self.clock = clock
         self._listener = listener
         self._threads = threads
         self._evicted = evicted
         self._corrupt = corrupt
         self._entries: dict[ContentKey, Entry] = {}
+        self._by_content: dict[str, list[Entry]] = {}
         self._empty: OrderedDict[Entry, None] = OrderedDict()
         self._kept = kept
         self._reserved_bytes = 0
@@ -166,11 +168,8 @@ class ChunkCache:
                 log.warning("dropped %s from the cache: %s", folder.name[:12], error)
                 shutil.rmtree(folder, ignore_errors=True)
                 continue
-            self._entries[entry.meta.key] = entry
-            self.used_bytes += entry.held_bytes
-            if not entry.present:
-                self._empty[entry] = None
-        self._set_limit(self.layout.disk(), self.used_bytes)
+            self._add(entry)
+        self._set_room(self.layout.disk(), self.used_bytes)
 
     def _recover(self, folder: Path) -> Entry:
         """Load one entry, and complete a change that the end of a process interrupted. Raises ValueError or OSError."""
@@ -214,23 +213,27 @@ class ChunkCache:
         disk = await asyncio.to_thread(self.layout.disk)
         if self._is_handed_over:
             return
-        self._set_limit(disk, max(used, self.used_bytes))  # It may have changed before or after the measurement.
+        self._set_room(disk, max(used, self.used_bytes))  # It may have changed before or after the measurement.
         if self.room.spare < 0 and self.clock() - self._warned_at >= WARN_SECONDS:
             self._warned_at = self.clock()
             log.warning(
-                "other programs leave less than --cache-min-free %s of the disk of %s free: the cache keeps only what "
-                "is being transferred",
+                "other programs leave less than --cache-min-free %s of the disk of %s free: the cache holds only kept "
+                "content and what is being transferred",
                 self._min_free,
                 self.layout.root,
             )
         if not was_deleting and (surplus := surplus_entries(disk, self._min_free, len(self._entries))):
-            idle = (entry for entry in self._entries.values() if entry.owned and not entry.is_in_use)
-            for entry in heapq.nsmallest(
-                min(surplus, STEP_ENTRIES), idle, key=lambda entry: (self.is_kept(entry), entry.last_read)
-            ):
+            idle = (entry for entry in self._evictable() if not entry.is_in_use)
+            for entry in heapq.nsmallest(min(surplus, STEP_ENTRIES), idle, key=lambda entry: entry.last_read):
                 self._evicted(self.forget(entry))
         while not self._is_handed_over and self._evict(0, self._limit_now()):  # noqa: ASYNC110 -- lets requests run
             await asyncio.sleep(0)
+
+    @property
+    def limit(self) -> int:
+        """The quota, or less if the disk has less `room`. Transfers always have some room on top of kept content."""
+        least = self.kept_bytes + min(self.quota, CHUNKS_MIN * self.chunk_size)
+        return max(least, min(self.quota, self.room.spare))
 
     def _limit_now(self) -> int:
         """Return `limit` during transfers, and otherwise no more than the disk can spare."""
@@ -253,8 +256,9 @@ class ChunkCache:
         """Leave the folder to another process. Requests in flight can finish; new chunks pass through memory."""
         for entry in self._entries.values():
             if entry.owned:
+                before = entry.held_bytes
                 entry.hand_over(is_needed=entry.readers > 0 or self.clock() - entry.last_read < RECENT_SECONDS)
-        self.used_bytes = sum(entry.held_bytes for entry in self._entries.values() if entry.owned)
+                self._count(entry, entry.held_bytes - before)
         self._ownership.hand_over()
         self._is_handed_over = True
 
@@ -274,20 +278,39 @@ class ChunkCache:
         return sum(entry.present for entry in self._entries.values())
 
     def keep(self, content_ids: frozenset[str]) -> None:
-        """Evict these last from now on. The cache needs its own copy of them, because containerd may delete its."""
+        """Never evict these, and only these, from now on. The next `restore_reserve` evicts others if they do not fit.
+
+        The cache needs its own copy of them, because containerd may delete its.
+        """
+        changed = [entry for one in self._kept ^ content_ids for entry in self._by_content.get(one, ())]
         self._kept = content_ids
-        for entry in self:
-            if not entry.owned and self.is_kept(entry):
+        for entry in changed:
+            if entry.owned:
+                self.kept_bytes += entry.held_bytes if self.is_kept(entry) else -entry.held_bytes
+                self._count(entry, 0)
+            else:
                 self._remove(entry)
 
     def is_kept(self, entry: Entry) -> bool:
-        """Whether an entry is evicted last."""
+        """Whether an entry is never evicted."""
         return bool(self._kept) and entry.meta.content_id in self._kept
 
-    @property
-    def kept_bytes(self) -> int:
-        """The part of `used_bytes` that is evicted last."""
-        return sum(entry.held_bytes for entry in self._entries.values() if self.is_kept(entry)) if self._kept else 0
+    def _add(self, entry: Entry) -> None:
+        self._entries[entry.meta.key] = entry
+        self._by_content.setdefault(entry.meta.content_id, []).append(entry)
+        self._count(entry, entry.held_bytes)
+
+    def _count(self, entry: Entry, more: int) -> None:
+        """Note that an entry of the cache has `more` bytes than before."""
+        if not entry.owned:
+            return
+        self.used_bytes += more
+        if is_kept := self.is_kept(entry):
+            self.kept_bytes += more
+        if is_kept or entry.present:
+            self._empty.pop(entry, None)
+        else:
+            self._empty[entry] = None
 
     def advertised(self) -> Iterator[str]:
         """All keys that this node can serve, for example after a start."""
@@ -307,8 +330,7 @@ class ChunkCache:
             raise OSError("another process has taken over the cache")
         entry = Entry.create(meta, self.layout.content(meta.key))
         entry.last_read = self.clock()
-        self._entries[meta.key] = entry
-        self._empty[entry] = None
+        self._add(entry)
         if entry.whole:  # An empty file is complete at once.
             self._listener.held(list(advertised.of(entry)))
         if len(self._empty) > EMPTY_MAX:
@@ -330,8 +352,7 @@ class ChunkCache:
             for group in excess_of_removed(entry, self.limit):
                 entry.drop(group)
             return
-        self.used_bytes += entry.held_bytes - before
-        self._empty.pop(entry, None)
+        self._count(entry, entry.held_bytes - before)
         if was_new:
             keys = [advertised.stretch(entry.meta.key, index * entry.meta.chunk_size)]
             if advertised.is_whole(entry):
@@ -345,7 +366,7 @@ class ChunkCache:
             return
         if (known := self._entries.get(key)) is not None:
             self._remove(known)
-        self._entries[key] = entry
+        self._add(entry)
         self._listener.held(list(advertised.of(entry)))
 
     def reserve(self, count: int) -> None:
@@ -359,8 +380,8 @@ class ChunkCache:
         self.make_room(0)  # Chunks that share folios with the fetched one could not be evicted before.
 
     def chunks_ahead(self, most: int) -> int:
-        """How many chunks to fetch ahead of a client: `most`, but not more than fit into a quarter of the cache."""
-        return max(1, min(most, self.limit // (4 * self.chunk_size)))
+        """How many chunks to fetch ahead of a client: `most`, or a quarter of the room that kept content leaves."""
+        return max(1, min(most, (self.limit - self.kept_bytes) // (4 * self.chunk_size)))
 
     def make_room(self, count: int) -> None:
         """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
@@ -370,17 +391,17 @@ class ChunkCache:
         # Reads of cached chunks pass 0, and must not wait for the disk.
         if count:
             self._needed_at = self.clock()
-            if self.limit < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS:
-                self._set_limit(self.layout.disk(), self.used_bytes)
+            if self.room.spare < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS:
+                self._set_room(self.layout.disk(), self.used_bytes)
         self._evict(count, self.limit)
 
     def _evict(self, count: int, limit: int) -> int:
         """Evict one step towards room for `count` more bytes within `limit`. Returns the number of evicted bytes."""
         used, wanted = self.used_bytes, count + self._reserved_bytes
-        if used + wanted <= limit:
+        if used + wanted <= limit or used == self.kept_bytes:
             return 0
-        goal = max(limit - wanted - int(limit * EVICT_AHEAD), used - wanted - STEP_BYTES)
-        for entry, group in self._victims():
+        goal = max(limit - wanted - int(max(0, limit - self.kept_bytes) * EVICT_AHEAD), used - wanted - STEP_BYTES)
+        for entry, group in victims(self._evictable()):
             if self.used_bytes <= goal:
                 break
             before = entry.held_bytes
@@ -390,26 +411,26 @@ class ChunkCache:
                 self._remove(entry)
         return used - self.used_bytes
 
-    def _victims(self) -> Iterator[tuple[Entry, range]]:
-        owned = [entry for entry in self._entries.values() if entry.owned]
-        if self._kept:
-            yield from victims([entry for entry in owned if not self.is_kept(entry)])
-            owned = list(filter(self.is_kept, owned))
-        yield from victims(owned)
+    def _evictable(self) -> list[Entry]:
+        return [entry for entry in self._entries.values() if entry.owned and not self.is_kept(entry)]
 
-    def _set_limit(self, disk: Disk, used: int) -> None:
-        """Set `room` and `limit` from a measurement."""
+    def _set_room(self, disk: Disk, used: int) -> None:
         self._measured_at = self.clock()
         self.room = room_on(disk, self._min_free, used=used)
-        self.limit = min(self.quota, max(self.room.spare, CHUNKS_MIN * self.chunk_size))
 
     def clear_place(self, entry: Entry, index: int) -> None:
-        """Make chunk `index` writable in the data file if possible; evicts its group if clients were sent its bytes."""
+        """Make chunk `index` writable in the data file if possible.
+
+        If clients were sent its bytes, its group is evicted. In kept content, the chunk is overwritten instead.
+        """
         # What a failed fetch left is not hashed again, so it is resumed only within TRUST_SECONDS.
         if (begun := entry.begun.get(index)) is not None and self.clock() - begun.since >= TRUST_SECONDS:
             entry.leave(index, begun.position, None, begun.since)
-        group = entry.group(index)
-        if entry.owned and not entry.is_writable(index) and entry.is_separate(group):
+        if not entry.owned or entry.is_writable(index):
+            return
+        if self.is_kept(entry):
+            entry.allow_overwriting(index)
+        elif entry.is_separate(group := entry.group(index)):
             self._drop(entry, group)
 
     def _drop(self, entry: Entry, chunks: range) -> None:
@@ -419,9 +440,7 @@ class ChunkCache:
         entry.drop(chunks)
         if not known:
             return
-        self.used_bytes += entry.held_bytes - before
-        if not entry.present:
-            self._empty[entry] = None
+        self._count(entry, entry.held_bytes - before)
         gone = [advertised.whole(entry.meta.key)] if offered_whole else []
         gone += advertised.emptied(entry, starts)
         if gone:
@@ -470,7 +489,7 @@ class ChunkCache:
             )
             before = entry.held_bytes
             entry.detach()  # A new entry may be created under the old key, which has this folder.
-            self.used_bytes += entry.held_bytes - before
+            self._count(entry, entry.held_bytes - before)
 
     def forget(self, entry: Entry) -> int:
         """Delete an entry; clients that are reading it can finish. Returns the number of freed bytes."""
@@ -483,9 +502,11 @@ class ChunkCache:
             return
         self._listener.gone(list(advertised.of(entry)))
         del self._entries[entry.meta.key]
+        self._by_content[content_id := entry.meta.content_id].remove(entry)
+        if not self._by_content[content_id]:
+            del self._by_content[content_id]
+        self._count(entry, -entry.held_bytes)
         self._empty.pop(entry, None)
-        if entry.owned:
-            self.used_bytes -= entry.held_bytes
         entry.scratch_in = self.layout.scratch  # For its readers, if its file was deleted.
         folder = entry.detach()
         if folder is not None:

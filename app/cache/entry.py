@@ -11,7 +11,8 @@ such cases (`disagreements`), and code that hashes or reads the whole entry star
 Bytes of the data file that were released to clients are never changed in place: a slow client's slice is copied only
 later, and sockets of a former version may refer to them (`folios`). This has three consequences: chunks are evicted in
 groups that consist of whole folios; a failed fetch is resumed where it ended (`begun`); and a chunk is written only
-where nothing was sent since the last hole was punched (`is_writable`).
+where nothing was sent since the last hole was punched (`is_writable`). Kept content is an exception to the last
+one, because the hole would take other chunks with it (`allow_overwriting`).
 """
 
 import array
@@ -345,6 +346,15 @@ class Entry:
     def is_writable(self, index: int) -> bool:
         """Whether chunk `index` may be written to the data file: clients were sent none of the bytes there."""
         return self.may_grow and not self.has(index) and index not in self._was_sent
+
+    def allow_overwriting(self, index: int) -> None:
+        """Make chunk `index` writable without a hole, unless a client of a running process may still read its bytes.
+
+        Only sockets that a former version has left can notice that (`folios`), and only if other bytes are written.
+        """
+        if not self.is_shared and not self.is_pinned(index):
+            self._was_sent.discard(index)
+            self.may_grow = True
 
     def leave(self, index: int, position: int, so_far: ChunkHash | None, now: float) -> None:
         """A fetch ended early, after clients were sent chunk `index` up to `position`.

@@ -8,7 +8,7 @@ If the groups of an entry share folios, it is evicted as a whole, because chunks
 again. Only when no other entries are left, those that are being read lose their least recently used chunks. This is how
 a file larger than the cache passes through it.
 
-Kept entries (`ChunkCache.keep`) go after all others, in the same order.
+Kept entries (`ChunkCache.keep`) are never evicted.
 
 An entry that another process reads too (`Entry.is_shared`) is evicted as a whole or not at all, because a deleted file
 stays complete for processes that have it open.

@@ -11,7 +11,7 @@
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
-        v2/kept.json                which content is evicted last (`app/keeping/holdings.py`)
+        v2/kept.json                which content is never evicted (`app/keeping/holdings.py`)
         v2/trash/                   what is being deleted; emptied at start
 
 A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks is one slice.

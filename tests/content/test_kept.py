@@ -1,0 +1,98 @@
+"""The cache never gives up kept content by itself (`ChunkCache.keep`)."""
+
+from pathlib import Path
+
+import pytest
+
+from app.cache.chunk_cache import TRUST_SECONDS
+from app.cache.entry import Entry
+from app.cache.eviction import IDLE_SECONDS
+from app.cache.layout import Layout, Meta
+from app.cache.room import CHUNKS_MIN, Disk
+from app.cache.small import store
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.settings.values import Reserve
+from tests.content.core import CHUNK, FakeSource, RunningCore, pattern, running_core
+
+DATA = pattern(40 * CHUNK)
+DIGEST = Digest.of(DATA)
+KEPT = frozenset({str(DIGEST)})
+
+
+async def fetch_kept(core: RunningCore) -> Entry:
+    core.cache.keep(KEPT)
+    content, entry = core.content(DATA, digest=DIGEST)
+    assert await core.read(content, entry) == DATA
+    await core.settled()
+    assert (entry.whole, core.cache.kept_bytes) == (True, len(DATA))
+    return entry
+
+
+@pytest.mark.usefixtures("small_folios")
+@pytest.mark.parametrize("chunks", [20, 44, 100])
+async def test_transfers_have_their_room_on_top_of_kept_content(tmp_path: Path, chunks: int) -> None:
+    other = pattern(200 * CHUNK, 1)
+    upstream = FakeSource(DATA)
+    async with running_core(tmp_path, [upstream], quota=chunks * CHUNK) as core:
+        kept = await fetch_kept(core)
+        upstream.data = other
+        assert await core.read(*core.content(other)) == other
+        await core.settled()
+        room = max(CHUNKS_MIN, chunks - 40)
+        assert core.cache.limit == len(DATA) + room * CHUNK >= core.cache.used_bytes
+        assert core.cache.chunks_ahead(1000) == room // 4
+        assert len(upstream.fetched) == 240
+        core.cache.make_room(1 << 30)
+        assert (kept.whole, core.cache.used_bytes) == (True, len(DATA))
+
+
+@pytest.mark.parametrize("disk", [Disk(1 << 30, 0), Disk(1 << 30, 1 << 30, 100, 0)], ids=["bytes", "inodes"])
+async def test_full_disk_takes_only_released_content(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, disk: Disk
+) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)], min_free=Reserve(percent=20)) as core:
+        await fetch_kept(core)
+        monkeypatch.setattr(Layout, "disk", lambda _layout: disk)
+        core.clock.now += IDLE_SECONDS
+        await core.cache.restore_reserve()
+        assert core.cache.used_bytes == len(DATA)
+        core.cache.keep(frozenset())
+        await core.cache.restore_reserve()
+        assert core.cache.used_bytes == core.cache.kept_bytes == 0
+
+
+async def test_kept_empty_file_outlasts_other_empty_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.cache.chunk_cache.EMPTY_MAX", 2)
+    async with running_core(tmp_path, []) as core:
+        kept = store(core.cache, Meta(ContentKey("url:kept"), 0, CHUNK), b"")
+        core.cache.keep(frozenset({kept.meta.content_id}))
+        for number in range(10):
+            core.cache.create(Meta(ContentKey(f"url:{number}"), 1, CHUNK))
+        assert [entry.meta.key.text for entry in core.cache] == ["url:kept", "url:8", "url:9"]
+
+
+async def test_damaged_chunk_is_repaired_without_its_neighbours(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with running_core(tmp_path, [upstream]) as core:
+        content, _ = core.content(DATA, digest=DIGEST)
+        entry = await fetch_kept(core)
+        entry.file().write(b"rot", 5 * CHUNK)
+        core.clock.now += TRUST_SECONDS
+        upstream.fetched.clear()
+        assert await core.read(content, entry) == DATA
+        await core.settled()
+        assert [chunk for chunk, _ in upstream.fetched] == [5]
+        assert (entry.whole, core.cache.kept_bytes) == (True, len(DATA))
+
+
+async def test_kept_bytes_follow_the_set_and_a_purge(tmp_path: Path) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
+        entry = await fetch_kept(core)
+        core.cache.keep(frozenset({"other"}))
+        assert core.cache.kept_bytes == 0
+        core.cache.keep(KEPT)
+        assert core.cache.kept_bytes == len(DATA)
+        core.cache.forget(entry)
+        core.cache.keep(frozenset())
+        assert core.cache.kept_bytes == core.cache.used_bytes == 0
