@@ -39,7 +39,7 @@ from app.errors import (
 )
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiRoots, Evidence, api_roots
-from app.upstream.auth import LogIns, LoginScope, Tokens
+from app.upstream.auth import LogIns, LoginScope, Tokens, challenges
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.messages import Answer, Hop, Send, failure, refusal_text, sending
 from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
@@ -179,6 +179,21 @@ class Registry:
         `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give
         to it.
 
+        containerd follows a challenge with the TLS settings that the mirror file has for this node. So a refusal names
+        a token server only if that file has no problems.
+        """
+        try:
+            return _result(await self._search(location, send, budget, client_only=client_only))
+        except UpstreamRefused as refusal:
+            if any(one.scheme == "bearer" for one in challenges(refusal.challenge)):
+                found = await self._read_hosts.get(location.registry)
+                if found is None or found.problems:
+                    raise UpstreamRefused(str(refusal), status=refusal.status) from refusal
+            raise
+
+    async def _search(self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool) -> _Outcome:
+        """The outcome at the first host that does not fail, or else the failure that says most.
+
         A later host may have another image under the same tag. So the search ends where containerd might succeed
         although this node does not: at a host that wants a login, or that this node may not ask or does not trust.
         """
@@ -190,10 +205,10 @@ class Registry:
             lacks_headers = bool(host.headers) and (is_anonymous or not self._tokens.has_credentials)
             outcome = await _outcome(self._ask_mirror(host, location, send, client_only=client_only))
             if not _has_failed(outcome) or (lacks_headers and not isinstance(outcome, UpstreamUnavailable)):
-                return _result(outcome)
+                return outcome
             failures.append(outcome)
         outcome = await _outcome(self._ask_host(last, location, send, budget, client_only=client_only))
-        return _result(min([*failures, outcome], key=_rank) if _has_failed(outcome) else outcome)
+        return min([*failures, outcome], key=_rank) if _has_failed(outcome) else outcome
 
     async def _hosts(self, location: _InRegistry) -> Sequence[RegistryHost]:
         """The hosts to ask for `location`; at least one.

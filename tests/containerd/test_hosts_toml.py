@@ -31,6 +31,10 @@ MIRRORS = st.builds(
     st.sampled_from([None, "ghcr.io", "[::1]:5000"]),
 )
 MIRROR = Mirror(URL, "https://ghcr.io")
+CACHE, ALL_TLS = (
+    '[host."https://cache"]\n',
+    'ca = "a"\nclient = "c"\nskip_verify = true\nheader = { x-key = "secret" }\n',
+)
 
 
 def test_new_file() -> None:
@@ -92,14 +96,25 @@ def test_registry_is_asked_once_so_that_failed_logins_are_not_repeated() -> None
             id="host",
         ),
         pytest.param("", Mirror(URL, None, ["folder.crt"]), {"ca": ["folder.crt"]}, id="folder of _default"),
+        pytest.param(f"{CACHE}{ALL_TLS}", MIRROR, {}, id="not those of a mirror only"),
+        pytest.param(f"{ALL_TLS}{CACHE}", MIRROR, {}, id="not those of the registry only"),
+        pytest.param(f"{CACHE}{ALL_TLS}", Mirror(URL, None), {}, id="not those of a mirror in _default"),
+        pytest.param(f'[host."https://ghcr.io:444"]\n{ALL_TLS}', MIRROR, {}, id="not those of another port"),
+        pytest.param(f'ca = ["a", "b"]\n{CACHE}ca = ["b", "c"]\n', MIRROR, {"ca": ["b"]}, id="those of both"),
+        pytest.param(f'ca = "a"\n{CACHE}skip_verify = true\n', MIRROR, {"ca": ["a"]}, id="unverified accepts any CA"),
+        pytest.param('[host."GHCR.io:443/v2"]\nca = "a"\n', MIRROR, {"ca": ["a"]}, id="another spelling"),
+        pytest.param("", Mirror(URL, None, registry="localhost:5001"), {"skip_verify": True}, id="loopback"),
+        pytest.param(CACHE, Mirror(URL, None, registry="localhost:5001"), {}, id="loopback with a mirror"),
+        pytest.param("", Mirror(URL, None, registry="localhost:80"), {}, id="loopback on port 80"),
     ],
 )
-def test_token_server_is_asked_with_the_tls_settings_of_the_registry(
+def test_token_server_is_asked_with_the_tls_settings_that_all_servers_have(
     original: str, mirror: Mirror, expected: dict[str, object]
 ) -> None:
     added = tomllib.loads(install(original, mirror))["host"]
     for url in (URL, AGAIN):
         assert {key: added[url][key] for key in ("ca", "client", "skip_verify") if key in added[url]} == expected
+        assert "x-key" not in added[url]["header"]
 
 
 NEVER, ALWAYS = {"Cache-Control": "max-stale=0"}, {"Cache-Control": "max-stale"}

@@ -67,6 +67,12 @@ def test_registry_with_port(tmp_path: Path, folder: str) -> None:
     assert found(tmp_path, {f"first/{folder}/hosts.toml": "skip_verify = true"}, "reg.test:5000", port=5000).skip_verify
 
 
+def test_mirror_lacks_the_settings_of_a_registry_without_server(tmp_path: Path) -> None:
+    files = {"first/_default/hosts.toml": 'skip_verify = true\nca = "/a"\nclient = "/c"\n[host."https://mirror.test"]'}
+    assert found(tmp_path, files, host="mirror.test") == RegistryTls()
+    assert found(tmp_path, files).skip_verify
+
+
 def test_registry_at_another_url_has_the_settings_of_that_url(tmp_path: Path) -> None:
     files = {FILE: f'server = "https://reg.test"\nca = "/a"{MIRROR}'}
     expected = RegistryTls(ca=(tmp_path / ENTRY / "mirror.pem",), skip_verify=True)
@@ -78,6 +84,7 @@ def test_registry_at_another_url_has_the_settings_of_that_url(tmp_path: Path) ->
     [
         (MIRROR, "localhost:5000", "localhost", 5000, RegistryTls(skip_verify=True, may_be_plain=True)),
         ("", "[::1]:5000", "::1", 5000, RegistryTls(skip_verify=True, may_be_plain=True)),
+        ("", "localhost:80", "localhost", 80, RegistryTls(may_be_plain=True)),
         ("", "127.0.0.2", "127.0.0.2", 443, RegistryTls(skip_verify=True)),
         ('server = "https://localhost:5000"', "localhost:5000", "localhost", 5000, RegistryTls()),
         ("", "reg.test", "localhost", 5000, RegistryTls()),

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from app.containerd.mirrors import hosts_toml, registry_hosts
+from app.containerd.mirrors.hosts_dir import HostsDir
+from app.containerd.mirrors.registry_name import RegistryName
 from app.content.location import FileAtUrl
 from app.errors import ContentUnknown, UpstreamDown, UpstreamForbidden, UpstreamRefused, UpstreamUntrusted
 from app.settings import Address
@@ -132,6 +134,38 @@ async def test_cache_that_wants_a_login_is_not_skipped(hosts: Hosts) -> None:
     assert refusal.value.challenge == BASIC
     await pull(source, PASSWORD)
     assert not hosts.registry.asked
+
+
+@pytest.mark.parametrize("is_located", [False, True], ids=["hosts of the file", "--registry"])
+@pytest.mark.parametrize("setting", ["skip_verify = true", 'ca = ["/a"]', 'client = ["/c"]'])
+async def test_no_token_server_is_named_until_a_too_trusting_file_is_rewritten(
+    hosts: Hosts, open_source, tmp_path: Path, setting: str, *, is_located: bool
+) -> None:
+    challenge = f'Bearer realm="{hosts.registry.url}/token"'
+    hosts.scripts |= {"cache": always(response(404)), "registry": always(response(401, WWW_Authenticate=challenge))}
+    mirror = hosts_toml.Mirror("http://127.0.0.1:5000", hosts.registry.url, registry=NAME)
+    current = hosts_toml.install(f'server = "{hosts.registry.url}"\n[host."{hosts.cache.url}"]\n{setting}\n', mirror)
+    earlier = current.replace('dial_timeout = "15s"', setting)  # As 0.3.0 wrote it.
+    registries = {NAME: hosts.registry.url} if is_located else {}
+    config = UpstreamConfig(registries, registry_hosts=partial(registry_hosts, [tmp_path], node=NODE))
+    for text, expected in ((earlier, None), ("[unreadable", None), (hosts_toml.install(earlier, mirror), challenge)):
+        if is_located or text != "[unreadable":  # Otherwise the node would not know the registry's address.
+            write(tmp_path, text)
+            with pytest.raises(UpstreamRefused) as refusal:
+                await (await open_source(config)).stat(blob(NAME))
+            assert refusal.value.challenge == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", 'ca = "a"', 'skip_verify = true\n[host."https://a"]\nca = "a"', f'[host."https://{NAME}"]\nclient = "c"'],
+)
+@pytest.mark.parametrize(("name", "folder"), [(NAME, NAME), (NAME, "_default"), ("localhost:1", "localhost:1")])
+def test_installed_files_have_no_problems(tmp_path: Path, text: str, name: str, folder: str) -> None:
+    (tmp_path / folder).mkdir()
+    (tmp_path / folder / "hosts.toml").write_text(text)
+    HostsDir(tmp_path).install(RegistryName(folder), "http://127.0.0.1:5000")
+    assert not registry_hosts([tmp_path], name, NODE).problems
 
 
 async def test_cache_that_wants_no_login_gets_no_credential(hosts: Hosts) -> None:

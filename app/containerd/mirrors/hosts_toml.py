@@ -15,7 +15,7 @@ answers with an old tag. At the end of the file follow the registry, and peerd a
     [host."http://127.0.0.1:5000"]
     capabilities = ["pull", "resolve"]
     dial_timeout = "15s"
-    ca = ["/etc/ssl/corp.pem"]          for the token server
+    ca = ["/etc/ssl/corp.pem"]          for token servers, if all other hosts have it too
 
     [host."http://127.0.0.1:5000".header]
     OCI-Namespace = "ghcr.io"
@@ -24,6 +24,7 @@ answers with an old tag. At the end of the file follow the registry, and peerd a
     # peerd ends.
     # Our cache.                        original
     [host."https://cache.example"]
+    ca = "/etc/ssl/corp.pem"
     # peerd begins: …
     [host."https://ghcr.io"]            with the settings of `server`
     …
@@ -37,7 +38,7 @@ and their order. Before the result is returned, it is parsed and compared with t
 
 import re
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -64,6 +65,8 @@ _CACHE_SIZE = 4096
 
 _SERVER_KEYS = ("ca", "client", "skip_verify", "override_path", "dial_timeout", "header")
 """The settings of `server`, which are outside of all tables."""
+
+_SKIP_VERIFY = "skip_verify", True
 
 _BEGIN = (
     '# peerd begins: written by "peerd hosts install", taken out by "peerd hosts restore"; changes in here are lost.\n'
@@ -295,7 +298,8 @@ def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any]
     keys, again = settings | root, f"{mirror.url}/v2"
     other_root, never = _other_root(mirror, settings, keys), {"Cache-Control": "max-stale=0"}
     registry = _registry_host(mirror, keys)
-    own = partial(_own_keys, mirror, [keys, *settings.get("host", {}).values(), *(registry or {}).values()])
+    servers = [(str(keys.get("server") or mirror.registry), keys), *settings.get("host", {}).items()]
+    own = partial(_own_keys, mirror, shared_tls([*servers, *(registry or {}).items()]))
     if again not in settings.get("host", {}):
         if registry is not None:
             # A `server` with `v2` in its path is the same as its other root.
@@ -322,7 +326,8 @@ def _registry_host(mirror: Mirror, keys: dict[str, Any]) -> dict[str, Any] | Non
     if server is None and mirror.registry is not None:
         # containerd's defaults for a registry on this machine, the only kind for which peerd names no `server`.
         is_https = ":" not in mirror.registry or mirror.registry.endswith(":443")
-        server, copied = f"{'https' if is_https else 'http'}://{mirror.registry}", copied | {"skip_verify": True}
+        server = f"{'https' if is_https else 'http'}://{mirror.registry}"
+        copied |= {} if mirror.registry.endswith(":80") else {"skip_verify": True}
     if not isinstance(server, str) or not server or "]" in server or server == mirror.url:
         return None
     if (existing := keys.get("host", {}).get(server)) is not None:
@@ -353,19 +358,37 @@ def _other_root(mirror: Mirror, settings: dict[str, Any], keys: dict[str, Any]) 
     return {server._replace(path=path).geturl(): {"capabilities": ["pull", "resolve"], "override_path": True, **tls}}
 
 
-def _own_keys(mirror: Mirror, tables: list[Any], header: dict[str, str]) -> dict[str, Any]:
-    """The table of a host that is this node. `tables` are those of the other servers.
+def tls_of(table: object) -> list[tuple[str, Any]]:
+    """The TLS settings of a host: each CA and each client certificate with its key in the file, and `skip_verify`."""
+    keys = lower_keys(table)
+    files = [(key, one) for key in ("ca", "client") for one in listed(keys.get(key, []))]
+    return [*files, _SKIP_VERIFY] if keys.get("skip_verify") is True else files
 
-    containerd asks a token server with the TLS settings of the host that sent it there, so this one needs theirs.
+
+def shared_tls(hosts: Iterable[tuple[str, object]]) -> list[tuple[str, Any]]:
+    """The TLS settings that this node may have in a file with these other hosts, given as URL and table.
+
+    containerd sends the pull secret to a token server with the settings of the host that sent it there. The node passes
+    on the challenge of any server, so it may have only what each of them has. A server has the settings of all its
+    tables, because containerd tries each. One that is not verified accepts any CA.
     """
-    others = list(map(lower_keys, tables))
+    servers: dict[str, list[tuple[str, Any]]] = {}
+    for url, table in hosts:
+        servers.setdefault(re.sub(r"^https?://|(:443)?(/.*)?$", "", url.lower()), []).extend(tls_of(table))
+    named = [one for tls in servers.values() for one in tls]
+    return [
+        one
+        for place, one in enumerate(named)
+        if one not in named[:place]
+        and all(one in tls or (one[0] == "ca" and _SKIP_VERIFY in tls) for tls in servers.values())
+    ]
+
+
+def _own_keys(mirror: Mirror, tls: list[tuple[str, Any]], header: dict[str, str]) -> dict[str, Any]:
+    """The table of a host that is this node."""
     own: dict[str, Any] = {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT}
-    for key in ("ca", "client"):
-        values = [one for table in others if key in table for one in listed(table[key])]
-        if values:
-            own[key] = [one for place, one in enumerate(values) if one not in values[:place]]
-    if any(table.get("skip_verify") is True for table in others):
-        own["skip_verify"] = True
+    for key, value in tls:
+        own[key] = value if key == "skip_verify" else [*own.get(key, ()), value]
     if mirror.registry is not None:
         header = {"OCI-Namespace": mirror.registry, **header}
     return own | ({"header": header} if header else {})

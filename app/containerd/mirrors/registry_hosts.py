@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from app.containerd.mirrors import hosts_toml
-from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys
+from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys, shared_tls, tls_of
 from app.containerd.mirrors.lookup import FILE, entry_of
 from app.containerd.mirrors.registry_name import RegistryName
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
@@ -22,6 +22,7 @@ from app.settings.values import Address, JoinTarget
 # They describe the connection or the body, so Go or peerd sets them for each request.
 _OWN_HEADERS = frozenset(("Host", "Accept-Encoding", "Connection", "Content-Length", "Transfer-Encoding"))
 _HEADER = re.compile(r"[\w!#$%&'*+.^`|~-]+: [ -~]*", re.ASCII)
+_NO_LOGINS = "private images that need a token are not shared"
 
 
 def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> RegistryHosts:
@@ -30,16 +31,33 @@ def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> Regis
         folder = entry_of(RegistryName(registry), roots)
         if folder is None or not (file := folder / FILE).exists():
             return RegistryHosts()
-        *mirrors, server = _hosts(hosts_toml.remove(file.read_bytes().decode()))
+        *mirrors, server = _hosts(hosts_toml.remove(text := file.read_bytes().decode()))
         # An administrator may have added this node by hand. containerd has then tried the hosts before it already.
         first = next((place for place, host in enumerate(mirrors) if _is_node(host, node)), 0)
         hosts = [host for host in mirrors[first:] if host != server and not _is_node(host, node)]
-        return RegistryHosts((*hosts, RegistryHost() if _is_node(server, node) else server))
+        problem = (
+            f"{file} gives this node a ca, client or skip_verify that another host lacks; remove it, or run "
+            f"peerd hosts install again. Until then, {_NO_LOGINS}"
+        )
+        problems = (problem,) if _trusts_too_much(text, registry, node) else ()
+        return RegistryHosts((*hosts, RegistryHost() if _is_node(server, node) else server), problems)
     except OSError as error:
         cause = error.strerror
     except (HostsTomlRefused, ValueError) as error:
         cause = str(error)
-    return RegistryHosts(problems=(f"containerd's mirrors of {registry} are not used, only the registry: {cause}",))
+    problem = f"containerd's mirrors of {registry} are not used, only the registry, and {_NO_LOGINS}: {cause}"
+    return RegistryHosts(problems=(problem,))
+
+
+def _trusts_too_much(text: str, registry: str, node: Address) -> bool:
+    """Whether a table for this node has more than `shared_tls`, as in files of 0.3.0. Raises as `_hosts`."""
+    document, default = hosts_toml.parse(text), RegistryName(registry).server or registry
+    server = str(lower_keys(document).get("server") or default)
+    tables = [*document.get("host", {}).items(), (server, document)]
+    own = [table for url, table in tables if _is_node(_host(url, table), node)]
+    others = [(url, table) for url, table in tables if not _is_node(_host(url, table), node)]
+    allowed = shared_tls([*others, (default, {})] if document in own else others)
+    return any(one not in allowed for table in own for one in tls_of(table))
 
 
 def _hosts(text: str) -> Iterator[RegistryHost]:

@@ -36,13 +36,15 @@ def registry_tls(roots: Iterable[Path], registry: str, host: str, port: int) -> 
         place = Path(error.filename).parent if error.filename else f"the folder for {registry}"
         return RegistryTls(problems=(f"containerd's TLS settings in {place} cannot be read: {error.strerror}",))
     is_local = JoinTarget(host, port).at(port).is_loopback and _is_at(registry, host, port)
-    used = [settings for url, settings in servers if not url or _is_at(url, host, port)]
+    is_named = any(_is_at(url, host, port) for url, _ in servers)
+    is_mirror = is_named and not _is_at(RegistryName(registry).server or registry, host, port)
+    used = [settings for url, settings in servers if (_is_at(url, host, port) if url else not is_mirror)]
     # containerd trusts a registry on this machine, with any certificate or without TLS, unless `server` names it.
     is_trusted = is_local and not servers[-1][0]
     return RegistryTls(
         ca=tuple(dict.fromkeys(file for one in used for file in one.ca)),
         client=tuple(dict.fromkeys(pair for one in used for pair in one.client)),
-        skip_verify=is_trusted or any(one.skip_verify for one in used),
+        skip_verify=(is_trusted and port != 80) or any(one.skip_verify for one in used),
         may_be_plain=is_trusted and port != 443,
         problems=tuple(problem for one in used for problem in one.problems),
     )
