@@ -67,8 +67,8 @@ def pull_image(
         node: the node to use.
         reference: the image.
         tally: receives the progress.
-        platform: selects a manifest of an index; None selects all of them.
-        is_platform_required: whether an image without an index must be for this platform, too.
+        platform: selects the manifest of an index that containerd would run; None selects all of them.
+        is_platform_required: whether the image must be for exactly this platform, even without an index.
         layout: where to save the image; if None, the bytes are verified and discarded.
         parallel: number of parallel blob downloads.
 
@@ -76,7 +76,7 @@ def pull_image(
         NotAnImage: the documents are not an image, or there is none for this platform.
         PeerdError: as `fetch` does.
     """
-    walk = ImageWalk(reference, platform)
+    walk = ImageWalk(reference, platform, only_best=True)
     documents: list[Fetched] = []
     try:
         for location, size in walk:
@@ -93,7 +93,13 @@ def pull_image(
         raise NotAnImage(f"{documents[-1].item.name}: {error}") from error
     root, *manifests = documents
     blobs = list(walk.blobs.values())
-    if platform and is_platform_required and not manifests and blobs[0].size <= DOCUMENT_SIZE_MAX:
+    named = walk.entry.platform if platform and walk.entry else None
+    if (
+        platform
+        and is_platform_required
+        and not (named and platform.runs(named))
+        and blobs[0].size <= DOCUMENT_SIZE_MAX
+    ):
         found = Platform.of_json(parsed(_document(node, _item(blobs[0].location, blobs[0].size), tally)[1]))
         if found and found.os and found.architecture and not platform.runs(found):
             raise NotAnImage(f"{reference} is for {found}, not for {platform}")
@@ -101,7 +107,7 @@ def pull_image(
     if layout:
         entry = documents[-1] if platform else root
         media_type = plain_type(entry.headers.get("Content-Type", ""))
-        layout.add(BlobDescriptor(media_type, entry.digest, entry.size, platform if manifests else None), reference)
+        layout.add(BlobDescriptor(media_type, entry.digest, entry.size, named), reference)
     parts = (*manifests, *(one for one in results if isinstance(one, Fetched)))
     return Pulled(str(reference), root, parts, tuple(one for one in results if isinstance(one, str)))
 

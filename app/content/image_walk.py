@@ -1,4 +1,4 @@
-"""Finds the manifests and blobs of an image, for `peerd pull` and for preheats. The caller downloads them."""
+"""Finds the manifests and blobs of an image, for all that download or unpack one. The caller downloads them."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -6,7 +6,7 @@ from typing import Final
 
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
-from app.content.manifest_document import Index, NotAnImage, Platform, read_document
+from app.content.manifest_document import BlobDescriptor, Index, NotAnImage, Platform, is_document_type, read_document
 from app.content.reference import ImageReference
 
 INDEX_DEPTH_MAX: Final = 3
@@ -29,36 +29,62 @@ class ImageBlob:
 class ImageWalk:
     """Yields the location and size of each index and manifest, depth first. The first size is unknown.
 
-    The caller passes each document to `read` before it takes the next. Afterwards, `blobs` has each blob once, starting
-    with the configuration. `platform` selects one entry of each index; None selects all.
+    The caller passes each document to `read` before it takes the next. Afterwards, `blobs` has each blob once; of a
+    single manifest, the configuration is the first.
+
+    Args:
+        image: where to begin.
+        platform: selects the entries of each index that containerd may fetch there; None selects all.
+        only_best: whether to follow only the entry that containerd runs.
+
+    Attributes:
+        entry: the entry of an index that led to the current document; None for the first.
     """
 
-    def __init__(self, image: ImageReference, platform: Platform | None) -> None:
+    def __init__(self, image: ImageReference, platform: Platform | None, *, only_best: bool = False) -> None:
         self.blobs: dict[Digest, ImageBlob] = {}
+        self.entry: BlobDescriptor | None = None
         self._root = image.location
         self._platform = platform
-        self._pending: list[tuple[ManifestInRegistry, int | None, int]] = [(self._root, None, 0)]
+        self._only_best = only_best
+        self._pending: list[tuple[BlobDescriptor, int]] = []
         self._depth = 0
 
     def __iter__(self) -> Iterator[tuple[ManifestInRegistry, int | None]]:
+        yield self._root, None
+        seen = set()
         while self._pending:
-            location, size, self._depth = self._pending.pop()
-            yield location, size
+            self.entry, self._depth = self._pending.pop()
+            if self.entry.digest not in seen:
+                seen.add(self.entry.digest)
+                yield replace(self._root, reference=self.entry.digest), self.entry.size
 
     def read(self, data: bytes, content_type: str) -> None:
-        """Take the current document. Raises NotAnImage if it is invalid or has nothing for the platform."""
+        """Take the current document. Raises NotAnImage if it is invalid, or the image has nothing for the platform."""
         document = read_document(data, content_type)
         if not isinstance(document, Index):
-            for one in document.blobs:
-                location = BlobInRegistry(self._root.registry, self._root.repository, one.digest)
-                urls = tuple(FileAtUrl(url, one.digest) for url in one.urls)
-                self.blobs[one.digest] = ImageBlob(location, one.size, urls)
-        elif self._depth == INDEX_DEPTH_MAX:
+            self._add_blobs(document.blobs)
+            return
+        if self._depth == INDEX_DEPTH_MAX:
             raise NotAnImage(f"more than {INDEX_DEPTH_MAX} levels of nested indexes")
-        else:
-            entries = document.manifests if self._platform is None else (document.for_platform(self._platform),)
-            for one in reversed(entries):
-                self._pending.append((replace(self._root, reference=one.digest), one.size, self._depth + 1))
+        entries = list(document.manifests)
+        if self._platform is not None:
+            entries = document.for_platform(self._platform)[: 1 if self._only_best else None]
+            others = [one for one in entries if not is_document_type(one.media_type)]
+            entries = [one for one in entries if is_document_type(one.media_type)]
+            if not (entries or self._pending or self.blobs):
+                there = ", ".join(sorted({str(one.platform) for one in document.manifests if one.platform}))
+                raise NotAnImage(
+                    f"the index has no manifest for {self._platform}; it has {there or 'none that names a platform'}"
+                )
+            self._add_blobs(others)  # containerd requests all that is not a manifest as a blob.
+        self._pending += [(one, self._depth + 1) for one in reversed(entries)]
+
+    def _add_blobs(self, blobs: Iterable[BlobDescriptor]) -> None:
+        for one in blobs:
+            location = BlobInRegistry(self._root.registry, self._root.repository, one.digest)
+            urls = tuple(FileAtUrl(url, one.digest) for url in one.urls)
+            self.blobs[one.digest] = ImageBlob(location, one.size, urls)
 
 
 def skipped_layer(digest: Digest | None, errors: Iterable[Exception]) -> str:

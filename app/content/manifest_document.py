@@ -53,16 +53,22 @@ _ARCHITECTURES: Final = {
 # Those that can be named without `linux/`.
 _KNOWN: Final = {"amd64", "arm", "arm64", "386", "ppc64le", "s390x", "riscv64", "loong64", "mips64le"}
 # The variant if none is named.
-_USUAL_VARIANT: Final = {"arm64": "v8", "arm": "v7"}
+_USUAL_VARIANT: Final = {"amd64": "v1", "arm64": "v8", "arm": "v7"}
+# What containerd takes if an index lacks a platform, in this order (containerd/platforms, compare.go, platformVector).
+_FALLBACKS: Final = (
+    (("amd64", "v4"), ("amd64", "v3"), ("amd64", "v2"), ("amd64", "v1"), ("386", "")),
+    (("arm64", "v8"), ("arm", "v8"), ("arm", "v7"), ("arm", "v6"), ("arm", "v5")),
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Platform:
-    """Operating system, architecture and variant."""
+    """Operating system, architecture and variant, and whether an image needs more of the system, such as erofs."""
 
     os: str
     architecture: str
     variant: Annotated[str, BeforeValidator(lambda variant: str(variant or ""))] = ""  # In JSON, it may be null.
+    has_features: Annotated[bool, BeforeValidator(bool), Field(alias="os.features")] = False
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -86,8 +92,18 @@ class Platform:
 
     @property
     def spelled_out(self) -> tuple[str, str, str]:
-        """Operating system, architecture, and the variant or the usual one if none is named."""
-        return self.os, self.architecture, self.variant or _USUAL_VARIANT.get(self.architecture, "")
+        """Operating system, architecture and variant by their usual names; the usual variant if none is named."""
+        name = self.architecture.lower()
+        architecture, _, implied = _ARCHITECTURES.get(name, name).partition("/")
+        variant = re.sub(r"^v?(\d)(\.0)?$", r"v\1", implied or self.variant.lower())
+        return self.os.lower(), architecture, variant or _USUAL_VARIANT.get(architecture, "")
+
+    @property
+    def accepted(self) -> list[tuple[str, str, str]]:
+        """This platform and those that containerd takes in its place, spelled out, from the best."""
+        system, own = self.spelled_out[0], self.spelled_out[1:]
+        row = next((row for row in _FALLBACKS if own in row), (own,))
+        return [(system, *one) for one in row[row.index(own) :]]
 
     @classmethod
     def of_json(cls, fields: object) -> Self | None:
@@ -156,21 +172,23 @@ class Index:
     media_type: str
     manifests: tuple[BlobDescriptor, ...]
 
-    def for_platform(self, wanted: Platform) -> BlobDescriptor:
-        """The first entry for this platform, or else the first nested index without one; containerd chooses these too.
+    def for_platform(self, wanted: Platform) -> list[BlobDescriptor]:
+        """The entries that some release of containerd fetches on this platform, first the one that it runs.
 
-        Raises NotAnImage if there is neither.
+        Up to 2.0 it fetches one: the first for the best platform that it accepts, or else the first without a platform.
+        Later ones fetch all that are for this platform or for none. Only recent ones skip entries with `os.features`.
         """
-        for one in self.manifests:
-            if one.platform and wanted.runs(one.platform):
-                return one
-        for one in self.manifests:
-            if one.platform is None and plain_type(one.media_type) in INDEX_TYPES:
-                return one
-        there = sorted({str(one.platform) for one in self.manifests if one.platform})
-        raise NotAnImage(
-            f"the index has no manifest for {wanted}; it has {', '.join(there) or 'none that names a platform'}"
+        accepted = wanted.accepted
+        ranks = {
+            one: accepted.index(one.platform.spelled_out) if one.platform else len(accepted)
+            for one in self.manifests
+            if one.platform is None or one.platform.spelled_out in accepted
+        }
+        ordered = sorted(
+            ranks, key=lambda one: (not one.is_document, bool(one.platform and one.platform.has_features), ranks[one])
         )
+        fetched = {min(ranks.values(), default=0), len(accepted)}
+        return ordered[:1] + [one for one in ordered[1:] if ranks[one] in fetched]
 
 
 @dataclass(frozen=True, slots=True)

@@ -139,7 +139,7 @@ class LeasingUnpacker:
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
         async with self._at_nodes.prefetches:
-            layers = await self._layers(image)
+            manifest, layers = await self._layers(image)
 
         async def missing() -> list[Layer]:
             found = layers[await containerd.unpacked(layers) :]
@@ -157,11 +157,11 @@ class LeasingUnpacker:
 
         async def download() -> None:
             needed = {layer.blob.digest for layer in await missing()}
-            job = PullJob(PullInstruction(goal.id, (str(image),), from_members=True), only=needed)
+            job = PullJob(PullInstruction(goal.id, (str(manifest),), from_members=True), only=needed)
             async with self._at_nodes.prefetches:
                 await self._at_nodes.puller.pull(job)
             if job.progress.error is not None:
-                raise Unobtainable(job.progress.error.removeprefix(f"{image}: "))
+                raise Unobtainable(job.progress.error.removeprefix(f"{manifest}: "))
 
         async def extract() -> None:
             work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
@@ -186,8 +186,9 @@ class LeasingUnpacker:
 
     # Reading the image
 
-    async def _layers(self, image: ImageReference) -> list[Layer]:
-        walk = ImageWalk(image, Platform.here())
+    async def _layers(self, image: ImageReference) -> tuple[ImageReference, list[Layer]]:
+        """The one manifest that containerd would unpack, and its layers. Other nodes may have no other."""
+        walk = ImageWalk(image, Platform.here(), only_best=True)
         for location, _ in walk:
             found = await self._at_nodes.access.find_manifest(location)
             walk.read(found.data, found.media_type)
@@ -195,7 +196,8 @@ class LeasingUnpacker:
         if not 0 < configuration.size <= DOCUMENT_SIZE_MAX:
             raise Unsuitable(f"its configuration has {configuration.size} bytes")
         data = b"".join([piece async for piece in self._pieces(image, configuration)])
-        return layers_of(blobs, data, Platform.here())
+        manifest = replace(image, digest=walk.entry.digest) if walk.entry else image
+        return manifest, layers_of(blobs, data, Platform.here())
 
     async def _pieces(self, image: ImageReference, blob: BlobDescriptor) -> AsyncGenerator[bytes, None]:
         """The bytes of a blob; the last ones only if all match its digest."""

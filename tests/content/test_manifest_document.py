@@ -140,14 +140,7 @@ def test_arbitrary_bytes_have_no_children(data: bytes) -> None:
 def test_index_selects_the_manifest_of_a_platform(platform: str, letter: str) -> None:
     index = read_document(text(PLATFORMS))
     assert isinstance(index, Index)
-    assert index.for_platform(Platform.parse(platform)).digest.hex == letter * 64
-
-
-def test_missing_platform_error_lists_the_available_ones() -> None:
-    index = read_document(text(PLATFORMS))
-    assert isinstance(index, Index)
-    with pytest.raises(NotAnImage, match="no manifest for linux/s390x; it has linux/amd64, linux/arm/v6"):
-        index.for_platform(Platform.parse("linux/s390x"))
+    assert index.for_platform(Platform.parse(platform))[0].digest.hex == letter * 64
 
 
 def test_manifest_lists_configuration_and_layers_in_order() -> None:
