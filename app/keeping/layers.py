@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from app.cache.room import MARGIN, Disk
+from app.cache.room import MARGIN, Disk, Room
 from app.containerd.store.snapshots import Layer
 from app.content.digest import Digest
 from app.content.json_text import DigestText, parsed, validated
@@ -13,6 +13,9 @@ from app.settings.values import Reserve
 
 EXPANSION = 3
 """How many times as large as its blob a snapshot is expected to be. Manifests do not say."""
+
+RESERVE_MIN = Reserve(percent=16)
+"""The kubelet's default threshold for evicting pods, and a margin. A cache on its own disk may have no reserve."""
 
 _LAYER_TYPES = frozenset(
     {
@@ -63,12 +66,15 @@ def needed_bytes(layers: Sequence[Layer]) -> int:
     return (1 + EXPANSION) * sum(layer.blob.size for layer in layers)
 
 
-def spare_bytes(disk: Disk, reserve: Reserve, *, evictable: int) -> int:
-    """How much more snapshots may take of a disk on which the cache can free `evictable` bytes. Negative: too much.
+def room_for_snapshots(disk: Disk, cache_reserve: Reserve, *, evictable: int) -> Room:
+    """The room on containerd's disk. Its `spare` is how much more snapshots may take; negative if they have too much.
 
-    Deleting snapshots takes longer than evicting, so they leave another margin. The reserve of inodes is the cache's.
+    The cache has `evictable` bytes on this disk. They count only if the cache gives them up before the reserve is
+    reached. Deleting snapshots takes longer than evicting, so they leave another margin.
     """
-    min_free = reserve.bytes_of(disk.capacity)
+    cache_min_free = cache_reserve.bytes_of(disk.capacity)
+    min_free = max(cache_min_free, RESERVE_MIN.bytes_of(disk.capacity))
     if disk.free_inodes < disk.inodes * min_free // (2 * disk.capacity):
-        return -1
-    return disk.free + evictable - min_free - int(MARGIN * disk.capacity)
+        return Room(disk, min_free, -1)
+    freed = evictable if cache_min_free == min_free else 0
+    return Room(disk, min_free, disk.free + freed - min_free - int(MARGIN * disk.capacity))

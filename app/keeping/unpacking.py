@@ -17,7 +17,7 @@ from pathlib import Path
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
-from app.cache.room import Disk
+from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
 from app.concurrency.tasks import Tasks
 from app.consent import Access
 from app.containerd.store.api import ContainerdUnavailable
@@ -30,7 +30,7 @@ from app.content.reference import ImageReference
 from app.errors import DigestMismatch, Unobtainable
 from app.keeping.facts import Facts
 from app.keeping.goal import Goal, Unsuitable
-from app.keeping.layers import layers_of, needed_bytes, spare_bytes
+from app.keeping.layers import layers_of, needed_bytes, room_for_snapshots
 from app.keeping.turns import Turns
 from app.operations.documents import PullInstruction
 from app.operations.puller import Puller, PullJob
@@ -49,6 +49,11 @@ INHERITED_SECONDS = 120.0
 _PIECE_BYTES = 1 << 20
 
 
+class _DiskShort(Unobtainable):
+    def __init__(self) -> None:
+        super().__init__("unpacking was stopped, because containerd's disk fell to its reserve")
+
+
 @dataclass(frozen=True, slots=True)
 class AtNodes:
     """Downloads from other nodes only. `prefetches` continue a download that was cancelled, until they are too."""
@@ -59,22 +64,48 @@ class AtNodes:
 
 
 @dataclass(slots=True, eq=False)
+class _Plan:
+    """What one goal's image consists of, and what attempts have shown about its size.
+
+    Attributes:
+        manifest: the one that containerd would unpack. Other nodes may have no other.
+        needs_bytes: the spare space below which another attempt would end as the last one did.
+    """
+
+    image: ImageReference
+    manifest: ImageReference
+    layers: list[Layer]
+    needs_bytes: int = 0
+
+
+@dataclass(slots=True, eq=False)
 class _Holding:
     """The lease of one goal's image."""
 
     goal: Goal
-    image: ImageReference
-    layers: list[Layer]
+    plan: _Plan
     lease: str
     renew_at: float
+    spare_before: int
     is_complete: bool = False
+
+    def least_need(self, room: Room) -> int:
+        """The spare bytes that justify another attempt, given the room after this one was deleted for lack of it.
+
+        It took more than is spare now. That may be far less than before, if other programs have filled the disk. But
+        some file systems report freed space late, so after two failures in a row only what was spare before counts.
+        """
+        margin = max(1, int(MARGIN * room.disk.capacity))
+        if self.is_complete:
+            return min(room.spare + margin, self.spare_before)
+        return margin + (self.spare_before if self.plan.needs_bytes else max(0, min(room.spare, self.spare_before)))
 
 
 class LeasingUnpacker:
     """An `Unpacker` that works on one image at a time. `run` must be started first.
 
     Args:
-        settings: name containerd, and the reserve.
+        settings: name containerd, and may raise the reserve.
         cache: may share the disk with containerd.
         at_nodes: gets the blobs.
         facts: tell other nodes of pulls.
@@ -100,7 +131,9 @@ class LeasingUnpacker:
         self._has_clients = has_clients
         self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace)
         self._folder = settings.containerd_content_dir
+        self._plans: dict[Goal, _Plan] = {}
         self._holdings: list[_Holding] = []
+        self._stopped: _Holding | None = None  # Given up for lack of space, until that space is free again.
         self._obsolete: dict[str, float] = {}  # Leases, and from when they may be deleted.
         self._has_leases = asyncio.Event()
         self._one_at_a_time = asyncio.Lock()
@@ -108,11 +141,12 @@ class LeasingUnpacker:
     def holds(self, goal: Goal, image: ImageReference) -> bool:
         """See `Unpacker`."""
         return self._is_taken_over(goal, image) or any(
-            one.is_complete and (one.goal, one.image) == (goal, image) for one in self._holdings
+            one.is_complete and (one.goal, one.plan.image) == (goal, image) for one in self._holdings
         )
 
     async def release(self, goal: Goal) -> None:
         """See `Unpacker`."""
+        self._plans.pop(goal, None)
         self._give_up(lambda one: one.goal == goal)
 
     async def unpack(self, goal: Goal, image: ImageReference) -> None:
@@ -138,56 +172,56 @@ class LeasingUnpacker:
                 self._give_up(lambda one: not one.is_complete)
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
-        async with self._at_nodes.prefetches:
-            manifest, layers = await self._layers(image)
-
-        async def missing() -> list[Layer]:
-            found = layers[await containerd.unpacked(layers) :]
-            if (needed := needed_bytes(found)) > (spare := await self._spare_bytes()):
-                raise Unobtainable(
-                    f"unpacking needs about {needed >> 20} MiB, but containerd's disk can spare {max(0, spare) >> 20}"
-                    " MiB above --cache-min-free"
-                )
-            return found
-
-        async def is_pulling() -> bool:
-            if holding not in self._holdings:
-                raise Unobtainable("unpacking was stopped, because containerd's disk fell to --cache-min-free")
-            return await containerd.is_pulling()
-
-        async def download() -> None:
-            needed = {layer.blob.digest for layer in await missing()}
-            job = PullJob(PullInstruction(goal.id, (str(manifest),), from_members=True), only=needed)
+        if (plan := self._plans.get(goal)) is None or plan.image != image:
             async with self._at_nodes.prefetches:
-                await self._at_nodes.puller.pull(job)
-            if job.progress.error is not None:
-                raise Unobtainable(job.progress.error.removeprefix(f"{manifest}: "))
-
-        async def extract() -> None:
-            work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
-            try:
-                for layer in await missing():
-                    async with self._at_nodes.prefetches, aclosing(self._pieces(image, layer.blob)) as pieces:
-                        await containerd.write(layer.blob, pieces, work)
-                    await containerd.unpack(layer, work)
-            finally:
-                self._discard(work)
-
-        await missing()  # Without room, a lease would only be deleted again.
-        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, layers)
-        holding = _Holding(goal, image, layers, lease, time.monotonic() + RENEW_SECONDS)
+                plan = self._plans[goal] = await self._plan(image)
+        is_being_deleted = self._stopped is not None and self._stopped.plan is plan
+        await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
+        if is_being_deleted:
+            raise _DiskShort
+        spare = (await self._room()).spare
+        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, plan.layers)
+        holding = _Holding(goal, plan, lease, time.monotonic() + RENEW_SECONDS, spare)
         self._holdings.append(holding)
         self._has_leases.set()
+
+        async def is_pulling() -> bool:
+            await self._check_room()
+            return await containerd.is_pulling()
+
         turns.is_pulling = is_pulling
-        await turns.run(download, downloads=True)
-        await turns.run(extract, downloads=False)
-        holding.is_complete = True
+        try:
+            await turns.run(partial(self._download, containerd, goal, plan), downloads=True)
+            await turns.run(partial(self._extract, containerd, plan), downloads=False)
+            await self._check_room()
+        except (_DiskShort, ContainerdUnavailable) as error:
+            if isinstance(error, _DiskShort) or (await self._room()).spare < 0:
+                self._stop(holding)
+            raise
+        holding.is_complete, plan.needs_bytes = True, 0
         self._give_up(lambda one: one.goal == goal and one is not holding)
+
+    async def _download(self, containerd: Snapshots, goal: Goal, plan: _Plan) -> None:
+        needed = {layer.blob.digest for layer in await self._missing(containerd, plan)}
+        job = PullJob(PullInstruction(goal.id, (str(plan.manifest),), from_members=True), only=needed)
+        async with self._at_nodes.prefetches:
+            await self._at_nodes.puller.pull(job)
+        if job.progress.error is not None:
+            raise Unobtainable(job.progress.error.removeprefix(f"{plan.manifest}: "))
+
+    async def _extract(self, containerd: Snapshots, plan: _Plan) -> None:
+        work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
+        try:
+            for layer in await self._missing(containerd, plan):
+                async with self._at_nodes.prefetches, aclosing(self._pieces(plan.image, layer.blob)) as pieces:
+                    await containerd.write(layer.blob, pieces, work)
+                await containerd.unpack(layer, work)
+        finally:
+            self._discard(work)
 
     # Reading the image
 
-    async def _layers(self, image: ImageReference) -> tuple[ImageReference, list[Layer]]:
-        """The one manifest that containerd would unpack, and its layers. Other nodes may have no other."""
+    async def _plan(self, image: ImageReference) -> _Plan:
         walk = ImageWalk(image, Platform.here(), only_best=True)
         for location, _ in walk:
             found = await self._at_nodes.access.find_manifest(location)
@@ -197,7 +231,7 @@ class LeasingUnpacker:
             raise Unsuitable(f"its configuration has {configuration.size} bytes")
         data = b"".join([piece async for piece in self._pieces(image, configuration)])
         manifest = replace(image, digest=walk.entry.digest) if walk.entry else image
-        return manifest, layers_of(blobs, data, Platform.here())
+        return _Plan(image, manifest, layers_of(blobs, data, Platform.here()))
 
     async def _pieces(self, image: ImageReference, blob: BlobDescriptor) -> AsyncGenerator[bytes, None]:
         """The bytes of a blob; the last ones only if all match its digest."""
@@ -227,16 +261,31 @@ class LeasingUnpacker:
         if self._folder is None:
             raise Unsuitable(f"peerd cannot see {folder} to measure its free space; set --containerd-content-dir")
 
-    async def _spare_bytes(self) -> int:
-        """As `spare_bytes`; 0 while containerd's disk is unknown."""
+    async def _room(self) -> Room:
+        """As `room_for_snapshots`. A disk that is still unknown spares nothing, and an unreadable one is short."""
         if (folder := self._folder) is None:
-            return 0
+            return Room(Disk(0, 0), 0, 0)
         evictable = self._cache.used_bytes - self._cache.kept_bytes
         try:
             disk, is_shared = await asyncio.to_thread(_measure, folder, self._cache.layout.root)
         except OSError:
-            return -1
-        return spare_bytes(disk, self._settings.cache_min_free, evictable=evictable if is_shared else 0)
+            return Room(Disk(0, 0), 0, -1)
+        return room_for_snapshots(disk, self._settings.cache_min_free, evictable=evictable if is_shared else 0)
+
+    async def _check_room(self) -> None:
+        if (await self._room()).spare < 0:
+            raise _DiskShort
+
+    async def _missing(self, containerd: Snapshots, plan: _Plan, needs_bytes: int = 0) -> list[Layer]:
+        """The layers without a snapshot. Raises Unobtainable unless the disk can spare them, and `needs_bytes`."""
+        found = plan.layers[await containerd.unpacked(plan.layers) :]
+        needed, room = max(needed_bytes(found), needs_bytes if found else 0), await self._room()
+        if needed > room.spare:
+            raise Unobtainable(
+                f"unpacking needs about {needed >> 20} MiB, but containerd's disk can spare "
+                f"{max(0, room.spare) >> 20} MiB above its reserve of {room.min_free >> 20} MiB"
+            )
+        return found
 
     # Leases
 
@@ -250,7 +299,7 @@ class LeasingUnpacker:
             await self._has_leases.wait()
             try:
                 async with self._connect() as containerd:
-                    while self._holdings or self._obsolete:
+                    while self._holdings or self._obsolete or self._stopped:
                         await self._tend(containerd)
                     self._has_leases.clear()
             except ContainerdUnavailable as error:
@@ -258,14 +307,16 @@ class LeasingUnpacker:
                 await asyncio.sleep(1.0)
 
     async def _tend(self, containerd: Snapshots) -> None:
-        self._give_up(lambda one: one.is_complete and self._is_taken_over(one.goal, one.image))
-        now, is_short = time.monotonic(), await self._spare_bytes() < 0
-        if is_short and self._holdings and not self._obsolete:
-            # Prepared images before kept ones, and the latest first.
-            victim = max(reversed(self._holdings), key=lambda one: one.goal.reason == "prepared")
-            log.warning("containerd's disk fell to --cache-min-free: the snapshots of an image are deleted")
-            self._give_up(lambda one: one is victim)
+        self._give_up(lambda one: one.is_complete and self._is_taken_over(one.goal, one.plan.image))
+        room = await self._room()
+        now, is_short = time.monotonic(), room.spare < 0
         due = [lease for lease, at in self._obsolete.items() if is_short or at <= now]
+        if not due and (stopped := self._stopped) is not None:
+            stopped.plan.needs_bytes, self._stopped = stopped.least_need(room), None
+        # An image that still grows stops by itself. Then go prepared images before kept ones, and the latest first.
+        if is_short and self._holdings and not due and all(one.is_complete for one in self._holdings):
+            self._stop(max(reversed(self._holdings), key=lambda one: one.goal.reason == "prepared"))
+            return
         # A pull waits while containerd deletes snapshots.
         if due and (is_short or not await containerd.is_pulling()):
             await containerd.release(due[0])
@@ -273,21 +324,26 @@ class LeasingUnpacker:
         elif holding := next((one for one in self._holdings if one.renew_at <= now), None):
             await self._renew(containerd, holding)
         else:
-            await asyncio.sleep(self._cache.room.watch_seconds)
+            await asyncio.sleep(room.watch_seconds if room.disk.capacity else WATCH_SECONDS_MAX)
 
     async def _renew(self, containerd: Snapshots, holding: _Holding) -> None:
         """Replace a lease, because containerd cannot change one."""
-        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, holding.layers)
+        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, holding.plan.layers)
         self._discard(holding.lease)
         holding.lease, holding.renew_at = lease, time.monotonic() + RENEW_SECONDS
         if holding not in self._holdings:
             self._discard(lease)
-        elif holding.is_complete and await containerd.unpacked(holding.layers) < len(holding.layers):
+        elif holding.is_complete and await containerd.unpacked(holding.plan.layers) < len(holding.plan.layers):
             self._give_up(lambda one: one is holding)  # The lease had expired, or was deleted.
 
     def _is_taken_over(self, goal: Goal, image: ImageReference) -> bool:
         """Whether the pull that an image was prepared for has happened."""
         return goal.reason == "prepared" and self._is_pulled(image)
+
+    def _stop(self, holding: _Holding) -> None:
+        log.warning("containerd's disk fell to its reserve: the snapshots of an image are deleted")
+        self._stopped = holding
+        self._give_up(lambda one: one is holding)
 
     def _give_up(self, is_chosen: Callable[[_Holding], bool]) -> None:
         for holding in [one for one in self._holdings if is_chosen(one)]:

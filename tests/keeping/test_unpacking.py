@@ -1,12 +1,13 @@
 """Tests of `unpacking` with real containerd: leases, the disk, and pulls in progress. Blobs come from memory."""
 
 import asyncio
+import gzip
 import os
 import shutil
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,14 +23,14 @@ from app.concurrency.threads import Threads
 from app.containerd.store.snapshots import Snapshots
 from app.content.reference import ImageReference
 from app.content.source import SourceKind
-from app.errors import Unobtainable
+from app.errors import PeerdError, Unobtainable
 from app.keeping import turns, unpacking
 from app.keeping.facts import GossipFacts
 from app.keeping.goal import Goal, Reason, Unsuitable
 from app.keeping.unpacking import AtNodes, LeasingUnpacker
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import OciImage, build_image
+from tests.containerd.oci import OciImage, build_image, image_of, layer
 from tests.containerd.releases import containerd_2
 
 MIB = 1 << 20
@@ -41,6 +42,8 @@ class Images:
 
     def __init__(self) -> None:
         self.blobs: dict[Any, bytes] = {}
+        self.jobs: list[Any] = []
+        self.reads = 0
 
     def add(self, image: OciImage, reason: Reason = "prepared") -> tuple[Goal, ImageReference]:
         self.blobs |= image.blobs
@@ -51,6 +54,7 @@ class Images:
         return SimpleNamespace(data=self.blobs[location.reference], media_type="")
 
     async def find(self, location: Any) -> Any:
+        self.reads += 1
         return SimpleNamespace(content=SimpleNamespace(size=len(self.blobs[location.digest])), digest=location.digest)
 
     @asynccontextmanager
@@ -62,8 +66,8 @@ class Images:
 
         yield SimpleNamespace(slices=slices)
 
-    async def pull(self, _job: object) -> None:
-        pass
+    async def pull(self, job: object) -> None:
+        self.jobs.append(job)
 
 
 @dataclass
@@ -88,8 +92,8 @@ def containerd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cont
 
 
 @asynccontextmanager
-async def running(containerd: Containerd, folder: Path) -> AsyncIterator[Node]:
-    options = {"node_name": "a", "containerd_socket": str(containerd.socket), "cache_min_free": str(RESERVE)}
+async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) -> AsyncIterator[Node]:
+    options = {"node_name": "a", "containerd_socket": str(containerd.socket), "cache_min_free": str(reserve)}
     images, facts = Images(), GossipFacts("a", None, NO_LISTENER)
     async with (
         Threads() as threads,
@@ -117,6 +121,13 @@ def snapshots(containerd: Containerd) -> int:
 
 def leases(containerd: Containerd) -> set[str]:
     return set(containerd.ctr("leases", "ls", "-q").stdout.split())
+
+
+def leave(containerd: Containerd, free: int, name: str) -> Path:
+    """Fill the disk with a file of this name."""
+    file = containerd.folder / "root" / name
+    file.write_bytes(bytes(shutil.disk_usage(file.parent).free - free))
+    return file
 
 
 async def test_leases_are_renewed_until_the_goal_or_the_node_ends(
@@ -148,24 +159,67 @@ async def test_leases_are_renewed_until_the_goal_or_the_node_ends(
 async def test_snapshots_stay_within_the_reserve_and_prepared_ones_go_first(
     containerd: Containerd, tmp_path: Path
 ) -> None:
-    def leave(free: int, name: str) -> None:
-        root = containerd.folder / "root"
-        (root / name).write_bytes(bytes(shutil.disk_usage(root).free - free))
-
     containerd.start()
     async with running(containerd, tmp_path) as node:
         prepared = node.images.add(build_image(seed=1, layers=1, layer_size=3 * MIB))
         kept = node.images.add(build_image(seed=2, layers=1, layer_size=3 * MIB), "kept")
         for one in (prepared, kept):
             await node.unpacker.unpack(*one)
-        leave(RESERVE, "first")
+        leave(containerd, RESERVE, "first")
         await until(lambda: snapshots(containerd) == 1)
         with pytest.raises(Unobtainable, match=r"needs about 12 MiB, but containerd's disk can spare [45] MiB"):
             await node.unpacker.unpack(*prepared)
         assert (node.unpacker.holds(*prepared), node.unpacker.holds(*kept)) == (False, True)
-        leave(RESERVE, "second")
+        leave(containerd, RESERVE, "second")
         await until(lambda: not (leases(containerd) or snapshots(containerd) or containerd.blobs()))
         assert not node.unpacker.holds(*kept)
+
+
+async def test_reserve_holds_for_a_cache_without_one(containerd: Containerd, tmp_path: Path) -> None:
+    containerd.start()
+    async with running(containerd, tmp_path, reserve=0) as node:
+        kept = node.images.add(build_image(layers=1, layer_size=MIB), "kept")
+        filler = leave(containerd, 19 * MIB, "filler")
+        with pytest.raises(Unobtainable, match="above its reserve of 16 MiB"):
+            await node.unpacker.unpack(*kept)
+        filler.unlink()
+        await node.unpacker.unpack(*kept)
+        leave(containerd, 16 * MIB, "filler")
+        await until(lambda: not snapshots(containerd))
+
+
+@pytest.mark.parametrize("size", [20 * MIB, 45 * MIB], ids=["beyond the reserve", "beyond the disk"])
+async def test_image_that_did_not_fit_waits_for_more_space(containerd: Containerd, tmp_path: Path, size: int) -> None:
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        small = node.images.add(build_image(layers=1))
+        await node.unpacker.unpack(*small)
+        tar = layer({"zeros": bytes(size)})  # Far larger than its manifest suggests.
+        large = node.images.add(image_of([tar], label="large", compressed=[gzip.compress(tar, 1)]), "kept")
+        filler = leave(containerd, RESERVE + 10 * MIB, "filler")
+        with pytest.raises(PeerdError):
+            await node.unpacker.unpack(*large)
+        done = len(node.images.jobs), node.images.reads
+        for is_settled in (False, True, True):
+            await until(
+                lambda waits=is_settled: not waits or (len(leases(containerd)), snapshots(containerd)) == (1, 1)
+            )
+            with pytest.raises(Unobtainable, match=r"needs about|was stopped"):
+                await node.unpacker.unpack(*large)
+        assert (len(node.images.jobs), node.images.reads) == done
+        assert (snapshots(containerd), len(leases(containerd)), node.unpacker.holds(*small)) == (1, 1, True)
+        filler.unlink()
+        async with asyncio.timeout(30):
+            while not node.unpacker.holds(*large):  # containerd may still be deleting.
+                with suppress(Unobtainable):
+                    await node.unpacker.unpack(*large)
+
+
+async def test_download_needs_no_other_manifest_of_the_index(containerd: Containerd, tmp_path: Path) -> None:
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        await node.unpacker.unpack(*node.images.add(image := build_image()))
+        assert [job.instruction.references for job in node.images.jobs] == [(f"registry.test/app@{image.manifest}",)]
 
 
 async def test_nothing_is_unpacked_during_a_pull(containerd: Containerd, tmp_path: Path) -> None:
