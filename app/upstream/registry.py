@@ -7,10 +7,12 @@ node's.
 import contextlib
 import logging
 import re
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode, urlsplit
+
+from cachetools import TTLCache
 
 from app import docker_hub
 from app.concurrency.followed import Followed
@@ -31,6 +33,7 @@ from app.errors import (
     ContentUnknown,
     PeerdError,
     SourceLied,
+    UpstreamDown,
     UpstreamForbidden,
     UpstreamRefused,
     UpstreamUnavailable,
@@ -52,6 +55,8 @@ log = logging.getLogger(__name__)
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
+# How long a mirror that gave no response is asked last. Each attempt may cost a client a time-out.
+_DEAD_SECONDS, _DEAD_MAX = 30.0, 256
 
 _InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
 _Outcome = tuple[Hop, Answer] | UpstreamRefused | UpstreamUnavailable
@@ -91,6 +96,7 @@ class Registry:
         self._client = client
         self._retries = retries
         self._api_roots = ApiRoots(retries.clock)
+        self._dead: TTLCache[str | None, None] = TTLCache(_DEAD_MAX, _DEAD_SECONDS, retries.clock)
         self._with_unused_login: set[RegistryHosts] = set()
 
     def is_trusted(self, registry: str) -> bool:
@@ -168,22 +174,24 @@ class Registry:
     ) -> Answer:
         headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
         send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
-        _, answer = await self.ask(location, send, self._retries.begin(), client_only=client_only)
+        _, answer = await self.ask(
+            location, send, self._retries.begin(), client_only=client_only, is_head=method == "HEAD"
+        )
         return answer
 
     async def ask(
-        self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
+        self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool, is_head: bool = False
     ) -> tuple[Hop, Answer]:
         """Send a request to one host after the other, as containerd does. Raises as `exchange.ask` and `_hosts`.
 
         `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give
-        to it.
+        to it. `is_head`: the caller repeats the request with GET after a 405, as containerd does.
 
         containerd follows a challenge with the TLS settings that the mirror file has for this node. So a refusal names
         a token server only if that file has no problems.
         """
         try:
-            return _result(await self._search(location, send, budget, client_only=client_only))
+            return _result(await self._search(location, send, budget, client_only=client_only, is_head=is_head))
         except UpstreamRefused as refusal:
             if any(one.scheme == "bearer" for one in challenges(refusal.challenge)):
                 found = await self._read_hosts.get(location.registry)
@@ -191,24 +199,41 @@ class Registry:
                     raise UpstreamRefused(str(refusal), status=refusal.status) from refusal
             raise
 
-    async def _search(self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool) -> _Outcome:
+    async def _search(
+        self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool, is_head: bool
+    ) -> _Outcome:
         """The outcome at the first host that does not fail, or else the failure that says most.
 
         A later host may have another image under the same tag. So the search ends where containerd might succeed
         although this node does not: at a host that wants a login, or that this node may not ask or does not trust.
         """
         *mirrors, last = await self._hosts(location)
-        failures: list[_Outcome] = []
-        for host in mirrors:
+
+        async def is_final(host: RegistryHost, budget: RetryBudget) -> bool:
+            asking = self._ask_mirror(host, location, send, budget, client_only=client_only)
+            outcome = outcomes[host] = await _outcome(asking)
             # The headers of a host may be credentials of this node, without which it says nothing about the image.
             is_anonymous = client_only and location.authorization is None
             lacks_headers = bool(host.headers) and (is_anonymous or not self._tokens.has_credentials)
-            outcome = await _outcome(self._ask_mirror(host, location, send, client_only=client_only))
-            if not _has_failed(outcome) or (lacks_headers and not isinstance(outcome, UpstreamUnavailable)):
-                return outcome
-            failures.append(outcome)
-        outcome = await _outcome(self._ask_host(last, location, send, budget, client_only=client_only))
-        return min([*failures, outcome], key=_rank) if _has_failed(outcome) else outcome
+            is_unclear = lacks_headers and not isinstance(outcome, UpstreamUnavailable)
+            return is_unclear or not _has_failed(outcome, (405,) if is_head else (), host)
+
+        outcomes: dict[RegistryHost, _Outcome] = {}
+        postponed = []  # Dead or busy. They get their time only if no other host helps.
+        for host in mirrors:
+            if host.api in self._dead:
+                postponed.append(host)
+            elif await is_final(host, self._retries.once()):
+                return outcomes[host]
+            elif isinstance(error := outcomes[host], UpstreamUnavailable) and error.retry_after_seconds is not None:
+                postponed.append(host)
+        outcomes[last] = await _outcome(self._ask_host(last, location, send, budget, client_only=client_only))
+        if not _has_failed(outcomes[last], (400, 405, 416), last):
+            return outcomes[last]
+        for host in postponed:
+            if host != last and await is_final(host, budget):
+                return outcomes[host]
+        return min(outcomes.values(), key=_rank)
 
     async def _hosts(self, location: _InRegistry) -> Sequence[RegistryHost]:
         """The hosts to ask for `location`; at least one.
@@ -240,16 +265,27 @@ class Registry:
             )
 
     async def _ask_mirror(
-        self, host: RegistryHost, location: _InRegistry, send: Send, *, client_only: bool
+        self, host: RegistryHost, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
     ) -> tuple[Hop, Answer]:
         """Ask a host before the last one. The client's credential may be for another, so only a 401 gets it."""
-        ask_host = partial(self._ask_host, host, send=send, client_only=client_only)
-        try:
-            return await ask_host(replace(location, authorization=None), budget=self._retries.begin(quick_retries=0))
-        except UpstreamRefused as refusal:
-            if location.authorization is None or refusal.status != 401:
+
+        async def watched(hop: Hop) -> Answer:
+            try:
+                answer = await send(hop)
+            except UpstreamDown:
+                if hop.url.registry == RegistryAt(location.registry, hop.url.origin):  # Not the target of a redirect.
+                    self._dead[host.api] = None
                 raise
-        return await ask_host(location, budget=self._retries.begin(quick_retries=0))
+            self._dead.pop(host.api, None)
+            return answer
+
+        ask_host = partial(self._ask_host, host, send=watched, budget=budget, client_only=client_only)
+        try:
+            return await ask_host(replace(location, authorization=None))
+        except UpstreamRefused as refusal:
+            if location.authorization is None or _has_failed(refusal, (), host):
+                raise
+        return await ask_host(location)
 
     async def _ask_host(
         self, host: RegistryHost, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
@@ -357,20 +393,20 @@ def _result(outcome: _Outcome) -> tuple[Hop, Answer]:
     return outcome
 
 
-def _has_failed(outcome: _Outcome) -> bool:
-    """Whether containerd would fail at this host too. A 400, 405 or 416 may be about the form of the request."""
+def _has_failed(outcome: _Outcome, repeated: Container[int], host: RegistryHost) -> bool:
+    """Whether containerd would fail at this host too. After a `repeated` status, the request gets another form."""
     if isinstance(outcome, UpstreamRefused):
-        return outcome.status != 401
+        return outcome.status != 401 or not (outcome.challenge or host.headers)
     if isinstance(outcome, UpstreamUnavailable):
         return not isinstance(outcome, UpstreamUntrusted)
-    return outcome[1].status > 400 and outcome[1].status not in (405, 416)
+    return outcome[1].status >= 300 and outcome[1].status not in repeated
 
 
 def _rank(failed: _Outcome) -> int:
     """The lowest is reported: a refusal must not count as an outage, nor an outage as a deleted image."""
     if isinstance(failed, PeerdError):
-        return 0 if isinstance(failed, UpstreamRefused) else 1
-    return 2 if failed[1].status in (404, 410) else 0 if failed[1].status < 500 else 1
+        return 0 if isinstance(failed, UpstreamRefused) else 2
+    return 3 if failed[1].status in (404, 410) else 1 if failed[1].status < 500 else 2
 
 
 def _refusal(text: str, status: int, scope: LoginScope, log_in: LogIns) -> UpstreamRefused:

@@ -14,6 +14,7 @@ from app.content.location import FileAtUrl
 from app.errors import ContentUnknown, UpstreamDown, UpstreamForbidden, UpstreamRefused, UpstreamUntrusted
 from app.settings import Address
 from app.upstream.config import UpstreamConfig
+from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always
 from tests.upstream.certificates import Authority
@@ -37,6 +38,11 @@ def write(folder: Path, text: str) -> None:
         pytest.param("", [None], id="no hosts"),
         pytest.param('[host."https://b"]\n[host."a:5"]', ["https://b/v2", "https://a:5/v2", None], id="in order"),
         pytest.param('server = "https://a"\n[host."https://a"]', ["https://a/v2"], id="server, repeated as a host"),
+        pytest.param(
+            'server = "https://a"\n[host."https://a"]\n[host."https://b"]',
+            ["https://a/v2", "https://b/v2", "https://a/v2"],
+            id="server before a mirror",
+        ),
         pytest.param('[host."http://a/x/"]\n[host."http://b/v2"]', ["http://a/x/v2", "http://b/v2", None], id="paths"),
         pytest.param('[host."http://a/v2/x"]\noverride_path = true', ["http://a/v2/x", None], id="override_path"),
         pytest.param(
@@ -87,10 +93,14 @@ async def hosts(open_source, tmp_path: Path) -> AsyncIterator[Hosts]:
 
     async with upstream(partial(answer, "cache")) as cache, upstream(partial(answer, "registry")) as registry:
 
-        async def open_with(settings: str = "", *, url: str = cache.url, **options) -> UpstreamSource:
+        async def open_with(
+            settings: str = "", *, url: str = cache.url, retries: RetryPolicy | None = None, **options
+        ) -> UpstreamSource:
             write(tmp_path, f'server = "{registry.url}"\n[host."{url}"]\n{settings}')
             read = partial(registry_hosts, [tmp_path], node=NODE)
-            return await open_source(UpstreamConfig(registry_hosts=read, **options))
+            return await open_source(
+                UpstreamConfig(registry_hosts=read, **options), **({"retries": retries} if retries else {})
+            )
 
         yield Hosts(cache, registry, scripts, open_with)
 
@@ -108,11 +118,48 @@ async def test_registry_is_not_asked_for_what_the_cache_has(hosts: Hosts) -> Non
     assert not hosts.registry.asked
 
 
-@pytest.mark.parametrize("status", [403, 404, 412, 429, 500, 503])
+@pytest.mark.parametrize("status", [304, 400, 401, 403, 404, 405, 412, 416, 429, 500, 503])
 async def test_registry_is_asked_after_the_cache_has_failed(hosts: Hosts, status: int) -> None:
     hosts.scripts["cache"] = always(response(status))
+    source = await hosts.open()
+    await source.stat(blob(NAME))
+    assert (len(hosts.cache.asked), len(hosts.registry.asked)) == (1, 1)
+    await pull(source)
+
+
+async def test_cache_without_head_is_not_skipped(hosts: Hosts) -> None:
+    async def only_get(asked: Asked, wire: Wire) -> None:
+        await (always(response(405)) if asked.method == "HEAD" else Registry())(asked, wire)
+
+    hosts.scripts["cache"] = only_get
     await pull(await hosts.open())
-    assert hosts.cache.asked
+    assert not hosts.registry.asked
+
+
+async def test_busy_cache_is_waited_for_if_no_other_host_helps(hosts: Hosts) -> None:
+    async def busy_twice(asked: Asked, wire: Wire) -> None:
+        await (always(response(503)) if len(hosts.cache.asked) <= 2 else Registry())(asked, wire)
+
+    hosts.scripts |= {"cache": busy_twice, "registry": always(response(404))}
+    assert (await (await hosts.open()).stat(blob(NAME))).size == len(BLOB)
+
+
+@pytest.mark.parametrize("is_needed", [False, True], ids=["after a while", "when the registry fails"])
+async def test_dead_cache_is_skipped_and_asked_again(hosts: Hosts, *, is_needed: bool) -> None:
+    async def hang_up(_asked: Asked, wire: Wire) -> None:
+        wire.reset()
+
+    now, hosts.scripts["cache"] = [0.0], hang_up
+    source = await hosts.open(retries=RetryPolicy(clock=lambda: now[0]))
+    await pull(source)
+    assert len(hosts.cache.asked) == 1
+    hosts.scripts["cache"] = Registry()
+    if is_needed:
+        hosts.scripts["registry"] = always(response(404))
+    else:
+        now[0] += 31
+    await pull(source)
+    assert len(hosts.cache.asked) == 4
 
 
 async def test_cache_without_resolve_gets_no_tags(hosts: Hosts) -> None:

@@ -34,7 +34,9 @@ def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> Regis
         *mirrors, server = _hosts(hosts_toml.remove(text := file.read_bytes().decode()))
         # An administrator may have added this node by hand. containerd has then tried the hosts before it already.
         first = next((place for place, host in enumerate(mirrors) if _is_node(host, node)), 0)
-        hosts = [host for host in mirrors[first:] if host != server and not _is_node(host, node)]
+        hosts = [host for host in mirrors[first:] if not _is_node(host, node)]
+        if hosts[-1:] == [server]:
+            del hosts[-1]
         problem = (
             f"{file} gives this node a ca, client or skip_verify that another host lacks; remove it, or run "
             f"peerd hosts install again. Until then, {_NO_LOGINS}"

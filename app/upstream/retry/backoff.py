@@ -5,6 +5,7 @@ error inside a running container, and containerd repeats a request five times im
 """
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -67,6 +68,10 @@ class RetryPolicy:
     def begin(self, *, quick_retries: int = 2) -> "RetryBudget":
         """Start an operation. `quick_retries`: how often to retry after an immediate failure (refused, reset, 500)."""
         return RetryBudget(self, self.clock() + self.deadline_seconds, quick_retries)
+
+    def once(self) -> "RetryBudget":
+        """Start an operation that neither retries nor waits, because another host can be asked instead."""
+        return RetryBudget(self, -math.inf, 0)
 
     def pause_seconds(self, attempt: int) -> float:
         """A random pause before attempt number `attempt`, counted from 0; none before the first."""
