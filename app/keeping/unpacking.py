@@ -329,11 +329,12 @@ class LeasingUnpacker:
     async def _renew(self, containerd: Snapshots, holding: _Holding) -> None:
         """Replace a lease, because containerd cannot change one."""
         lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, holding.plan.layers)
-        self._discard(holding.lease)
-        holding.lease, holding.renew_at = lease, time.monotonic() + RENEW_SECONDS
         if holding not in self._holdings:
             self._discard(lease)
-        elif holding.is_complete and await containerd.unpacked(holding.plan.layers) < len(holding.plan.layers):
+            return
+        old, holding.lease, holding.renew_at = holding.lease, lease, time.monotonic() + RENEW_SECONDS
+        await containerd.release(old, collects=False)  # It frees nothing. If this fails, it expires.
+        if holding.is_complete and await containerd.unpacked(holding.plan.layers) < len(holding.plan.layers):
             self._give_up(lambda one: one is holding)  # The lease had expired, or was deleted.
 
     def _is_taken_over(self, goal: Goal, image: ImageReference) -> bool:

@@ -7,6 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
+from app.containerd.rpc import stub
+from app.containerd.store import snapshots
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import Layer, Snapshots
 from app.content.digest import Digest
@@ -67,6 +69,24 @@ async def test_only_a_valid_lease_holds_a_snapshot_and_wrong_bytes_get_none(cont
         assert not await api.is_pulling()
         await api.release(lease)
     assert remains(containerd) == []
+
+
+async def test_pulls_are_noticed_without_listing_again_and_again(
+    containerd: Containerd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshots, "LISTED_SECONDS", 3600.0)
+    monkeypatch.setattr(snapshots, "BUSY_SECONDS", 0.0)
+    methods: list[str] = []
+    monkeypatch.setattr(snapshots, "stub", lambda *given: methods.append(given[-1]) or stub(*given))
+    async with Snapshots(containerd.socket, containerd.namespace) as api, asyncio.timeout(60):
+        for command, expected in (("ls", False), ("prepare", True), ("rm", False)):
+            await asyncio.to_thread(containerd.ctr, "snapshots", command, *["extract-1 sha256:0"] * (command != "ls"))
+            while await api.is_pulling() != expected:
+                await asyncio.sleep(0.01)
+            for _ in range(20):
+                assert await api.is_pulling() == expected
+                await asyncio.sleep(0.01)
+    assert 3 <= methods.count("List") <= 6
 
 
 def test_restore_deletes_the_leases_of_peerd_only(containerd: Containerd) -> None:

@@ -5,6 +5,7 @@ collector deletes it when the lease is deleted or has expired (containerd's docs
 """
 
 import asyncio
+import math
 import secrets
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
@@ -16,7 +17,7 @@ from typing import Any, Self
 import grpc
 import grpc.aio
 
-from app.containerd._pb import content_pb2, cri_pb2, descriptor_pb2, diff_pb2, leases_pb2, snapshots_pb2
+from app.containerd._pb import content_pb2, cri_pb2, descriptor_pb2, diff_pb2, events_pb2, leases_pb2, snapshots_pb2
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.containerd.store.api import ContainerdUnavailable
 from app.content.digest import Digest
@@ -28,6 +29,13 @@ SNAPSHOTTER = "overlayfs"
 
 PULL_SECONDS_MAX = 900.0
 """A layer that has been in extraction for longer was probably left by a crash; containerd keeps those for a day."""
+
+LISTED_SECONDS = 15.0
+"""How long a list of extractions counts without an event. containerd 1.6 reports no garbage collection, and none tells
+from when on a subscription is active."""
+
+BUSY_SECONDS = 1.0
+"""How long it counts despite events, if it shows a pull. That has several for each layer."""
 
 _CALL_TIMEOUT_SECONDS = 60.0
 _OWNER_LABEL = "peerd/node"
@@ -64,11 +72,16 @@ class Snapshots:
         self._socket = socket
         self._metadata = (("containerd-namespace", namespace),)
         self._channel: Any = grpc.aio.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS)
+        self._watching: asyncio.Task[None] | None = None
+        self._extractions: dict[str, int] = {}
+        self._listed_at, self._has_changed = -math.inf, False
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
         await self._channel.close()
 
     async def folder(self) -> Path:
@@ -82,9 +95,29 @@ class Snapshots:
         return next((index for index, layer in enumerate(layers) if str(layer.chain_id) not in found), len(layers))
 
     async def is_pulling(self) -> bool:
-        """Whether a pull downloads or unpacks layers. It creates the snapshot for a layer before it requests that."""
-        found = await self._list(['kind==active,name~="^extract-"'])
-        return any(time.time() - created_at < PULL_SECONDS_MAX for created_at in found.values())
+        """Whether a pull downloads or unpacks layers. It creates the snapshot for a layer before it requests that.
+
+        containerd reads all snapshots for each list, so this asks again only after it has reported a change.
+        """
+        if self._watching is None or self._watching.done():
+            self._watching, self._has_changed = asyncio.create_task(self._watch(), name="snapshot events"), True
+            await asyncio.sleep(0)  # So that it subscribes first.
+        was_pulling, age = self._has_extractions(), time.monotonic() - self._listed_at
+        if age > LISTED_SECONDS or (self._has_changed and (not was_pulling or age > BUSY_SECONDS)):
+            self._listed_at, self._has_changed = -math.inf, False  # Also if the call fails.
+            self._extractions = await self._list(['kind==active,name~="^extract-"'])
+            self._listed_at = time.monotonic()
+        return self._has_extractions()
+
+    def _has_extractions(self) -> bool:
+        return any(time.time() - created_at < PULL_SECONDS_MAX for created_at in self._extractions.values())
+
+    async def _watch(self) -> None:
+        """Note changes of snapshots until the connection ends."""
+        request = events_pb2.SubscribeRequest(filters=['topic~="^/snapshot/"'])
+        with suppress(grpc.aio.AioRpcError):
+            async for _ in stub(self._channel, events_pb2, "Events", "Subscribe")(request, metadata=self._metadata):
+                self._has_changed = True
 
     # Leases
 
@@ -106,10 +139,10 @@ class Snapshots:
         own = (one for one in response.leases if _OWNER_LABEL in one.labels)
         return [one.id for one in own if owner in (None, one.labels[_OWNER_LABEL])]
 
-    async def release(self, lease: str) -> None:
-        """Delete a lease, and wait until containerd has deleted what nothing else needs."""
+    async def release(self, lease: str, *, collects: bool = True) -> None:
+        """Delete a lease. `collects`: make containerd delete what nothing else needs now, and wait for that."""
         with suppress(_NotFound):
-            await self._call(leases_pb2, "Leases", "Delete", leases_pb2.DeleteRequest(id=lease, sync=True))
+            await self._call(leases_pb2, "Leases", "Delete", leases_pb2.DeleteRequest(id=lease, sync=collects))
 
     # Unpacking
 
