@@ -267,7 +267,8 @@ peerd:
 
   # What `helm uninstall` does before anything else is deleted.
   uninstall:
-    # Stop peerd and restore containerd's mirror files on every node.
+    # Stop peerd and restore containerd's mirror files on every node. `helm template` leaves these hooks out, because
+    # `kubectl apply` would run them at once. `always` renders them there too, for tools that run pre-delete hooks.
     restoreHosts: true
     # Also delete the cache (cache.hostPath).
     deleteCache: false

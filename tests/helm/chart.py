@@ -65,8 +65,10 @@ def helm(*arguments: str | Path, values: Values | None = None) -> subprocess.Com
 
 
 def render(values: Values | None = None, *arguments: str) -> list[Document]:
-    """The documents of `helm template peerd deploy/helm`, hooks among them."""
-    run = helm("template", "peerd", CHART, *arguments, values=values or {})
+    """The documents of `helm template peerd deploy/helm`, with the hooks that an install would have."""
+    uninstall = ((values or {}).get("peerd") or {}).get("uninstall") or {}
+    hooks = () if "restoreHosts" in uninstall else ("--set", "peerd.uninstall.restoreHosts=always")
+    run = helm("template", "peerd", CHART, *hooks, *arguments, values=values or {})
     assert run.returncode == 0, run.stderr
     return yaml_texts.parse_all(run.stdout)
 

@@ -119,6 +119,10 @@ def test_talos_is_recognised(
     assert sum(path == "/api/v1/nodes" for _, _, path in api.requests) <= 1
 
 
+def test_cluster_without_nodes_gets_the_uninstall_hooks(api: ApiServer, tmp_path: Path) -> None:
+    assert "peerd-uninstall-stop" in dict(pod_specs(render_with_server(api, tmp_path)))
+
+
 def test_uninstall_tolerates_the_taints_of_healthy_nodes(api: ApiServer, tmp_path: Path) -> None:
     pool = [{"key": "pool", "value": "gpu", "effect": effect} for effect in ("NoSchedule", "NoExecute")]
     troubles = [[FULL], [CORDONED], UNREACHABLE]

@@ -16,6 +16,7 @@ from tests.helm.chart import (
     Document,
     containers,
     environment,
+    helm,
     is_hook,
     only,
     peerd_of,
@@ -515,6 +516,12 @@ class TestUninstall:
             (command,) = (one["command"] for one in job["spec"]["template"]["spec"]["containers"])
             (seconds,) = (int(word.partition("=")[2]) for word in command if word.startswith("--seconds="))
             assert seconds < job["spec"]["activeDeadlineSeconds"] < seconds + 60
+
+    @pytest.mark.parametrize("arguments", [(), ("--no-hooks",), ("--is-upgrade",)], ids=str)
+    def test_rendered_files_do_not_uninstall(self, arguments: tuple[str, ...]) -> None:
+        run = helm("template", "peerd", CHART, *arguments)
+        workloads = [name for name, _ in pod_specs(yaml_texts.parse_all(run.stdout))]
+        assert workloads == ["peerd"], run.stderr
 
     def test_hooks_can_be_disabled(self, rendered: Rendered) -> None:
         assert not [one for one in rendered("without uninstall hooks") if is_hook(one)]

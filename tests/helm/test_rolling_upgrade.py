@@ -74,7 +74,8 @@ def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> Non
         assert run.returncode == 0, run.stderr
         return yaml_texts.parse_all(run.stdout)
 
-    before, after = documents_of(released / "deploy/helm"), documents_of(chart)
+    before = documents_of(released / "deploy/helm")
+    after = documents_of(chart, "--set", "peerd.uninstall.restoreHosts=always")  # The hooks of a real upgrade.
     # An empty list of kept content is always mounted, so that the first entry needs no restart.
     assert environment(after) == environment(before) | {"PEERD_KEEP_FILE": "/run/peerd/keep/keep.yaml"}
     assert peerd_of(after)["spec"]["updateStrategy"] == peerd_of(before)["spec"]["updateStrategy"]

@@ -141,16 +141,20 @@ Helm deletes what an upgrade leaves out.
 {{- end -}}
 {{- end }}
 
-{{/* Whether a node `isTalos`, and the keys of all `taints`, as YAML. The values keep it, so that a large cluster has to list its nodes only once. */}}
+{{/*
+Whether the cluster `isKnown`, whether a node `isTalos`, and the keys of all `taints`, as YAML. The values keep it, so that a large cluster has to list
+its nodes only once.
+*/}}
 {{- define "peerd.nodes" -}}
 {{- if not (hasKey .Values "listedNodes") -}}
 {{- $isTalos := false -}}
 {{- $taints := dict -}}
-{{- range (lookup "v1" "Node" "" "").items | default list -}}
+{{- $nodes := lookup "v1" "Node" "" "" -}}
+{{- range $nodes.items | default list -}}
 {{- if hasPrefix "Talos" (dig "status" "nodeInfo" "osImage" "" .) }}{{ $isTalos = true }}{{ end -}}
 {{- range dig "spec" "taints" list . }}{{ $_ := set $taints .key true }}{{ end -}}
 {{- end -}}
-{{- $_ := set .Values "listedNodes" (dict "isTalos" $isTalos "taints" (keys $taints | sortAlpha)) -}}
+{{- $_ := set .Values "listedNodes" (dict "isKnown" (not (empty $nodes)) "isTalos" $isTalos "taints" (keys $taints | sortAlpha)) -}}
 {{- end -}}
 {{ toYaml .Values.listedNodes }}
 {{- end }}
@@ -294,6 +298,13 @@ With `ownFolder`, only the mirror folders can be written.
 {{- $names := list -}}
 {{- range $hosts }}{{ $names = append $names (regexReplaceAll "^https?://" . "" | trimSuffix "/" | regexQuoteMeta) }}{{ end -}}
 ^({{ join "|" $names }})/
+{{- end -}}
+{{- end }}
+
+{{/* Whether to render the steps of `helm uninstall`. Without a cluster, the output is for another tool, which may run them at once. */}}
+{{- define "peerd.hasHooks" -}}
+{{- with .Values.peerd.uninstall.restoreHosts -}}
+{{- if or (eq (toString .) "always") (include "peerd.nodes" $ | fromYaml).isKnown }}true{{ end -}}
 {{- end -}}
 {{- end }}
 

@@ -1,4 +1,4 @@
-{{- if .Values.peerd.uninstall.restoreHosts }}
+{{- if include "peerd.hasHooks" . }}
 {{- $p := .Values.peerd }}
 {{- $containerd := include "peerd.containerdPaths" . | fromYaml }}
 {{- $deleteCache := and $p.uninstall.deleteCache $p.cache.hostPath }}

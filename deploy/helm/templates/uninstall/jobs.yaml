@@ -2,7 +2,7 @@
 In this order: peerd is stopped everywhere, as it writes its mirror files whenever it starts; then they are put back on every node;
 then that is waited for. Helm waits for Jobs, not for DaemonSets.
 */}}
-{{- if .Values.peerd.uninstall.restoreHosts }}
+{{- if include "peerd.hasHooks" . }}
 {{- include "peerd.uninstallJob" (dict "root" . "step" "stop" "weight" "-20" "daemonSet" (include "peerd.fullname" .) "app" "peerd") }}
 ---
 {{- include "peerd.uninstallJob" (dict "root" . "step" "wait" "weight" "0" "daemonSet" (printf "%s-restore" (include "peerd.fullname" .)) "app" "peerd-restore") }}
