@@ -155,7 +155,7 @@ def check_node(facts: NodeFacts) -> Finding:
             f"{summary}, without other nodes",
             "to share with others, set --tls-ca, --tls-cert, --tls-key and --join",
         )
-    members = f"{summary}; {facts.alive} members alive, {facts.failed} failed"
+    members = f"{summary}; {_counted(facts.alive, 'member')} alive, {facts.failed} failed"
     if facts.alive <= 1:
         others = "other members" if facts.membership == "serf" else "the --gossip-addr of other members"
         return warning(
@@ -197,7 +197,7 @@ def check_listeners(listeners: tuple[ListenerFacts, ...]) -> Iterator[Finding]:
                 "issue new certificates with `peerd certs issue`, from the CA that all members have in --tls-ca",
             )
         if facts and all(one.error is None and one.tls_fault is None for one in facts):
-            yield ok(subject, f"{len(facts)} of {len(facts)} members answer")
+            yield ok(subject, "1 member answers" if len(facts) == 1 else f"{len(facts)} of {len(facts)} members answer")
 
 
 def check_certificate(facts: CertificateFacts, now: dt.datetime) -> Finding:
@@ -220,7 +220,9 @@ def check_certificate(facts: CertificateFacts, now: dt.datetime) -> Finding:
         return failed(subject, f"{facts.file} is valid from {facts.valid_from:%Y-%m-%d}", "set this machine's clock")
     days = (facts.valid_until - now).days
     if days < _CERTIFICATE_DAYS_MIN:
-        return warning(subject, f"{facts.file} expires on {facts.valid_until:%Y-%m-%d}, in {days} days", advice)
+        return warning(
+            subject, f"{facts.file} expires on {facts.valid_until:%Y-%m-%d}, in {_counted(days, 'day')}", advice
+        )
     return ok(subject, f"{facts.file} for {facts.wanted_name}, until {facts.valid_until:%Y-%m-%d}")
 
 
@@ -239,21 +241,25 @@ def check_disk(facts: DiskFacts) -> Finding:
     subject = "disk"
     if facts.error is not None:
         return failed(subject, facts.error, "set --cache-dir to a folder on a local disk that peerd can write to")
-    used = f"{_gib(facts.used_bytes)} of {_gib(facts.quota_bytes)}"
-    summary = f"{facts.folder} has {_gib(facts.free_bytes)} free on its disk; the cache uses {used}"
+    used = f"{_size(facts.used_bytes)} of {_size(facts.quota_bytes)}"
+    summary = f"{facts.folder} has {_size(facts.free_bytes)} free on its disk; the cache uses {used}"
     if facts.free_bytes < min(_FREE_BYTES_MIN, facts.quota_bytes):
         return failed(subject, summary, "free some space, or set a smaller --cache-size")
     room = facts.free_bytes + facts.used_bytes - facts.min_free_bytes
     if room >= facts.quota_bytes:
         return ok(subject, summary)
     if facts.min_free_bytes:
-        summary += f" and leaves {_gib(facts.min_free_bytes)} free"
+        summary += f" and leaves {_size(facts.min_free_bytes)} free"
     if room <= 0:
         advice = "free some space, or lower --cache-min-free: the cache keeps only what is being transferred"
     else:
-        advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {_gib(room)}"
+        advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {_size(room)}"
     return warning(subject, summary, advice)
 
 
-def _gib(size: int) -> str:
-    return f"{size / (1 << 30):.1f} GiB"
+def _size(size: int) -> str:
+    return f"{size / (1 << 30):.1f} GiB" if size >= 1 << 30 else f"{size / (1 << 20):.1f} MiB"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -57,6 +57,11 @@ def test_status_shows_node_members_and_transfers(node: Any, peerd: Peerd) -> Non
     assert "90.0 %" in transfers
 
 
+def test_status_does_not_guess_for_whom_bytes_were_downloaded(node: Any, peerd: Peerd) -> None:
+    node.answers("GET /api/v1/status", json.dumps(example("/api/v1/status") | {"saved_upstream_bytes": -(16 << 20)}))
+    assert "16.0 MiB more downloaded than this node's clients have read" in peerd("status", "--node", node.url).stdout
+
+
 def test_status_says_when_the_disk_limits_the_cache(node: Any, peerd: Peerd) -> None:
     assert "--cache-min-free" not in peerd("status", "--node", node.url).stdout
     status = example("/api/v1/status")

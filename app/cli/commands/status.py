@@ -75,7 +75,9 @@ def _node_table(status: Status) -> Table:
     saved = status.saved_upstream_bytes
     table.add_row(
         "upstream",
-        f"{bytes_text(saved)} saved" if saved >= 0 else f"{bytes_text(-saved)} downloaded for other nodes",
+        f"{bytes_text(saved)} saved"
+        if saved >= 0
+        else f"{bytes_text(-saved)} more downloaded than this node's clients have read",
     )
     return table
 
