@@ -17,7 +17,7 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import Programs, with_each_release
 from tests.support.nodes import Node, running_alone
-from tests.support.origin import Origin, file
+from tests.support.origin import Origin, always, file
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, response
 
@@ -245,3 +245,19 @@ def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_
             (_, direct), (is_pulled, through) = pull(original, "wrong"), pull(installed, "wrong")
             assert not is_pulled
             assert 0 < through <= 2 * direct
+
+
+def test_password_reaches_no_token_server_that_only_a_mirror_would_trust(client: Containerd, tmp_path: Path) -> None:
+    authority, file = Authority(tmp_path / "authority"), tmp_path / "hosts" / "registry.test" / "hosts.toml"
+    file.parent.mkdir(parents=True)
+    with Origin.running(authority.server("localhost")) as tokens, Origin.running() as origin:
+        tokens.at("/token", always(response(401)))
+        # It is the node, the mirror and the registry. All but the mirror name the token server.
+        origin.at("/v2/app/manifests/v1", always(response(401, WWW_Authenticate=f'Bearer realm="{tokens.url}/token"')))
+        registry = origin.url.replace("127.0.0.1", "localhost")
+        mirror = f'[host."{origin.url}/cache"]\nskip_verify = true\nca = "{authority.ca}"\n'
+        for root, is_trusted in (("", False), (f'ca = "{authority.ca}"\n', True)):
+            file.write_text(install(root + mirror, Mirror(origin.url, registry, registry="registry.test")))
+            options = "--hosts-dir", tmp_path / "hosts", "--user", "pod:secret"
+            client.ctr("images", "pull", *options, "registry.test/app:v1", check=False)
+            assert bool(tokens.asked_for("/token")) == is_trusted
