@@ -176,6 +176,7 @@ class Want:
         asked_for: whether another node has asked for the chunk, and relies on this fetch.
         waited: grows while the fetch waits for a limit, as if bytes were received.
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
+        is_paced: whether one response brings all of them, as fast as their clients read.
         block: if only this range of the chunk is wanted.
         begun: the number of its file in the order in which the prefetcher started them.
         held: returns a bit set of the chunks of its blob that this node has.
@@ -186,6 +187,7 @@ class Want:
     asked_for: bool = False
     waited: int = 0
     until: int = 0
+    is_paced: bool = False
     block: ByteRange | None = None
     begun: int = 0
     held: Callable[[], int] = int

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from cachetools import FIFOCache, TTLCache
+from cachetools import TTLCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -23,6 +23,7 @@ from app.content.location import same_access
 from app.content.source import Asker, Content, SourceKind, Want
 from app.errors import ContentChanged, FetchDeferred, PeerdError, SourceLied, Unobtainable, anew, without_frames
 from app.fetching import lengths
+from app.fetching.cursors import Cursor, Cursors
 from app.fetching.fetch import Supply, Tally, is_lost
 from app.fetching.fill import Fill, FillSink
 from app.fetching.hosts import Hosts
@@ -32,16 +33,16 @@ from app.fetching.runs import Run
 log = logging.getLogger(__name__)
 
 ASIDE_CHUNKS = 16
-"""How many chunks that the disk refused are held in memory for other clients that need them shortly afterwards."""
+"""How many chunks that the disk refused are held in memory. Only those that clients need now may exceed this."""
 
 ASIDE_SECONDS = 10.0
-"""How long they are held. Then the disk is tried again, which may have room by then."""
+"""How long they are held, unless a client still needs them. Then the disk is tried again, which may have room."""
 
 SUSPECT_SECONDS = 60.0
 """How long peers are not asked for a blob after its hash did not match its digest."""
 
 LEAD_CHUNKS = 32
-"""How far a stream, or a run for all of a signed URL, may be ahead of its clients."""
+"""The longest lead of a client: how far a stream, or a run for all of a signed URL, may be ahead of it."""
 
 AHEAD_RUNS = 4
 """How many runs are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
@@ -70,11 +71,12 @@ class Flights:
     ) -> None:
         suspects: TTLCache[ContentKey, None] = TTLCache(math.inf, SUSPECT_SECONDS, cache.clock)
         self.supply = Supply(asker, limits or no_limits(tasks), Hosts(), tally, from_upstream, suspects)
+        self.cursors = Cursors(cache)
         self._cache = cache
         self._tasks = tasks
         self._runs: dict[Entry, list[Run]] = {}
         self._fills: dict[Entry, dict[int, Fill]] = {}
-        self._aside: FIFOCache[tuple[Entry, int], Fill] = FIFOCache(ASIDE_CHUNKS)
+        self._aside: dict[tuple[Entry, int], Fill] = {}
         self._waited: weakref.WeakKeyDictionary[Entry, int] = weakref.WeakKeyDictionary()
         self._on_committed = on_committed
         self._on_changed = on_changed
@@ -91,7 +93,6 @@ class Flights:
         """
         want = want or Want(awaited=True)
         if (aside := self.aside(entry, index)) is not None:
-            self._aside[entry, index] = aside  # It is the newest now, so it stays until it has been hashed.
             return aside
         run = self._owner(entry, index)
         if run is not None and not run.is_near(index, is_small_read=want.until <= index + 1):
@@ -102,25 +103,49 @@ class Flights:
         self._urge(run, index, awaited=want.awaited)
         return self._fill(run.content, entry, index)
 
-    def look_ahead(self, content: Content, entry: Entry, index: int, stop: int, *, is_prefetched: bool) -> None:
-        """Keep the runs going that a client needs next. It is at chunk `index`, and reads up to `stop`."""
-        count = 1 if is_prefetched else self._cache.chunks_ahead(AHEAD_RUNS)
-        most = max(1, self._cache.chunks_ahead(stop * CLIENTS * count) // (CLIENTS * count))
-        most = 1 if self._is_refused(entry) else most
-        for ahead in self._runs.get(entry, ()):
-            if ahead.lead is not None and ahead.wanted < index <= ahead.next:
-                ahead.need(index)
+    def look_ahead(self, cursor: Cursor, index: int, *, is_prefetched: bool) -> None:
+        """Keep the runs going that a client needs next. It has reached chunk `index`."""
+        content, entry, stop = cursor.content, cursor.entry, cursor.stop
+        has_room, lead = self.has_room(entry), self.cursors.lead(LEAD_CHUNKS)
+        if self._is_refused(entry):
+            lead = min(lead, max(1, (ASIDE_CHUNKS - self._needed_aside()) // 2))
+        is_passive = is_prefetched and has_room
+        count = 1 if is_passive else min(AHEAD_RUNS, lead)
+        most = max(1, self._cache.chunks_ahead(stop * CLIENTS * count) // (CLIENTS * count)) if has_room else 1
+        cursor.index = index
+        cursor.reach = stop if is_prefetched else min(stop, index + max(lead, (count + 1) * most - 1))
+        self._lead_runs(cursor, lead)
         position = index
-        while count and position < min(stop, index + 1 if is_prefetched else index + count * most):
+        while count and position < min(stop, index + 1 if is_passive else index + count * most):
             if entry.has(position) or (entry, position) in self._aside:
                 position += 1
                 continue
             if (run := self._owner(entry, position)) is None:
-                until = stop if is_prefetched else min(stop, position + most)
                 # After a signature has expired, only a response that has begun can bring the rest.
-                is_endless = content.may_expire and not is_prefetched
-                run = self._start(content, entry, position, Want(True, until=stop if is_endless else until), is_endless)
+                is_paced = content.may_expire and not is_passive
+                until = stop if is_passive or is_paced else min(stop, position + most)
+                run = self._start(content, entry, position, Want(awaited=True, until=until, is_paced=is_paced))
+                run.need(index + lead - 1)
             position, count = run.stop, count - 1
+
+    def _lead_runs(self, cursor: Cursor, lead: int) -> None:
+        """Let the runs before a client go on, as far as its lead.
+
+        If the room has shrunk, they are further ahead than that, and upstream would close a connection that stood still
+        until the client has caught up. So they take turns to fetch one chunk for every two that the client reads.
+        """
+        runs = [run for run in self._runs.get(cursor.entry, ()) if cursor.index <= run.next]
+        beyond = [run for run in runs if run.next > cursor.index + lead and run.next - 1 in cursor.pinned]
+        for run in runs:
+            run.need(cursor.index + lead - 1)
+        if beyond and cursor.index % 2 and self._needed_aside() < ASIDE_CHUNKS:
+            run = beyond[cursor.index // 2 % len(beyond)]
+            cursor.reach = max(cursor.reach, run.next + 1)
+            run.need(run.next)
+
+    def has_room(self, entry: Entry) -> bool:
+        """Whether chunks of this entry may be fetched beyond the leads of its clients."""
+        return self.cursors.has_room(entry) and not self._is_refused(entry)
 
     def again(self, content: Content, fill: Fill, until: int = 0) -> Fill:
         """Fetch a chunk again whose fetch failed, if the failure does not apply to this client.
@@ -173,9 +198,13 @@ class Flights:
         """A bit set of the chunks that runs will bring without a further request for them: bit i for chunk i."""
         bits = 0
         for run in self._runs.get(entry, ()):
-            stop = run.stop if run.lead is None else min(run.stop, max(run.wanted, run.next) + 1)
+            stop = min(run.stop, max(run.wanted, run.next) + 1) if run.want.is_paced else run.stop
             bits |= (1 << max(stop, run.next)) - (1 << run.next)
         return bits
+
+    def is_fetching(self, entry: Entry) -> bool:
+        """Whether the entry has a run."""
+        return entry in self._runs
 
     def is_streamed(self, entry: Entry) -> bool:
         """Whether the entry is being received from an upstream that cannot send ranges."""
@@ -251,25 +280,23 @@ class Flights:
             run.want.awaited = True
             run.host.call()
 
-    def _start(self, content: Content, entry: Entry, index: int, want: Want, is_endless: bool = False) -> Run:
-        want.until = self._plan(content, entry, index, want.until, is_endless=is_endless)
+    def _start(self, content: Content, entry: Entry, index: int, want: Want) -> Run:
+        want.until = self._plan(content, entry, index, want.until, is_paced=want.is_paced)
         want.held = lambda: entry.bits
         run = Run(self.supply, self, content, self._fill(content, entry, index), want)
-        if is_endless:
-            run.lead = self._cache.chunks_ahead(LEAD_CHUNKS)
         self._runs.setdefault(entry, []).append(run)
         run.task = self._tasks.create_task(self._drive(run), name=f"fetch {content.key} {index}")
         run.task.add_done_callback(lambda _: self._remove(run))  # It may be cancelled before it begins.
         return run
 
-    def _plan(self, content: Content, entry: Entry, index: int, until: int, *, is_endless: bool) -> int:
+    def _plan(self, content: Content, entry: Entry, index: int, until: int, *, is_paced: bool) -> int:
         """Where a run from chunk `index` ends: at `until`, at its full length, or before a chunk it cannot have."""
-        if until <= index + 1 or self._is_refused(entry):
+        if until <= index + 1:
             return index + 1
         meta = entry.meta
         if self.supply.asker.others(content):
             until = min(until, lengths.piece_of(index, meta.size, meta.chunk_size).stop)
-        elif not is_endless:
+        elif not is_paced:
             until = min(until, index + lengths.alone(meta.size, meta.chunk_size, may_expire=content.may_expire))
         until = min(until, index + 1 + self.supply.limits.overdraft() // meta.chunk_size, meta.chunks)
         if taken := (entry.bits | self.pending(entry)) >> index + 1:
@@ -280,8 +307,11 @@ class Flights:
         return until
 
     def _is_refused(self, entry: Entry) -> bool:
-        """Whether the disk refuses its chunks. Those of long runs would displace each other before they are read."""
+        """Whether the disk refuses its chunks."""
         return any(of is entry for of, _ in self._aside)
+
+    def _needed_aside(self) -> int:
+        return sum(self.cursors.is_pinned(*key) for key in self._aside)
 
     async def _drive(self, run: Run) -> None:
         try:
@@ -325,6 +355,9 @@ class Flights:
         self.shorten(run, min((index for index in awaited if not run.is_near(index)), default=run.stop))
         if furthest := max((index for index in awaited if index < run.stop), default=0):
             run.need(furthest)  # A stream inherits the chunks of runs that have ended.
+        is_wanted = run.want.is_paced or any(one.index <= run.next < one.stop for one in self.cursors.of(run.entry))
+        if run.is_ahead and not is_wanted:  # No client would let it go on.
+            run.end()
 
     def to_stream(self, run: Run) -> bool:
         """See `Chunks`."""
@@ -336,7 +369,7 @@ class Flights:
         for stream in streams:
             if stream.is_ahead:
                 stream.end()
-        run.is_stream, run.stop, run.lead = True, run.entry.meta.chunks, self._cache.chunks_ahead(LEAD_CHUNKS)
+        run.is_stream, run.stop, run.want.is_paced = True, run.entry.meta.chunks, True
         return True
 
     # Fills
@@ -362,6 +395,7 @@ class Flights:
         self._cache.clear_place(entry, index)
         fill = Fill(entry, index, location=content.location, loop=asyncio.get_running_loop())
         entry.pin(index, index + 1)
+        self.cursors.pin(entry, index)
         self._cache.reserve(len(fill.span))
         self._fills.setdefault(entry, {})[index] = fill
         return fill
@@ -399,13 +433,13 @@ class Flights:
         else:
             self.supply.tally.was_not_kept()
             fill.entry.record_checksum(fill.index, checksum)
+            for run in () if self._is_refused(fill.entry) else self._runs.get(fill.entry, ()):
+                run.wanted = min(run.wanted, run.next)  # Its lead was meant for the disk.
             self._aside[fill.entry, fill.index] = fill
             asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
-            for run in self._runs.get(fill.entry, ()):  # See `_is_refused`.
-                if run.lead is None:
-                    self.shorten(run, min(run.stop, run.next + 1))
-                else:
-                    run.lead = min(run.lead, ASIDE_CHUNKS // 2)
+            unneeded = [key for key in self._aside if not self.cursors.is_pinned(*key)]
+            for key in unneeded[: max(0, len(self._aside) - ASIDE_CHUNKS)]:
+                del self._aside[key]
         fill.finish()
         self._ended(fill)
         self._on_committed(content, fill)
@@ -423,5 +457,9 @@ class Flights:
 
     def _expire(self, aside: weakref.ref[Fill]) -> None:
         fill = aside()  # The timer must not keep the memory of a chunk that was displaced.
-        if fill is not None and self.aside(fill.entry, fill.index) is fill:  # It may have been fetched again since.
+        if fill is None or self.aside(fill.entry, fill.index) is not fill:  # It may have been fetched again since.
+            return
+        if self.cursors.is_pinned(fill.entry, fill.index):
+            asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, aside)
+        else:
             del self._aside[fill.entry, fill.index]

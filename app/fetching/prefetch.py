@@ -2,8 +2,8 @@
 
 Each file is prefetched only once at a time, and the files of a host share a few turns (`hosts`). If a client reads a
 whole file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues
-for a while after the last reader has left. It stops when the file is complete, when the cache has no room for it, when
-a chunk cannot be obtained, or when nobody has read the file for a while.
+for a while after the last reader has left. It waits while unread chunks fill its room (`cursors`). It stops when the
+file is complete, when it no longer fits, when a chunk cannot be obtained, or when nobody has read the file for a while.
 
 If no other node fetches the file, prefetching goes on from the client's latest read. Otherwise the `Asker` chooses the
 chunks, because nodes need different ones to exchange. Only a file that is read whole or in sequence is fetched in runs:
@@ -36,9 +36,6 @@ log = logging.getLogger(__name__)
 
 IDLE_SECONDS = 60.0
 """Prefetching stops if nobody has read the file for this time."""
-
-QUOTA_SHARE_MAX = 0.5
-"""Files that would take more than this share of the cache are not prefetched, because they would evict others."""
 
 RETRY_SECONDS = 30.0
 """After a chunk could not be obtained, the file is not prefetched again for this time, however often it is read."""
@@ -127,9 +124,9 @@ class Prefetcher:
         if (plan := self._plans.get(entry)) is not None:
             plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
             return True
-        if not (self._enabled or whole) or not self._fits(entry) or entry.whole or entry.folder is None:
+        if not (self._enabled or whole) or entry.whole or entry.folder is None:
             return False
-        if entry.meta.size + sum(other.meta.size for other in self._plans) > self._cache.limit:
+        if not self._flights.cursors.fits(entry, list(self._plans)):
             return False
         stopped_at = self._stopped_at.get(entry)
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
@@ -155,9 +152,12 @@ class Prefetcher:
     async def _turn(self, entry: Entry, worker: int) -> AbstractContextManager[None]:
         """Wait until this worker may fetch a chunk, within the returned block, or until there is nothing left to do."""
         plan = self._plans[entry]
-        while not (plan.whole or worker < plan.scanned or entry.whole) and self._is_wanted(entry):
-            if worker < PREFETCHES and self._pause.may_begin():  # The others may never get the host's turn.
-                return self._pause.running()
+        while not (entry.whole or plan.has_failed) and self._is_wanted(entry) and self._flights.cursors.fits(entry):
+            if self._may_fetch(entry):
+                if plan.whole or worker < plan.scanned:
+                    break
+                if worker < PREFETCHES and self._pause.may_begin():  # The others may never get the host's turn.
+                    return self._pause.running()
             await asyncio.sleep(LOOK_SECONDS * (1 + worker))
         return nullcontext()
 
@@ -170,9 +170,11 @@ class Prefetcher:
                 async with host.prefetch(Want(awaited=False, begun=plan.begun), worker, lambda: plan.link_share):
                     if entry.whole or plan.has_failed or not self._is_wanted(entry):
                         return
-                    if entry.dropped_bytes != dropped or not self._fits(entry):  # It would fetch and evict in a circle.
-                        self._stopped_at[entry] = self._cache.clock()
+                    if entry.dropped_bytes != dropped or not self._flights.cursors.fits(entry):
+                        self._stopped_at[entry] = self._cache.clock()  # It would fetch and evict in a circle.
                         return
+                    if not self._may_fetch(entry):
+                        continue
                     wanted = every & ~(entry.bits | self._flights.pending(entry))
                     fill = await self._fetch_next(content, entry, wanted) if wanted else None
                     if fill is not None and _is_postponed(fill):  # Within the turn, or other workers would ask on.
@@ -197,8 +199,8 @@ class Prefetcher:
             self._run_seconds = time.monotonic() - began
         return fill
 
-    def _fits(self, entry: Entry) -> bool:
-        return entry.meta.size <= self._cache.limit * QUOTA_SHARE_MAX
+    def _may_fetch(self, entry: Entry) -> bool:
+        return self._flights.has_room(entry)
 
     def _is_wanted(self, entry: Entry) -> bool:
         if self._cache.get(entry.meta.key) is not entry:

@@ -5,6 +5,8 @@ that was read in order is verified immediately after its last byte; otherwise, t
 verified blob is shared under its digest. A blob that fails verification is deleted, and peers are not asked for it for
 a while.
 
+A client that will wait for the result keeps its chunks pinned until they are hashed (`keep_up`).
+
 A chunk may be evicted after it was hashed, and come back different. The entry counts such cases, and the hash then
 starts again, so that exactly the hashed bytes are marked as verified.
 """
@@ -130,6 +132,20 @@ class Proofs:
                 await self._hash_on(content, entry, running, fetch=True)
             if not entry.verified:
                 self._conclude(content, entry, running)
+
+    async def keep_up(self, content: Content, entry: Entry, index: int) -> int:
+        """Return how many chunks before `index` are hashed. Waits for all of them if the cache has no room to spare.
+
+        Raises PeerdError if a chunk cannot be obtained.
+        """
+        if content.digest is None or entry.verified:
+            return index
+        running = self._of(entry, content.digest)
+        if running.next_chunk < index and not self._flights.has_room(entry):
+            async with running.lock:
+                while running.next_chunk < index:
+                    await self._hash_on(content, entry, running, fetch=True)
+        return min(index, running.next_chunk)
 
     async def _hash_on(self, content: Content, entry: Entry, running: _Running, *, fetch: bool) -> bool:
         """Hash the next available chunks. Returns False if the next one is missing and `fetch` is not set."""

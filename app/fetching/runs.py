@@ -7,8 +7,8 @@ first chunk, and gives back what its source did not send.
 An upstream that ignores `Range` would send the whole file again for each run. A run that meets one becomes a *stream*:
 it receives the file from its beginning, for all clients, and skips the chunks that are cached.
 
-A run with a `lead` stays at most that many chunks ahead of its clients, so that a file that is larger than the cache
-does not evict chunks that are still to be read. TCP holds the sender back meanwhile.
+A stream, or a run for all of a signed URL, is *paced*: it pauses between two chunks when it has used up the lead of its
+clients (`cursors`). Other runs do so while the cache has no room. TCP holds the sender back meanwhile.
 """
 
 import asyncio
@@ -44,6 +44,9 @@ class Chunks(Protocol):
     def land(self, content: Content, fill: Fill, sink: FillSink) -> None:
         """Cache a chunk after its last byte. Raises SourceLied or SourceUnavailable if it is wrong or incomplete."""
 
+    def has_room(self, entry: Entry) -> bool:
+        """Whether chunks of this entry may be fetched beyond the leads of its clients."""
+
     def to_stream(self, run: "Run") -> bool:
         """Make a run a stream. False if another stream will reach its first chunk."""
 
@@ -59,7 +62,7 @@ class Run(Fetch):
 
     Attributes:
         next: the chunk that it is receiving or about to receive. It has planned those from there up to `stop`.
-        wanted: the furthest chunk that a client or the prefetcher has asked for.
+        wanted: the furthest chunk that was asked for, or that is within the lead of a client.
     """
 
     def __init__(self, supply: Supply, chunks: Chunks, content: Content, fill: Fill, want: Want) -> None:
@@ -67,7 +70,6 @@ class Run(Fetch):
         self.fill = fill
         self.next = self.wanted = fill.index
         self.stop = want.until
-        self.lead: int | None = None
         self.is_stream = False
         self.chunks = chunks
         self._began = time.monotonic()
@@ -102,7 +104,12 @@ class Run(Fetch):
     @property
     def is_ahead(self) -> bool:
         """Whether it waits until a client needs more."""
-        return self.lead is not None and self.next >= self.wanted + self.lead
+        return self.next > self.wanted and (self.want.is_paced or not self.chunks.has_room(self.entry))
+
+    @property
+    def is_resumable(self) -> bool:
+        """Whether another request could continue it."""
+        return not (self.is_stream or self.content.may_expire)
 
     def is_near(self, index: int, *, is_small_read: bool = False) -> bool:
         """Whether waiting for this run is the quickest way to get chunk `index`."""
@@ -114,6 +121,9 @@ class Run(Fetch):
     def need(self, index: int) -> None:
         """A client, a peer or the prefetcher needs the chunks up to `index`."""
         self.wanted, self.idle_seconds = max(self.wanted, index), 0.0
+        self._resume()
+
+    def _resume(self) -> None:
         if isinstance(self.transfer, _RunTransfer):
             self.transfer.resume()
 
@@ -126,6 +136,7 @@ class Run(Fetch):
         super()._check()
         if self.is_stream or self.stop > self.first + 1:
             self.chunks.check_clients(self)
+        self._resume()  # The cache may have room again.
 
     async def _receive(self, offer: Offer) -> None:
         is_upstream = offer.kind is SourceKind.UPSTREAM
@@ -170,7 +181,7 @@ class Run(Fetch):
 
     async def _receive_span(self, offer: Offer, span: ByteRange) -> None:
         transfer, self._began = _RunTransfer(self, offer, span), time.monotonic()
-        transfer.is_replaceable = offer.kind is SourceKind.UPSTREAM and not (self.lead or self.content.may_expire)
+        transfer.is_replaceable = offer.kind is SourceKind.UPSTREAM and self.is_resumable
         try:
             transfer.open()
             await self._transfer(transfer)
@@ -231,6 +242,9 @@ class _RunTransfer(Transfer, RunSink):
         if not self._is_paused or self._is_stopped:
             return
         if is_needed and run.is_ahead and self.offer.kind is SourceKind.UPSTREAM:  # A peer would keep a place for it.
+            self.is_replaceable = False
+            run.want.awaited &= run.want.is_paced  # It gives its connection to a client that waits for one.
+            run.host.call()
             return
         self._is_paused = False
         if is_needed and not run.is_ahead:

@@ -72,10 +72,9 @@ class Reading:
         """
         if wanted is None and not self.content.size:
             return
-        entry, content, reader = self.entry, self.content, self._reader
+        entry, content, reader, flights = self.entry, self.content, self._reader, self._reader.flights
         wanted = wanted or ByteRange(0, content.size)
         chunk_size = entry.meta.chunk_size
-        stop_chunk = wanted.chunks(chunk_size).stop
         held_back, disagreements = self._held_back(wanted), entry.disagreements
         streak = reader.note_read(entry, wanted.start, wanted.stop)
         filling = reader.prefetcher.read(
@@ -83,44 +82,46 @@ class Reading:
         )
         is_scattered = not streak and held_back is None
         position = wanted.start
-        while position < wanted.stop:
-            index = position // chunk_size
-            if held_back is not None and index >= held_back:
-                await self._prove(disagreements)
-                held_back = None
-            if is_scattered and (part := await self._part(index, ByteRange(position, wanted.stop))) is not None:
-                yield part
-                position += part.count
-                continue
-            reader.flights.look_ahead(content, entry, index, stop_chunk, is_prefetched=filling)
-            if await reader.cache.check(entry, index):
-                # At least the chunk that was just checked, even if its check expires before `slice_stop` looks at it.
-                slice_stop = max(
-                    index + 1, reader.slice_stop(entry, index, stop_chunk if held_back is None else held_back)
-                )
-                stop = min(wanted.stop, entry.span(slice_stop - 1).stop)
-                with entry.pinned(index, slice_stop):
-                    yield Slice(entry.file(), position, stop - position, entry.origin(index))
-                    entry.touch(index, slice_stop, reader.cache.clock())
-                position = stop
-                continue
-            if entry.has(index) and reader.cache.is_fresh(entry, index):
-                continue  # Another fetch has replaced a corrupt chunk meanwhile.
-            fill = reader.flights.join(content, entry, index, Want(awaited=True, until=stop_chunk))
-            with entry.pinned(index, index + 1):
-                stop = min(wanted.stop, fill.span.stop)
-                while position < stop:
-                    fill.was_read = True
-                    await fill.wait_beyond(position)
-                    until = min(stop, fill.released)
-                    if position < until:
-                        yield fill.slice(position, until)
-                        position = until
-                    elif entry.has(index):
-                        break  # Another fetch has completed the chunk.
-                    else:
-                        fill = reader.flights.again(content, fill, stop_chunk)
-                entry.touch(index, index + 1, reader.cache.clock())
+        with flights.cursors.open(content, entry, wanted.chunks(chunk_size)) as cursor:
+            while position < wanted.stop:
+                index = position // chunk_size
+                if held_back is not None and index >= held_back:
+                    await self._prove(disagreements)
+                    held_back = None
+                if is_scattered and (part := await self._part(index, ByteRange(position, wanted.stop))) is not None:
+                    yield part
+                    position += part.count
+                    continue
+                done = index if held_back is None else await reader.proofs.keep_up(content, entry, index)
+                flights.cursors.release(cursor, done)
+                flights.look_ahead(cursor, index, is_prefetched=filling)
+                if await reader.cache.check(entry, index):
+                    # Runs move on with each slice. The first chunk counts even if its check has just expired.
+                    most = index + 1 if flights.is_fetching(entry) else held_back or cursor.stop
+                    slice_stop = max(index + 1, reader.slice_stop(entry, index, most))
+                    stop = min(wanted.stop, entry.span(slice_stop - 1).stop)
+                    with entry.pinned(index, slice_stop):
+                        yield Slice(entry.file(), position, stop - position, entry.origin(index))
+                        entry.touch(index, slice_stop, reader.cache.clock())
+                    position = stop
+                    continue
+                if entry.has(index) and reader.cache.is_fresh(entry, index):
+                    continue  # Another fetch has replaced a corrupt chunk meanwhile.
+                fill = flights.join(content, entry, index, Want(awaited=True, until=cursor.reach))
+                with entry.pinned(index, index + 1):
+                    stop = min(wanted.stop, fill.span.stop)
+                    while position < stop:
+                        fill.was_read = True
+                        await fill.wait_beyond(position)
+                        until = min(stop, fill.released)
+                        if position < until:
+                            yield fill.slice(position, until)
+                            position = until
+                        elif entry.has(index):
+                            break  # Another fetch has completed the chunk.
+                        else:
+                            fill = flights.again(content, fill, cursor.reach)
+                    entry.touch(index, index + 1, reader.cache.clock())
 
     async def _prove(self, disagreements: int) -> None:
         """Verify the whole, and that no chunk was replaced since the entry had this number of `disagreements`."""

@@ -176,7 +176,7 @@ async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: Sha
 
 
 async def test_only_files_that_fit_together_are_prefetched(tmp_path: Path) -> None:
-    data = pattern(40 * CHUNK)
+    data = pattern(30 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=100 * CHUNK, prefetch=True) as core:
         files = [core.content(data, digest=Digest.of(data), host=host) for host in "abc"]
         assert [core.prefetcher.read(*file, 0, whole=True) for file in files] == [True, True, False]

@@ -1,0 +1,172 @@
+"""Upstream sends each byte once, and as steadily as its client reads, however little room the cache has."""
+
+import asyncio
+import errno
+import threading
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from app.cache.layout import Layout
+from app.cache.open_file import DataFile
+from app.cache.room import CHUNKS_MIN, Disk
+from app.content.digest import Digest
+from app.content.location import FileAtUrl, Location
+from app.content.source import SourceKind
+from app.fetching import proofs
+from app.fetching.flights import ASIDE_CHUNKS
+from tests.content.core import (
+    CHUNK,
+    UPSTREAM,
+    Behaviour,
+    FakeSource,
+    InRuns,
+    RunningCore,
+    good,
+    ignores_ranges,
+    pattern,
+    running_core,
+)
+
+pytestmark = pytest.mark.usefixtures("small_folios")
+
+DATA = pattern(160 * CHUNK)
+SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
+
+
+@pytest.fixture(autouse=True)
+def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every run reaches its chunks in time, however busy the machine is."""
+    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 1e6)
+    monkeypatch.setattr("app.fetching.runs.SOON_SECONDS", 1e6)
+
+
+def received(core: RunningCore) -> int:
+    return core.counts.received[SourceKind.UPSTREAM]
+
+
+async def until_still(core: RunningCore) -> None:
+    """Wait until every run has ended, has paused, or waits for a connection."""
+    async with asyncio.timeout(20):
+        await asyncio.sleep(0)
+        while any(run.transfer and not run.transfer._is_paused for runs in core.flights._runs.values() for run in runs):
+            await asyncio.sleep(0.001)
+
+
+@asynccontextmanager
+async def slow_client(
+    core: RunningCore, data: bytes, location: Location = UPSTREAM, **named
+) -> AsyncIterator[Callable]:
+    """Yield a function that reads a number of chunks. The node fetches all that it wants to between two slices."""
+    got = bytearray()
+    with core.reader.reading(*core.content(data, location=location, **named)) as reading:
+        async with aclosing(reading.slices()) as slices:
+
+            async def take(chunks: int) -> None:
+                stop = min(len(data), len(got) + chunks * CHUNK)
+                while len(got) < stop:
+                    got.extend((await anext(slices)).read())
+                    await until_still(core)
+
+            yield take
+    assert got == data
+
+
+def take_the_room(core: RunningCore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Layout, "disk", lambda _layout: Disk(1 << 40, -core.cache.used_bytes))
+    core.clock.now += 1
+    core.cache.make_room(1)
+    assert core.cache.limit == CHUNKS_MIN * CHUNK
+
+
+def refuse_writes(_core: RunningCore, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(DataFile, "write", refuse)
+    monkeypatch.setattr("app.fetching.flights.ASIDE_SECONDS", 0.05)
+
+
+async def test_chunks_stay_until_they_are_hashed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    may_hash, update = threading.Event(), proofs._update
+    monkeypatch.setattr(proofs, "_update", lambda *args: may_hash.wait(20) and update(*args))
+    async with running_core(tmp_path, [InRuns(FakeSource(DATA))], quota=16 * CHUNK) as core:
+        reading = asyncio.create_task(core.read(*core.content(DATA, digest=Digest.of(DATA))))
+        await asyncio.sleep(0.3)
+        used = core.cache.used_bytes
+        may_hash.set()
+        assert await reading == DATA
+        await core.assert_nothing_is_left_behind()
+    assert used <= 16 * CHUNK
+    assert received(core) == len(DATA)
+
+
+@pytest.mark.parametrize("chunks", [15, 160], ids=["prefetched", "larger than the cache"])
+async def test_fast_client_does_not_evict_the_chunks_of_a_slow_one(tmp_path: Path, chunks: int) -> None:
+    data = DATA[: chunks * CHUNK]
+    async with running_core(tmp_path, [InRuns(FakeSource(DATA))], quota=32 * CHUNK) as core:
+        async with slow_client(core, data) as take:
+            await take(1)
+            core.clock.now += 1
+            assert await core.read(*core.content(DATA, digest=Digest.of(DATA))) == DATA
+            await take(chunks)
+        await core.assert_nothing_is_left_behind()
+    assert received(core) == len(data) + len(DATA)
+
+
+async def test_slow_clients_share_the_room(tmp_path: Path, executor: ThreadPoolExecutor) -> None:
+    data = DATA[: 60 * CHUNK]
+    async with running_core(tmp_path, [InRuns(FakeSource(data, executor=executor))], quota=64 * CHUNK) as core:
+
+        async def client(host: str) -> None:
+            async with slow_client(core, data, SIGNED, digest=Digest.of(data + host.encode())) as take:
+                await take(40)
+                assert core.cache.used_bytes <= core.cache.quota
+                raise InterruptedError
+
+        ends = await asyncio.gather(*map(client, "abcdef"), return_exceptions=True)
+        assert [type(end) for end in ends] == 6 * [InterruptedError]
+    assert received(core) <= 6 * 40 * CHUNK + core.cache.quota
+
+
+@pytest.mark.parametrize("event", [None, take_the_room, refuse_writes])
+@pytest.mark.parametrize(("location", "sends"), [(SIGNED, good), (UPSTREAM, ignores_ranges)], ids=["signed", "stream"])
+async def test_single_response_moves_as_its_client_reads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, location: Location, sends: Callable, event: Callable | None
+) -> None:
+    upstream = FakeSource(DATA, [Behaviour(sends)])
+    async with running_core(tmp_path, [InRuns(upstream)], quota=128 * CHUNK) as core:
+        async with slow_client(core, DATA, location) as take:
+            await take(10)
+            if event is not None:
+                event(core, monkeypatch)
+            while (before := received(core)) < len(DATA):
+                await take(4)
+                assert min(before + CHUNK, len(DATA)) <= received(core) <= before + 8 * CHUNK
+                assert len(core.flights._aside) <= ASIDE_CHUNKS + 1
+            await take(160)
+        await core.assert_nothing_is_left_behind()
+    assert received(core) == len(DATA)
+
+
+@pytest.mark.parametrize("event", [take_the_room, refuse_writes])
+@pytest.mark.parametrize("location", [UPSTREAM, SIGNED], ids=["plain", "signed"])
+async def test_prefetching_pauses_if_the_disk_fills(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, location: Location, event: Callable, executor: ThreadPoolExecutor
+) -> None:
+    upstream = FakeSource(DATA, gate=asyncio.Event(), executor=executor)
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
+        async with slow_client(core, DATA, location) as take:
+            first = asyncio.create_task(take(1))
+            while len(upstream.fetched) < 2:
+                await asyncio.sleep(0.001)
+            event(core, monkeypatch)
+            upstream.gate.set()
+            await first
+            assert received(core) <= 2 * CHUNKS_MIN * CHUNK
+            await take(160)
+        await core.assert_nothing_is_left_behind()
+    assert received(core) == len(DATA)
