@@ -32,10 +32,11 @@ from app.errors import (
     TooManyConnections,
     Unobtainable,
     UpstreamError,
+    UpstreamUnavailable,
     anew,
     without_frames,
 )
-from app.fetching.hosts import Hosts
+from app.fetching.hosts import WAIT_SECONDS, Hosts
 from app.fetching.limit import Limits
 from app.fetching.paced import PacedOffer
 
@@ -133,7 +134,7 @@ class Fetch(ABC):
         self.host = supply.hosts.of(content)
         self.transfer: Transfer | None = None
         self.idle_seconds = 0.0
-        self.was_ended = self.is_at_upstream = False
+        self.was_ended = self.is_at_upstream = self._has_no_connection = False
         self.task: asyncio.Task[None] | None = None
         self._supply = supply
         self._timer: asyncio.TimerHandle | None = None
@@ -169,7 +170,7 @@ class Fetch(ABC):
                     problems.append(without_frames(error))
                 if self._is_done:
                     return
-                if problems and isinstance(problems[-1], ContentChanged | FetchDeferred | TooManyConnections):
+                if self._has_no_connection or (problems and isinstance(problems[-1], ContentChanged | FetchDeferred)):
                     break
             raise anew(self._most_informative(problems))
         except asyncio.CancelledError as error:
@@ -217,11 +218,14 @@ class Fetch(ABC):
             is_due = content.may_expire and self.want.until > self.first + 1
             for refusals in itertools.count(1):
                 try:
-                    async with self.host.connection(self.want, others, self.end, is_due=is_due):
+                    self._has_no_connection = True
+                    async with self.host.connection(content.key, self.want, others, self.end, is_due=is_due):
+                        self._has_no_connection = False
                         await self._receive(offer)
-                except TooManyConnections:
+                except TooManyConnections as error:
                     if refusals == REFUSALS_MAX:
-                        raise
+                        self._has_no_connection = True
+                        raise UpstreamUnavailable(str(error), retry_after_seconds=WAIT_SECONDS) from error
                 else:
                     return
         finally:

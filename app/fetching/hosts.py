@@ -7,7 +7,8 @@ wait as long for the first as for the last. If all turns went to the first file,
 would look for the same few chunks. `python -m bench.swarm --lines layers` compares this with the order only.
 
 Some download servers answer 503 or 429 while the same address has another connection. After such a refusal, no more
-transfers begin for a while than the host has accepted, and prefetching gives way to clients.
+transfers begin for a while than the host has accepted, and prefetching gives way to clients. Busy object stores answer
+the same now and then. So a client's file that was not refused is still tried at once, and its success ends the limit.
 """
 
 import asyncio
@@ -18,8 +19,9 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
+from app.content.key import ContentKey
 from app.content.source import Content, Want
-from app.errors import TooManyConnections
+from app.errors import TooManyConnections, UpstreamUnavailable
 from app.fetching.window import Window
 
 Waiter = TypeVar("Waiter")
@@ -33,7 +35,10 @@ TRANSFERS_MAX = 64
 
 CAP_SECONDS, CAP_SECONDS_MAX = 0.5, 30.0
 """How long a refusal limits the connections. It may have had another reason, so the time is short, and doubles with
-each further one."""
+each further one, until the host accepts more connections."""
+
+WAIT_SECONDS = 10.0
+"""How long a client waits for a connection if all are paced by other clients, who may read for hours."""
 
 
 def prefetches(most: int, link_share: float) -> int:
@@ -88,6 +93,8 @@ class Host:
         self.window = Window()
         self._prefetches = 0
         self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
+        self._uncapping: asyncio.TimerHandle | None = None
+        self._refused: set[ContentKey] = set()
         self._running: dict[Want, Callable[[], None]] = {}
         self._for_prefetch: Queue[asyncio.Future[None]] = Queue()
         self._for_connection: Queue[asyncio.Future[None]] = Queue()
@@ -105,9 +112,9 @@ class Host:
 
     @asynccontextmanager
     async def connection(
-        self, want: Want, others: Callable[[], int], give_way: Callable[[], None], *, is_due: bool = False
+        self, key: ContentKey, want: Want, others: Callable[[], int], give_way: Callable[[], None], *, is_due: bool
     ) -> AsyncIterator[None]:
-        """Wait for the turn of a transfer from upstream, which runs within the block.
+        """Wait for the turn of a transfer from upstream, which runs within the block. Raises UpstreamUnavailable.
 
         `others` returns how many other nodes fetch the same blob. `give_way` ends the transfer. `is_due`: whether it
         must not wait for the window.
@@ -115,26 +122,35 @@ class Host:
         window = self.window
 
         def has_room() -> bool:
-            return window.running < self._cap and (is_due or want.awaited or window.has_room(others()))
+            is_capped = self._uncapping is not None and (key in self._refused or not want.awaited)
+            cap = self._cap if is_capped else TRANSFERS_MAX
+            return window.running < cap and (is_due or want.awaited or window.has_room(others()))
 
         async with self._turn(self._for_connection, want, has_room):
-            self._running[want] = give_way
+            self._running[want], at_once = give_way, window.running
             try:
                 yield
             except TooManyConnections:
-                self._refused()
+                self._limit(key)
                 raise
             finally:
                 del self._running[want]
+            if min(at_once, window.running) > self._cap:
+                self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
+                self._uncap()
 
-    def _refused(self) -> None:
-        if self._cap == TRANSFERS_MAX:
-            asyncio.get_running_loop().call_later(self._cap_seconds, self._uncap)
-            self._cap_seconds = min(2 * self._cap_seconds, CAP_SECONDS_MAX)
+    def _limit(self, key: ContentKey) -> None:
+        if self._uncapping is None:
+            self._uncapping = asyncio.get_running_loop().call_later(self._cap_seconds, self._uncap)
+            self._cap, self._cap_seconds = TRANSFERS_MAX, min(2 * self._cap_seconds, CAP_SECONDS_MAX)
         self._cap = max(1, min(self._cap, self.window.running - 1))
+        self._refused.add(key)
 
     def _uncap(self) -> None:
-        self._cap = TRANSFERS_MAX
+        if self._uncapping is not None:
+            self._uncapping.cancel()
+        self._uncapping = None
+        self._refused.clear()
         self.call()
 
     def received(self, count: int) -> None:
@@ -152,9 +168,8 @@ class Host:
         """Let all begin that may. Call it when a fetch has become more urgent."""
         for queue in (self._for_connection, self._for_prefetch):
             while (called := queue.take()) is not None:
-                if not called.cancelled():
-                    self._count(queue, 1)
-                    called.set_result(None)
+                self._count(queue, 1)
+                called.set_result(None)
         if self._for_connection.is_awaited:  # Only the cap keeps a client waiting.
             for give_way in [give_way for want, give_way in self._running.items() if not want.awaited][:1]:
                 give_way()
@@ -167,14 +182,19 @@ class Host:
         queue.put(called, want, has_room)
         try:
             self.call()
-            await called
+            while not called.done():
+                await asyncio.wait([called], timeout=WAIT_SECONDS)
+                if want.awaited and not called.done() and all(other.is_paced for other in self._running):
+                    raise UpstreamUnavailable(
+                        "other clients use all connections of this node to upstream", retry_after_seconds=WAIT_SECONDS
+                    )
             yield
         finally:
-            if called.cancelled():
-                queue.remove(called)
-            else:
+            if called.done():
                 self._count(queue, -1)
                 self.call()
+            else:
+                queue.remove(called)
 
     def _count(self, queue: "Queue[asyncio.Future[None]]", change: int) -> None:
         if queue is self._for_prefetch:

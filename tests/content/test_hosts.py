@@ -9,13 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from app.concurrency.threads import Threads
+from app.content.key import ContentKey
 from app.content.source import Want
-from app.errors import TooManyConnections
-from app.fetching.hosts import CAP_SECONDS, PREFETCHES, TRANSFERS_MAX, Host, Queue
+from app.errors import TooManyConnections, UpstreamUnavailable
+from app.fetching.hosts import CAP_SECONDS, PREFETCHES, TRANSFERS_MAX, WAIT_SECONDS, Host, Queue
 from app.fetching.window import FIRST, LEAST, MOST, TOGETHER, Window
 from tests.support.virtual_time import in_virtual_time
 
 MIB = 1 << 20
+FILE, OTHER_FILE = ContentKey("url:file"), ContentKey("url:other")
 
 
 def queue_of(*wants: Want) -> Queue[int]:
@@ -91,9 +93,9 @@ class Transfers:
     def __init__(self) -> None:
         self.host, self.running = Host(), set[Want]()
 
-    async def start(self, want: Want) -> asyncio.Task[None]:
+    async def start(self, want: Want, key: ContentKey = FILE) -> asyncio.Task[None]:
         async def transfer() -> None:
-            async with self.host.connection(want, int, task.cancel):
+            async with self.host.connection(key, want, int, task.cancel, is_due=False):
                 self.running.add(want)
                 try:
                     await asyncio.Event().wait()
@@ -106,7 +108,7 @@ class Transfers:
 
     async def refuse(self) -> None:
         with pytest.raises(TooManyConnections):
-            async with self.host.connection(Want(True), int, int):
+            async with self.host.connection(FILE, Want(True), int, int, is_due=False):
                 raise TooManyConnections("503")
 
 
@@ -150,6 +152,51 @@ async def test_one_refusal_limits_a_host_only_briefly() -> None:
     await asyncio.sleep(CAP_SECONDS)
     assert len(transfers.running) == 2
     [task.cancel() for task in tasks]
+
+
+@in_virtual_time
+async def test_occasional_refusals_do_not_lengthen_the_pause() -> None:
+    transfers, clock = Transfers(), asyncio.get_running_loop().time
+    stream = await transfers.start(Want(True, is_paced=True), OTHER_FILE)
+    for _ in range(10):
+        began = clock()
+        await transfers.refuse()
+        async with transfers.host.connection(FILE, Want(True), int, int, is_due=False):
+            assert clock() - began == pytest.approx(CAP_SECONDS)
+    stream.cancel()
+
+
+@in_virtual_time
+async def test_pause_grows_while_a_host_accepts_no_more_connections() -> None:
+    transfers, clock = Transfers(), asyncio.get_running_loop().time
+    for _ in range(4):
+        task = await transfers.start(Want(True), OTHER_FILE)
+        await transfers.refuse()
+        task.cancel()
+        async with transfers.host.connection(FILE, Want(True), int, int, is_due=False):
+            pass
+    assert clock() == pytest.approx(CAP_SECONDS * (1 + 2 + 4), abs=0.1)
+
+
+@in_virtual_time
+async def test_client_of_another_file_does_not_wait_after_a_refusal() -> None:
+    transfers = Transfers()
+    tasks = [await transfers.start(Want(True))]
+    await transfers.refuse()
+    tasks.append(await transfers.start(Want(True), OTHER_FILE))
+    assert len(transfers.running) == 2
+    [task.cancel() for task in tasks]
+
+
+@pytest.mark.parametrize("is_paced", [True, False])
+@in_virtual_time
+async def test_client_waits_long_only_for_transfers_that_end_by_themselves(is_paced: bool) -> None:
+    transfers = Transfers()
+    tasks = [await transfers.start(Want(True, is_paced=is_paced)) for _ in range(TRANSFERS_MAX)]
+    last = await transfers.start(Want(True))
+    await asyncio.sleep(WAIT_SECONDS)
+    assert (last.done() and isinstance(last.exception(), UpstreamUnavailable)) == is_paced
+    [task.cancel() for task in (*tasks, last)]
 
 
 @in_virtual_time

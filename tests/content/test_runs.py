@@ -4,6 +4,7 @@ import asyncio
 import errno
 import threading
 import time
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,8 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
-from app.errors import RangesUnsupported, SourceUnavailable, TooManyConnections
+from app.errors import RangesUnsupported, SourceUnavailable, TooManyConnections, UpstreamUnavailable
+from app.fetching.fetch import REFUSALS_MAX
 from app.fetching.fill import Fill
 from app.fetching.lengths import RUNS, SIGNED_RUNS, piece_of
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
@@ -153,6 +155,27 @@ async def test_server_that_allows_one_connection(tmp_path: Path) -> None:
     async with running_core(tmp_path, [InRuns(upstream)]) as core:
         assert await core.read(*core.content(DATA)) == DATA
         await core.assert_nothing_is_left_behind()
+
+
+@pytest.mark.usefixtures("small_folios")
+@pytest.mark.parametrize("setting", ["CAP_SECONDS", "WAIT_SECONDS"], ids=["refused often", "waited long"])
+async def test_client_beyond_the_connections_of_a_host_gets_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str
+) -> None:
+    def refuses(*_: object) -> None:
+        raise TooManyConnections("503")
+
+    monkeypatch.setattr(f"app.fetching.hosts.{setting}", 0.002)
+    upstream = FakeSource(DATA)
+    async with running_core(tmp_path, [InRuns(upstream)], quota=32 * CHUNK) as core:
+        with core.reader.reading(*core.content(DATA, location=SIGNED)) as slow:
+            async with aclosing(slow.slices()) as slices:
+                await anext(slices)
+                upstream.behaviours = 3 * [Behaviour(refuses)]
+                with pytest.raises(UpstreamUnavailable) as refused:
+                    await core.read(*core.content(b"small", digest=Digest.of(b"small")))
+    assert refused.value.retry_after_seconds
+    assert len(upstream.fetched) <= 1 + REFUSALS_MAX
 
 
 @pytest.mark.parametrize(("quota", "longest"), [(10_000, LENGTH), (1024, 2), (64, 1)])
