@@ -41,6 +41,9 @@ ASIDE_SECONDS = 10.0
 SUSPECT_SECONDS = 60.0
 """How long peers are not asked for a blob after its hash did not match its digest."""
 
+FAILED_SECONDS = 60.0
+"""How long a fetch that failed a client is remembered. This covers the client's next request."""
+
 LEAD_CHUNKS = 32
 """The longest lead of a client: how far a stream, or a run for all of a signed URL, may be ahead of it."""
 
@@ -78,6 +81,7 @@ class Flights:
         self._fills: dict[Entry, dict[int, Fill]] = {}
         self._aside: dict[tuple[Entry, int], Fill] = {}
         self._waited: weakref.WeakKeyDictionary[Entry, int] = weakref.WeakKeyDictionary()
+        self._failed: TTLCache[ContentKey, None] = TTLCache(math.inf, FAILED_SECONDS, cache.clock)
         self._on_committed = on_committed
         self._on_changed = on_changed
 
@@ -155,6 +159,7 @@ class Flights:
         """
         if fill.error is not None and not isinstance(fill.error, FetchDeferred):
             if same_access(fill.location, content.location):
+                self._failed[content.key] = None
                 raise anew(fill.error)
             log.debug("chunk %d of %s is requested again with other credentials", fill.index, content.key)
         return self.join(content, fill.entry, fill.index, Want(awaited=True, until=until))
@@ -216,6 +221,12 @@ class Flights:
         Not for other nodes: two nodes that wait for each other would report progress to each other forever.
         """
         return self.received(entry) + sum(run.want.elsewhere for run in self._runs.get(entry, ()) if run.want.awaited)
+
+    def is_arriving(self, entry: Entry, index: int) -> bool:
+        """Whether chunk `index` itself has made progress, and no fetch of its blob has failed a client lately."""
+        run = self._owner(entry, index)
+        has_moved = entry.has(index) if run is None else run.is_writing or run.want.elsewhere + run.want.waited > 0
+        return has_moved and entry.meta.key not in self._failed
 
     def suspect(self, key: ContentKey) -> None:
         """Ask only upstream for this content for a while, because data from peers may have failed verification."""

@@ -3,17 +3,20 @@
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from app.cache.open_file import MemoryFile, Slice
-from app.content.source import SourceKind
-from app.errors import Unobtainable
+from app.content.source import Sink, SourceKind
+from app.errors import SourceUnavailable, Unobtainable
+from app.reading.reader import Reading
 from app.routes.responses import MirrorTimeout, sending
 from app.routes.responses.sending import _answer, first_slice
+from tests.content.core import CHUNK, pattern, running_core
 from tests.server.serving import for_clients
 from tests.support.virtual_time import in_virtual_time
 
@@ -78,6 +81,51 @@ async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progre
         arrived.set()
         assert await reader.readexactly(4) == b"late"
         writer.close()
+
+
+async def test_only_progress_of_the_first_chunk_earns_the_head(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(sending, "HEAD_SECONDS", 0.2)
+    monkeypatch.setattr(Reading, "progress", itertools.count().__next__)  # Of later chunks.
+    data, peer = pattern(3 * CHUNK), SlowPeer()
+    async with running_core(tmp_path, [peer]) as core, asyncio.timeout(20):
+        content, entry = core.content(data)
+
+        async def gets_head() -> bool:
+            described: dict[str, Any] = {"ranges": None, "headers": {}, "transfer": None, "transfers": None}
+            described |= {"size": len(data), "media_type": "a/b", "waited_seconds": 0, "life": AsyncExitStack()}
+            with core.reader.reading(content, entry) as reading, suppress(Unobtainable):
+                await _answer(reading, mirror_timeout=MirrorTimeout(0.1), **described)
+                return True
+            return False
+
+        assert not await gets_head()
+        peer.may_begin.set()
+        assert await gets_head()
+        peer.may_fail.set()
+        with pytest.raises(Unobtainable):
+            await core.read(content, entry)
+        await core.settled()
+        peer.may_fail.clear()
+        content, entry = core.content(data)
+        assert not await gets_head(), "containerd repeats its request after a response without a body"
+
+
+class SlowPeer:
+    """Sends one byte of a chunk, and then fails."""
+
+    kind, name, trusted = SourceKind.PEER, "peer", False
+
+    def __init__(self) -> None:
+        self.may_begin, self.may_fail = asyncio.Event(), asyncio.Event()
+
+    def offers(self, *_: object) -> list[Any]:
+        return [self]
+
+    async def fetch(self, _span: object, sink: Sink) -> None:
+        await self.may_begin.wait()
+        sink.write(b"x")
+        await self.may_fail.wait()
+        raise SourceUnavailable("connection reset")
 
 
 @pytest.mark.parametrize("timeout_seconds", [0.05, 0.4])

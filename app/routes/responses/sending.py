@@ -18,7 +18,7 @@ from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
-from app.errors import PeerdError
+from app.errors import PeerdError, Unobtainable
 from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
@@ -34,7 +34,8 @@ log = logging.getLogger(__name__)
 
 HEAD_SECONDS = 20.0
 """When a client that can fall back gets the head, although the first bytes are still in flight. containerd waits 30 s
-for a head, but minutes within a body. In an overloaded crowd, many would otherwise ask the registry at once."""
+for a head, but minutes within a body. In an overloaded crowd, many would otherwise ask the registry at once. If these
+bytes are not arriving, it gets an error instead, because it does not fall back after a head."""
 
 CACHE_STATUS = {
     SourceKind.CACHE: "peerd; hit",
@@ -224,6 +225,8 @@ async def _answer(
     if wanted:
         slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
         first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
+        if first is None and isinstance(readable, Reading) and not readable.is_arriving():
+            raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
         begun = [] if first is None else [slices]
         parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
     if isinstance(readable, Reading) and readable.is_streamed:
