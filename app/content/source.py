@@ -60,6 +60,7 @@ class Content:
         digest: the expected digest of the whole, if it is known.
         size: in bytes.
         location: where upstream has it, with the client's credentials; None if upstream must not be asked.
+        is_background: whether no client asks for it, but a list or a preheat. Its fetches give way to those of clients.
     """
 
     key: ContentKey
@@ -67,6 +68,7 @@ class Content:
     size: int
     stat: Stat
     location: Location | None
+    is_background: bool = False
 
     @property
     def may_expire(self) -> bool:
@@ -170,8 +172,8 @@ class Want:
     """How urgent a chunk is. Shared with the fetch in progress, so that its urgency can increase.
 
     Attributes:
-        awaited: whether a client waits for the chunk. If not, its fetch may be postponed while all nodes that have it
-            are busy.
+        awaited: whether a client or background work waits for the chunk. If not, its fetch may be postponed while all
+            nodes that have it are busy.
         elsewhere: grows while this node waits for another that is receiving the content, or is busy or overloaded.
         asked_for: whether another node has asked for the chunk, and relies on this fetch.
         waited: grows while the fetch waits for a limit, as if bytes were received.
@@ -180,6 +182,7 @@ class Want:
         block: if only this range of the chunk is wanted.
         begun: the number of its file in the order in which the prefetcher started them.
         held: returns a bit set of the chunks of its blob that this node has.
+        is_background: returns whether only background work needs the chunk.
     """
 
     awaited: bool
@@ -191,11 +194,17 @@ class Want:
     block: ByteRange | None = None
     begun: int = 0
     held: Callable[[], int] = int
+    is_background: Callable[[], bool] = bool
+
+    @property
+    def has_client(self) -> bool:
+        """Whether a client waits for the chunk, and not only background work."""
+        return self.awaited and not self.is_background()
 
     @property
     def is_urgent(self) -> bool:
         """Whether a client or another node needs the chunk."""
-        return self.awaited or self.asked_for
+        return self.has_client or self.asked_for
 
 
 class Asker(Protocol):

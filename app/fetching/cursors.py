@@ -67,6 +67,10 @@ class Cursors:
         """The cursors in this entry."""
         return self._cursors.get(entry, [])
 
+    def is_background(self, content: Content, entry: Entry) -> bool:
+        """Whether a request is background work, and no client reads the same entry."""
+        return content.is_background and all(cursor.content.is_background for cursor in self.of(entry))
+
     def pin(self, entry: Entry, index: int) -> None:
         """Pin a chunk whose fetch begins, for the clients that have it within reach."""
         for cursor in () if self._cache.is_kept(entry) else self.of(entry):

@@ -2,10 +2,10 @@
 
 A *fetch* gets chunks (`runs`) or a block (`scattered`). A *transfer* is one response of one source.
 
-A fetch waits for the node's download limit before it asks anybody, so it has no lease meanwhile. It waits for the
-cluster's limit and for a connection before each request to upstream, and keeps its lease, because no other node would
-be faster. It is ended if nobody needs its bytes any more, or if its connection is far slower than others. A fetch that
-is still needed then starts anew, at the same byte.
+A fetch waits for its turn as background work and for the node's download limit before it asks anybody, so it has no
+lease meanwhile. It waits for the cluster's limit and for a connection before each request to upstream, and keeps its
+lease, because no other node would be faster. It is ended if nobody needs its bytes any more, if its connection is far
+slower than others, or to give way to a client. A fetch that is still needed then starts anew, at the same byte.
 """
 
 import asyncio
@@ -36,6 +36,7 @@ from app.errors import (
     anew,
     without_frames,
 )
+from app.fetching.background import Background
 from app.fetching.hosts import WAIT_SECONDS, Hosts
 from app.fetching.limit import Limits
 from app.fetching.paced import PacedOffer
@@ -44,8 +45,12 @@ log = logging.getLogger(__name__)
 
 CHECK_SECONDS = 0.5
 
-IDLE_SECONDS = 15.0
-"""A fetch ends when no client has read its blob for this time, and no other node has asked for it."""
+LOOK_SECONDS = 0.05
+"""How often a fetch or a prefetcher that must wait checks whether it may begin."""
+
+IDLE_SECONDS, BACKGROUND_IDLE_SECONDS = 15.0, 1.0
+"""A fetch ends when nobody has read its blob for this time, and no other node has asked for it. A client may come back,
+but background work was cancelled."""
 
 OVERDUE_SECONDS = 3.0
 """A silent peer gets more time than this only if the cluster is overloaded. That wait counts as progress: after it, the
@@ -97,6 +102,7 @@ class Supply:
     asker: Asker
     limits: Limits
     hosts: Hosts
+    background: Background
     tally: Tally
     from_upstream: Callable[[Content, ByteRange], None]
     suspects: MutableMapping[ContentKey, None]
@@ -124,7 +130,10 @@ class Transfer(Sink, ABC):
 
 
 class Fetch(ABC):
-    """Fetches bytes of chunk `first`, and perhaps of others. Only the event loop uses it."""
+    """Fetches bytes of chunk `first`, and perhaps of others. Only the event loop uses it.
+
+    `is_held`: whether it is background work that has not begun, because clients need the link.
+    """
 
     def __init__(self, supply: Supply, content: Content, entry: Entry, first: int, want: Want) -> None:
         self.content = content
@@ -134,7 +143,7 @@ class Fetch(ABC):
         self.host = supply.hosts.of(content)
         self.transfer: Transfer | None = None
         self.idle_seconds = 0.0
-        self.was_ended = self.is_at_upstream = self._has_no_connection = False
+        self.was_ended = self.is_at_upstream = self._has_no_connection = self.is_held = False
         self.task: asyncio.Task[None] | None = None
         self._supply = supply
         self._timer: asyncio.TimerHandle | None = None
@@ -155,11 +164,31 @@ class Fetch(ABC):
     def _is_done(self) -> bool:
         """Whether the fetch has succeeded."""
 
+    @property
+    def is_resumable(self) -> bool:
+        """Whether another request could continue it."""
+        return not (self.want.is_paced or self.content.may_expire)
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether it waits until a client needs more."""
+        return False
+
+    @property
+    def must_give_way(self) -> bool:
+        """Whether it is background work, and must not use the link now."""
+        return self._supply.background.must_wait(self.want)
+
     async def run(self) -> None:
         """Try one offer after another, in `task`. Raises the most informative error if none succeeds."""
         problems: list[PeerdError] = []
         self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._tick)
         try:
+            while self.must_give_way:
+                self.is_held = True
+                await asyncio.sleep(LOOK_SECONDS)
+            self.is_held = False
+            self._hold_background()
             await self._wait_for_download()
             for offer in self._offers():
                 try:
@@ -180,6 +209,7 @@ class Fetch(ABC):
             self._timer.cancel()
             self._timer = None
             self._supply.limits.release(self.want)
+            self._supply.background.leave(self.want)
 
     def end(self) -> None:
         """End the fetch early. From now on it writes nothing."""
@@ -265,9 +295,15 @@ class Fetch(ABC):
         self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._tick)
         self._check()
 
+    def _hold_background(self) -> None:
+        if not (self.want.is_background() or self.is_ahead):
+            self._supply.background.hold()
+
     def _check(self) -> None:
+        self._hold_background()
         self.idle_seconds = 0.0 if self.entry.readers else self.idle_seconds + CHECK_SECONDS
-        if self.idle_seconds >= IDLE_SECONDS:
+        is_idle = self.idle_seconds >= (BACKGROUND_IDLE_SECONDS if self.content.is_background else IDLE_SECONDS)
+        if is_idle or (self.is_resumable and not self.is_held and self.must_give_way):
             self.end()
         elif self.transfer is not None and self.transfer.offer.kind is SourceKind.PEER:
             self.want.elsewhere += time.monotonic() - self._checked[1] > OVERDUE_SECONDS

@@ -11,6 +11,7 @@ import math
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 from cachetools import TTLCache
 
@@ -23,6 +24,7 @@ from app.content.location import same_access
 from app.content.source import Asker, Content, SourceKind, Want
 from app.errors import ContentChanged, FetchDeferred, PeerdError, SourceLied, Unobtainable, anew, without_frames
 from app.fetching import lengths
+from app.fetching.background import Background
 from app.fetching.cursors import Cursor, Cursors
 from app.fetching.fetch import Supply, Tally, is_lost
 from app.fetching.fill import Fill, FillSink
@@ -73,7 +75,7 @@ class Flights:
         limits: Limits | None = None,
     ) -> None:
         suspects: TTLCache[ContentKey, None] = TTLCache(math.inf, SUSPECT_SECONDS, cache.clock)
-        self.supply = Supply(asker, limits or no_limits(tasks), Hosts(), tally, from_upstream, suspects)
+        self.supply = Supply(asker, limits or no_limits(tasks), Hosts(), Background(), tally, from_upstream, suspects)
         self.cursors = Cursors(cache)
         self._cache = cache
         self._tasks = tasks
@@ -241,7 +243,7 @@ class Flights:
     def is_coming(self, entry: Entry, index: int) -> bool:
         """Whether this node has requested the chunk, or is about to."""
         run = self._owner(entry, index)
-        if run is None or self.supply.limits.download.is_waiting(run.want):
+        if run is None or run.is_held or self.supply.limits.download.is_waiting(run.want):
             return False
         return index == run.first or run.is_in_progress
 
@@ -293,7 +295,7 @@ class Flights:
 
     def _start(self, content: Content, entry: Entry, index: int, want: Want) -> Run:
         want.until = self._plan(content, entry, index, want.until, is_paced=want.is_paced)
-        want.held = lambda: entry.bits
+        want.held, want.is_background = lambda: entry.bits, partial(self.cursors.is_background, content, entry)
         run = Run(self.supply, self, content, self._fill(content, entry, index), want)
         self._runs.setdefault(entry, []).append(run)
         run.task = self._tasks.create_task(self._drive(run), name=f"fetch {content.key} {index}")

@@ -63,7 +63,7 @@ class Queue(Generic[Waiter]):
     @property
     def is_awaited(self) -> bool:
         """Whether a client waits for any of them."""
-        return any(place.want.awaited for place in self._places)
+        return any(place.want.has_client for place in self._places)
 
     def put(self, waiter: Waiter, want: Want, has_room: Callable[[], bool]) -> None:
         """Add a waiter, which may begin when `has_room` returns True."""
@@ -79,11 +79,12 @@ class Queue(Generic[Waiter]):
         if not ready:
             return None
         self._is_eldest_next = not self._is_eldest_next
-        place = min(
-            ready, key=lambda one: (not one.want.awaited, not one.want.asked_for, self._is_eldest_next * one.want.begun)
-        )
+        place = min(ready, key=lambda one: self._rank(one.want))
         self._places.remove(place)
         return place.waiter
+
+    def _rank(self, want: Want) -> tuple[bool, bool, int]:
+        return not want.has_client, not want.asked_for, self._is_eldest_next * want.begun
 
 
 class Host:
@@ -171,7 +172,7 @@ class Host:
                 self._count(queue, 1)
                 called.set_result(None)
         if self._for_connection.is_awaited:  # Only the cap keeps a client waiting.
-            for give_way in [give_way for want, give_way in self._running.items() if not want.awaited][:1]:
+            for give_way in [give_way for want, give_way in self._running.items() if not want.has_client][:1]:
                 give_way()
 
     @asynccontextmanager

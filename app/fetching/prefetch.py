@@ -2,8 +2,9 @@
 
 Each file is prefetched only once at a time, and the files of a host share a few turns (`hosts`). If a client reads a
 whole file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues
-for a while after the last reader has left. It waits while unread chunks fill its room (`cursors`). It stops when the
-file is complete, when it no longer fits, when a chunk cannot be obtained, or when nobody has read the file for a while.
+for a while after the last client has left. It waits while unread chunks fill its room (`cursors`), and as background
+work while clients need the link (`background`). It stops when the file is complete, when it no longer fits, when a
+chunk cannot be obtained, or when nobody has read the file for a while.
 
 If no other node fetches the file, prefetching goes on from the client's latest read. Otherwise the `Asker` chooses the
 chunks, because nodes need different ones to exchange. Only a file that is read whole or in sequence is fetched in runs:
@@ -18,14 +19,14 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.source import Asker, Content, Want
 from app.errors import FetchDeferred
-from app.fetching.fetch import Unwatched
+from app.fetching.fetch import LOOK_SECONDS, Unwatched
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.hosts import PREFETCHES, Host
@@ -39,9 +40,6 @@ IDLE_SECONDS = 60.0
 
 RETRY_SECONDS = 30.0
 """After a chunk could not be obtained, the file is not prefetched again for this time, however often it is read."""
-
-LOOK_SECONDS = 0.05
-"""How often a file's first worker checks whether a pause has ended. The others begin later, and check less often."""
 
 BUSY_SECONDS, BUSY_SECONDS_MAX = 0.01, 0.16
 """Pause after a chunk was postponed because all nodes that have it are busy or still fetching it; doubled each time up
@@ -70,12 +68,14 @@ class _Plan:
     """The prefetching of one file.
 
     Attributes:
+        content: as its first reader requested it; background work until a client reads it.
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
         scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
         begun: its number in the order in which files were started.
     """
 
+    content: Content
     first: int
     whole: bool
     scanned: int
@@ -123,6 +123,8 @@ class Prefetcher:
         scanned = streak // entry.meta.chunk_size
         if (plan := self._plans.get(entry)) is not None:
             plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
+            if plan.content.is_background and not content.is_background:
+                plan.content = replace(plan.content, is_background=False)
             return True
         if not (self._enabled or whole) or entry.whole or entry.folder is None:
             return False
@@ -132,7 +134,7 @@ class Prefetcher:
         if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
             return False
         self._begun += 1
-        self._plans[entry] = _Plan(first, whole, scanned, self._begun)
+        self._plans[entry] = _Plan(content, first, whole, scanned, self._begun)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -176,7 +178,7 @@ class Prefetcher:
                     if not self._may_fetch(entry):
                         continue
                     wanted = every & ~(entry.bits | self._flights.pending(entry))
-                    fill = await self._fetch_next(content, entry, wanted) if wanted else None
+                    fill = await self._fetch_next(plan.content, entry, wanted) if wanted else None
                     if fill is not None and _is_postponed(fill):  # Within the turn, or other workers would ask on.
                         await asyncio.sleep(busy_seconds(put_back, self._run_seconds))
             fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
@@ -200,10 +202,12 @@ class Prefetcher:
         return fill
 
     def _may_fetch(self, entry: Entry) -> bool:
-        return self._flights.has_room(entry)
+        """Workers wait outside the host's turns, which other files need."""
+        is_held = self._plans[entry].content.is_background and self._flights.supply.background.is_held
+        return self._flights.has_room(entry) and not is_held
 
     def _is_wanted(self, entry: Entry) -> bool:
         if self._cache.get(entry.meta.key) is not entry:
             return False
-        idle = self._cache.clock() - entry.last_read
-        return bool(entry.readers) or (self._enabled and idle < IDLE_SECONDS)
+        idle, is_background = self._cache.clock() - entry.last_read, self._plans[entry].content.is_background
+        return bool(entry.readers) or (self._enabled and idle < IDLE_SECONDS and not is_background)

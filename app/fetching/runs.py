@@ -30,6 +30,9 @@ NEAR_SECONDS, SOON_SECONDS = 5.0, 0.5
 """A client waits for a run that will reach its chunk in the first time, or in the second if it reads no other chunk.
 Otherwise the run ends before that chunk, which wastes the bytes that upstream has already sent."""
 
+KEEP_ALIVE_SECONDS = 5.0
+"""Background work that gives way but cannot be resumed receives one chunk in this time, to keep its connection."""
+
 GAPS_MAX = 3
 """With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each
 gap."""
@@ -103,13 +106,8 @@ class Run(Fetch):
 
     @property
     def is_ahead(self) -> bool:
-        """Whether it waits until a client needs more."""
+        """See `Fetch`."""
         return self.next > self.wanted and (self.want.is_paced or not self.chunks.has_room(self.entry))
-
-    @property
-    def is_resumable(self) -> bool:
-        """Whether another request could continue it."""
-        return not (self.is_stream or self.content.may_expire)
 
     def is_near(self, index: int, *, is_small_read: bool = False) -> bool:
         """Whether waiting for this run is the quickest way to get chunk `index`."""
@@ -136,7 +134,7 @@ class Run(Fetch):
         super()._check()
         if self.is_stream or self.stop > self.first + 1:
             self.chunks.check_clients(self)
-        self._resume()  # The cache may have room again.
+        self._resume()  # The cache may have room again, or clients may have left the link.
 
     async def _receive(self, offer: Offer) -> None:
         is_upstream = offer.kind is SourceKind.UPSTREAM
@@ -206,6 +204,7 @@ class _RunTransfer(Transfer, RunSink):
         self._checksums: list[bytes] = []
         self._current: tuple[Fill, FillSink] | None = None
         self._is_complete = self._is_paused = self._is_stopped = False
+        self._due_at = 0.0
         self._lock = threading.Lock()
         self._may_go_on = threading.Event()
 
@@ -238,13 +237,15 @@ class _RunTransfer(Transfer, RunSink):
     def resume(self) -> None:
         """Let the thread continue with the next chunk, if it waits for that and the chunk is needed."""
         run = self._run
-        is_needed = run.next < run.stop
+        is_needed, is_upstream = run.next < run.stop, self.offer.kind is SourceKind.UPSTREAM
         if not self._is_paused or self._is_stopped:
             return
-        if is_needed and run.is_ahead and self.offer.kind is SourceKind.UPSTREAM:  # A peer would keep a place for it.
+        if is_needed and run.is_ahead and is_upstream:  # A peer would keep a place for it.
             self.is_replaceable = False
             run.want.awaited &= run.want.is_paced  # It gives its connection to a client that waits for one.
             run.host.call()
+            return
+        if is_needed and is_upstream and time.monotonic() < self._due_at and run.must_give_way:
             return
         self._is_paused = False
         if is_needed and not run.is_ahead:
@@ -264,7 +265,7 @@ class _RunTransfer(Transfer, RunSink):
             raise
         self._run.passed(self, self._index)
         self._index += 1
-        self._is_paused = True
+        self._is_paused, self._due_at = True, time.monotonic() + KEEP_ALIVE_SECONDS
         self.resume()
 
     def _land(self) -> None:

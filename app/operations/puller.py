@@ -351,8 +351,8 @@ class Puller:
         return False
 
     async def _read_to_end(self, job: PullJob, found: Found) -> None:
-        """Read a blob to the end, as a client would; the reader downloads, verifies and caches it."""
-        size = found.content.size
+        """Read a blob to the end, as background work; the reader downloads, verifies and caches it."""
+        found, size = replace(found, content=replace(found.content, is_background=True)), found.content.size
         async with (
             self._access.reading(found, [ByteRange(0, size)] if size else []) as readable,
             job.reading(readable, size),

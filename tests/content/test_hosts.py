@@ -131,10 +131,11 @@ async def test_slow_host_leaves_threads_for_others() -> None:
     [task.cancel() for task in tasks]
 
 
+@pytest.mark.parametrize("other", [Want(False), Want(True, is_background=lambda: True)], ids=["prefetch", "background"])
 @in_virtual_time
-async def test_prefetching_gives_its_only_connection_to_a_client() -> None:
+async def test_only_connection_goes_to_a_client(other: Want) -> None:
     transfers, client = Transfers(), Want(True)
-    prefetching = await transfers.start(Want(False))
+    prefetching = await transfers.start(other)
     await transfers.refuse()
     task = await transfers.start(client)
     assert prefetching.cancelled()

@@ -32,6 +32,7 @@ class OneFile:
     def __init__(self, it: RunningCore) -> None:
         self._heart = it
         self.found = Found(*it.content(DATA))
+        self.was_background = False
 
     async def find(self, _location: Location) -> Found:
         return self.found
@@ -39,6 +40,7 @@ class OneFile:
     @asynccontextmanager
     async def reading(self, found: Found, _wanted: Sequence[ByteRange]) -> AsyncIterator[Readable]:
         assert found.entry is not None
+        self.was_background = found.content.is_background
         with self._heart.reader.reading(found.content, found.entry) as reading:
             yield reading
 
@@ -73,6 +75,7 @@ async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
         assert not pull.done()
         may_finish.set()
         await pull
+        assert library.was_background
         assert job.progress.state == "finished", job.progress.error
         await it.assert_nothing_is_left_behind()
 

@@ -1,0 +1,51 @@
+"""Lets background work (lists, preheats) use the node's link only while clients do not need it. It does no I/O.
+
+If clients need it without a break, one background fetch at a time runs beside theirs, so that the work ends.
+"""
+
+import math
+import time
+
+from app.content.source import Want
+
+QUIET_SECONDS = 1.0
+"""Background work goes on this long after the last sign of a client's fetch. That bridges the steps of a pull."""
+
+EXCLUSIVE_SECONDS = 30.0
+"""How long clients may have the link to themselves."""
+
+BREAK_SECONDS = 5.0
+"""A shorter break does not count, because background work may not complete a chunk in it."""
+
+
+class Background:
+    """The turns of a node's background fetches."""
+
+    def __init__(self) -> None:
+        self._held_since = self._held_until = -math.inf
+        self._exempt: Want | None = None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether clients need the link."""
+        return time.monotonic() < self._held_until
+
+    def hold(self) -> None:
+        """A client's fetch needs the link now. It repeats this call more often than QUIET_SECONDS."""
+        now = time.monotonic()
+        if now > self._held_until + BREAK_SECONDS:
+            self._held_since, self._exempt = now, None
+        self._held_until = now + QUIET_SECONDS
+
+    def must_wait(self, want: Want) -> bool:
+        """Whether a fetch is background work that must not use the link now. `leave` must follow."""
+        if not (self.is_held and want.is_background()):
+            return False
+        if self._exempt is None and time.monotonic() >= self._held_since + EXCLUSIVE_SECONDS:
+            self._exempt = want
+        return want is not self._exempt
+
+    def leave(self, want: Want) -> None:
+        """A fetch has ended."""
+        if want is self._exempt:
+            self._exempt = None
