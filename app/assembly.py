@@ -18,7 +18,7 @@ from app.cache.table import NameTable
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
-from app.consent import Access, Gate, Mode, Outages, Records
+from app.consent import Access, Gate, Ledger, Mode, Outages, Records, StrictGate
 from app.consent.at_nodes import AccessAtNodes
 from app.consent.kept import Kept
 from app.consent.pulled import PulledImages
@@ -414,13 +414,11 @@ def _core(
     )
 
     def gated(mode: Mode) -> Access:
-        gate = Gate(
+        gate = (StrictGate if mode is Mode.UPSTREAM else Gate)(
             mode,
-            records,
+            Ledger(records, witnesses, library.fingerprints),
             outages,
-            witnesses=witnesses,
             delegate=delegate,
-            fingerprints=library.fingerprints,
             tally=metrics,
             ttl_seconds=settings.consent_ttl,
             clock=time.monotonic,

@@ -136,8 +136,8 @@ class Access:
         """Record which credentials other nodes have seen accepted for the parts of an image, if it is private."""
         scope = scope_of(image)
         for key in map(ContentKey.of_digest, digests):
-            if await self.gate.is_refused(key, scope, image.host):
-                await self.gate.copy_grants(key, scope, image.host)
+            if await self.gate.ledger.is_refused(key, scope, image.host):
+                await self.gate.ledger.copy_grants(key, scope, image.host)
 
     # Tags
 
@@ -150,11 +150,12 @@ class Access:
         async def ask() -> tuple[Resolution, PeerdError | None]:
             try:
                 # Other nodes would only be refused too, and registries count the 401s of an address.
-                is_private = self.gate.is_refused_here(scope) and await self._upstream.node_secret(location) is None
+                is_refused = self.gate.ledger.record(scope).is_refused
+                is_private = is_refused and await self._upstream.node_secret(location) is None
                 return await self._manifests.resolve(location, NoDelegate() if is_private else None), None
             except UpstreamRefused as refusal:
                 if location.authorization is None:
-                    self.gate.record_refusal(scope, None, refusal)
+                    self.gate.ledger.record_closed(scope, None, refusal)
                 raise
             except ContentUnknown as error:
                 if staleness is Staleness.NEVER or (kept := await self.gate.kept.resolution(tag)) is None:

@@ -5,6 +5,7 @@ containerd. Therefore nodes must know that each blob belongs to the image's repo
 """
 
 from app.consent.access import Access, InRegistry, Staleness, scope_of
+from app.consent.rule import Mode
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry
 from app.errors import ContentUnknown
@@ -35,6 +36,8 @@ class AccessAtNodes(Access):
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
         if isinstance(digest, str):
             raise TypeError(f"{location} names no digest")
+        if self.gate.mode is Mode.CLUSTER:
+            return
         key, is_trusted = ContentKey.of_digest(digest), self._upstream.is_trusted(location.registry)
-        if not await self.gate.admit_copy(key, scope_of(location), location.host, is_trusted=is_trusted):
+        if not await self.gate.ledger.admit_copy(key, scope_of(location), location.host, is_trusted=is_trusted):
             raise ContentUnknown(f"no node has {digest} as a part of this repository")

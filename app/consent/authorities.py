@@ -124,7 +124,7 @@ class BlobAuthority(_ByDigest[Location, Stat, Found]):
         host = self._location.host
         if self._sources.library.cache.get(ContentKey.apart(self._digest, host)) is not None:
             return True
-        return not await self._sources.gate.is_shared_with_host(self.key, self._untrusted_scope, host, size)
+        return not await self._sources.gate.ledger.is_shared_with_host(self.key, self._untrusted_scope, host, size)
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,7 +148,7 @@ class Hub:
     async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
         """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
         version = await self._last_private(tree, commit)
-        return () if version is None or version.key is None else self._gate.grantees(version.key)
+        return () if version is None or version.key is None else tuple(self._gate.ledger.record(version.key).grants)
 
     async def copied_files(
         self, tree: Target, commit: str, grantees: Iterable[str], is_wanted: Callable[[str], bool]
@@ -162,7 +162,7 @@ class Hub:
         if (version := await self._last_private(tree, commit)) is None:
             raise ContentUnknown(f"no node knows {tree.repository} at {commit}")
         if version.key is not None:
-            self._gate.add_grants(version.key, dict.fromkeys(grantees))
+            self._gate.ledger.add_grants(version.key, dict.fromkeys(grantees))
         return await _files_of(await self._opened(version), tree, is_wanted)
 
     # Consent to a repository
@@ -193,7 +193,7 @@ class Hub:
         if (listing := listed.listing) is None:
             # Other nodes ask the holders of a listing which tokens were accepted, so each holder must know.
             if listed.is_private and version.key is not None and not self.memory.holds(listed.stored):
-                await self._gate.copy_grants(version.key, self._scope(listed.target), self.source.host)
+                await self._gate.ledger.copy_grants(version.key, self._scope(listed.target), self.source.host)
             if (listing := await self.memory.read_listing(listed.stored, is_private=listed.is_private)) is None:
                 raise Unlisted("no node has its list of files any more")
         return Repository(

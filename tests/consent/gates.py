@@ -8,7 +8,20 @@ from pathlib import Path
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
-from app.consent import ANONYMOUS, Authority, Gate, Identity, Mode, Outages, Records, Report, Subject, Version
+from app.consent import (
+    ANONYMOUS,
+    Authority,
+    Gate,
+    Identity,
+    Ledger,
+    Mode,
+    Outages,
+    Records,
+    Report,
+    StrictGate,
+    Subject,
+    Version,
+)
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -89,13 +102,11 @@ class GatedNode:
         """Keep only what is on the disk."""
         cluster = self._cluster
         self.records = Records(self.cache, lambda: {SCOPE: self.images})
-        self._gate = Gate(
+        self._gate = (StrictGate if self._mode is Mode.UPSTREAM else Gate)(
             self._mode,
-            self.records,
+            Ledger(self.records, self, cluster.fingerprints),
             Outages(cluster.registry.is_down, tasks=cluster.tasks, ttl_seconds=TTL_SECONDS, clock=cluster.clock),
-            witnesses=self,
             delegate=NoDelegate(),
-            fingerprints=cluster.fingerprints,
             tally=Metrics("node"),
             ttl_seconds=TTL_SECONDS,
             clock=cluster.clock,

@@ -1,18 +1,17 @@
-"""Tests of `Gate.admit_copy`: what a node may copy from others without upstream, and what it records about that."""
+"""Tests of `Ledger.admit_copy`: what a node may copy from others without upstream, and what it records about that."""
 
-import time
 from pathlib import Path
-from typing import Any, cast
 
 import pytest
 
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.threads import Threads
-from app.consent import Gate, Mode, Records, Report
+from app.consent import Ledger, Records, Report
 from app.consent.rule import PUBLIC, Record, copied_in
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name
+from app.reading.fingerprints import Fingerprints
 
 KEY, SCOPE = ContentKey.of_digest(Digest.of(b"layer")), Name.of_scope("registry.test/app")
 GRANTED = Record(is_private=True, grants={"login": 5})
@@ -38,9 +37,8 @@ async def test_a_copy_needs_a_proof(tmp_path: Path, report: Report, is_trusted: 
             return [report]
 
     async with Threads() as threads, ChunkCache.open(tmp_path, quota=1, chunk_size=1, threads=threads) as cache:
-        records, unused = Records(cache, dict), cast("Any", None)
-        others: dict[str, Any] = dict.fromkeys(("delegate", "fingerprints", "tally", "kept"), unused)
-        gate = Gate(Mode.AUTO, records, unused, witnesses=Witnesses(), ttl_seconds=1, clock=time.monotonic, **others)
+        records = Records(cache, dict)
+        ledger = Ledger(records, Witnesses(), Fingerprints())
         for _ in range(2):
-            assert await gate.admit_copy(KEY, SCOPE, "registry.test", is_trusted=is_trusted) is (recorded is not None)
+            assert await ledger.admit_copy(KEY, SCOPE, "registry.test", is_trusted=is_trusted) is bool(recorded)
             assert records.get(KEY) == (recorded or Record())

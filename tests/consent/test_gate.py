@@ -3,7 +3,8 @@
 import pytest
 
 from app.consent import ANONYMOUS, Identity, Mode
-from app.consent.gate import REFUSED_SECONDS, STRICT_PUBLIC_SECONDS
+from app.consent.gate import REFUSED_SECONDS
+from app.consent.strict import PUBLIC_SECONDS
 from app.errors import UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
 
@@ -104,5 +105,5 @@ async def test_strict_node_believes_no_other_and_serves_public_content_for_an_ho
     gates.now += TTL_SECONDS
     gates.registry.failure = UpstreamUnavailable("429")
     assert [await strict.admits(MANIFEST), await strict.admits(LAYER)] == [False, True]
-    gates.now += STRICT_PUBLIC_SECONDS
+    gates.now += PUBLIC_SECONDS
     assert not await strict.admits(LAYER)

@@ -1,0 +1,56 @@
+"""Upstream's latest answers, so that it is not asked for each request. They are in memory only, under keyed hashes."""
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from cachetools import FIFOCache
+
+from app.consent.rule import Identity
+from app.consent.subject import Subject
+from app.content.key import ContentKey
+from app.content.keyed_hash import KeyedHash
+from app.content.location import FileAtUrl
+from app.errors import PeerdError
+
+CONSENTS_MAX = 16_384
+
+
+@dataclass(frozen=True, slots=True)
+class Granted:
+    """Upstream consents to the content with this key, and reported this size in bytes."""
+
+    key: ContentKey | None
+    size: int | None
+
+
+Decision = Granted | PeerdError
+"""Consent, or the error with which upstream refused."""
+
+
+class ConsentMemory:
+    """Upstream's last answer to each request and identity. Beyond `limit`, the oldest are forgotten."""
+
+    def __init__(self, clock: Callable[[], float], limit: int = CONSENTS_MAX) -> None:
+        self._clock = clock
+        self._hash = KeyedHash()
+        self._decisions: FIFOCache[bytes, tuple[float, Decision | None]] = FIFOCache(limit)
+
+    def request(self, subject: Subject[Any], identity: Identity) -> bytes:
+        """Identifies what is requested, and with which identity."""
+        location = subject.location
+        text = location.url if isinstance(location, FileAtUrl) else str(location)
+        return self._key((type(location).__name__, subject.stale_kind, text), identity)
+
+    def get(self, subject: Subject[Any], identity: Identity, seconds: float = math.inf) -> Decision | None:
+        """Upstream's last answer, if it was requested less than `seconds` ago."""
+        requested_at, decision = self._decisions.get(self.request(subject, identity), (0.0, None))
+        return decision if self._clock() - requested_at < seconds else None
+
+    def put(self, subject: Subject[Any], identity: Identity, decision: Decision | None, *, requested_at: float) -> None:
+        """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
+        self._decisions[self.request(subject, identity)] = requested_at, decision
+
+    def _key(self, what: object, identity: Identity) -> bytes:
+        return self._hash.of(repr((what, identity.secret, identity.signature, identity.is_node)))
