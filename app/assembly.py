@@ -44,6 +44,7 @@ from app.keeping.keeper import Keeper as GoalKeeper
 from app.keeping.kept_list import KeptList, ReadLabels
 from app.keeping.next_versions import NextVersions
 from app.keeping.overview import Overview
+from app.keeping.releases import Releases
 from app.keeping.unpacking import AtNodes, LeasingUnpacker
 from app.keeping.versions import KeptVersions
 from app.observability.copies import NAMES, Copies
@@ -159,7 +160,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         client = stack.enter_context(closing(PeerClient(settings.node_name, certificates, threads.peers)))
         registry_hosts = RegistryNames(config).origins()
         others = RemoteNodes(gossip, client)
-        kept = _kept(settings, gossip, advertiser, Holdings(cache, held), others)
+        kept = _kept(settings, gossip, advertiser, Holdings(cache, held), others, upstream)
         next_versions: NextVersions = NextVersions(
             settings.prepare, store.images, kept.list.facts, others.pulled, tasks=tasks
         )
@@ -186,8 +187,9 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         await stack.enter_async_context(store.running())
 
         purger = Purger(cache, core.resolver, threads=threads, registry_hosts=registry_hosts)
-        puller = Puller(
-            cache, core.own_access, core.hubs, registry_hosts=registry_hosts, is_announced=_announced_in(gossip)
+        puller, copier = (
+            Puller(cache, one, core.hubs, registry_hosts=registry_hosts, is_announced=_announced_in(gossip))
+            for one in (core.own_access, core.copying)
         )
         # It ends before what it uses, and before a handover.
         keeping = await until_handover.enter_async_context(await stack.enter_async_context(Tasks()))
@@ -205,6 +207,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             core,
             kept,
             puller,
+            copier,
             upstream,
             others,
             next_versions=next_versions,
@@ -257,7 +260,7 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             threads,
             shared,
             instruction_routes(
-                purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items, goals.own
+                purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items, goals.answer
             ),
             next_versions=next_versions,
         )
@@ -298,6 +301,7 @@ class _Core:
     Attributes:
         access: for clients.
         own_access: for preheating and for other nodes. This node's own credentials always count there.
+        copying: for kept images that upstream does not provide.
     """
 
     flights: Flights
@@ -309,6 +313,7 @@ class _Core:
     pulled: PulledImages
     access: Access
     own_access: Access
+    copying: Access
     at_nodes: AtNodes
     hubs: Mapping[str, Hub]
     delegate: NameDelegate | NoDelegate
@@ -455,6 +460,9 @@ def _core(
         pulled,
         access,
         own_access,
+        AccessAtNodes(
+            own_access.gate, outages, library, manifests, upstream, registry_hosts=registry_hosts, otherwise=own_access
+        ),
         from_nodes_only(Tasks()),
         hubs,
         delegate,
@@ -468,10 +476,16 @@ def _core(
 
 
 def _kept(
-    settings: Settings, gossip: Gossip | None, advertiser: Advertiser, holdings: Holdings, others: RemoteNodes
+    settings: Settings,
+    gossip: Gossip | None,
+    advertiser: Advertiser,
+    holdings: Holdings,
+    others: RemoteNodes,
+    upstream: UpstreamSource,
 ) -> KeptVersions:
     facts = GossipFacts(settings.node_name, gossip, advertiser.holder())
-    return KeptVersions(KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace), others)
+    kept = KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace)
+    return KeptVersions(kept, others, upstream if settings.pull_through else None)
 
 
 def _keeping(
@@ -479,6 +493,7 @@ def _keeping(
     core: _Core,
     versions: KeptVersions,
     puller: Puller,
+    copier: Puller,
     upstream: UpstreamSource,
     others: RemoteNodes,
     *,
@@ -490,21 +505,26 @@ def _keeping(
     """Start to pursue this node's goals."""
     kept = versions.list
     sources: list[GoalSource] = [next_versions] if settings.prepare else []
+    fetcher = Fetcher(
+        puller,
+        copier,
+        versions,
+        core.own_access,
+        core.hubs,
+        upstream=upstream,
+        pull_through=settings.pull_through,
+        credentials=CredentialFile(settings.registry_auth),
+    )
     if settings.keep_file is None:
-        kept.holdings.keep_only(())
+        kept.holdings.give_up(set(kept.holdings))
     else:
         sources.append(kept)
         if read_labels is not None:
             tasks.create_task(kept.follow_labels(read_labels), name="labels of the node")
         tasks.create_task(kept.follow_file(settings.keep_file), name="list of kept content")
-    fetcher = Fetcher(
-        puller,
-        versions,
-        core.own_access,
-        core.hubs,
-        upstream=upstream if settings.pull_through else None,
-        credentials=CredentialFile(settings.registry_auth),
-    )
+        tasks.create_task(kept.holdings.hash_regularly(), name="hashing kept content")
+        releases = Releases(versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=_RANDOM)
+        tasks.create_task(releases.run(), name="releases of kept content")
     keeper = GoalKeeper(
         sources,
         fetcher.fetch,
@@ -516,7 +536,7 @@ def _keeping(
     )
     tasks.create_task(unpacker.run(), name="leases of snapshots")
     tasks.create_task(keeper.run(), name="goals")
-    return Overview(keeper, kept, others, core.records, consent=Mode(settings.consent))
+    return Overview(keeper, versions, others, core.records, consent=Mode(settings.consent))
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:

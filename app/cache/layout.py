@@ -11,6 +11,7 @@
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
+        v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/refusals.py`)
         v2/kept.json                which content is never evicted (`app/keeping/holdings.py`)
         v2/trash/                   what is being deleted; emptied at start
 
@@ -171,13 +172,23 @@ class Layout:
         """The file of one name; `identity` is hexadecimal."""
         return self._base / "names" / identity[:2] / f"{identity}.json"
 
+    @property
+    def records(self) -> Path:
+        """The folder with the records of consent."""
+        return self._base / "consent"
+
+    @property
+    def refusals(self) -> Path:
+        """The folder with the marks of refused credentials."""
+        return self._base / "refused"
+
     def consent(self, identity: str) -> Path:
         """The file of one record of consent; `identity` is hexadecimal."""
-        return self._base / "consent" / identity[:2] / f"{identity}.json"
+        return self.records / identity[:2] / f"{identity}.json"
 
     def consents(self) -> Iterator[Path]:
         """The files of all records of consent."""
-        yield from (self._base / "consent").glob("??/*.json")
+        yield from self.records.glob("??/*.json")
 
     def contents(self) -> Iterator[Path]:
         """The folders of all entries. Others were not created by peerd."""

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from app.consent.authorities import BlobAuthority, FileAuthority, ManifestAuthority, ResolvedFile, Sources
 from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
-from app.consent.rule import ANONYMOUS, Identity, Mode
+from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, reach_of
 from app.consent.subject import Subject, Version
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -28,6 +28,7 @@ from app.errors import (
     SourceLied,
     UpstreamDown,
     UpstreamRefused,
+    UpstreamRejected,
     UpstreamUnavailable,
 )
 from app.reading.library import Found, Library, Readable
@@ -102,7 +103,7 @@ class Access:
         found = await self._admitted_manifest(by_digest(location, resolution.digest))
         if failure is not None:
             self.gate.served_stale("tag", location, self._library.resolver.age_seconds(resolution), failure)
-        return found
+        return replace(found, seen_at=resolution.seen_at)
 
     async def list_page(self, location: ListInRegistry) -> ListPage:
         """A page of referrers or tags. Lists are not cached, so upstream itself decides about each request.
@@ -132,12 +133,33 @@ class Access:
         """Find out whether a manifest with a digest is public, as `Gate.learn`."""
         await self.gate.learn(*self._manifest(location))
 
+    # For nodes that keep an image
+
+    async def last_seen(self, tag: ManifestInRegistry) -> Resolution | None:
+        """As `Manifests.last_seen`. It gives no consent."""
+        return await self._manifests.last_seen(tag)
+
+    async def may_keep(self, image: ManifestInRegistry, *, is_missing: bool) -> bool:
+        """Whether this node has a credential for an image with a digest, or needs none by what nodes know.
+
+        `is_missing`: whether upstream answers 404. Without the right credential, that does not show a deletion.
+        """
+        if await self._upstream.has_credential(image):
+            return True
+        if not is_missing and (self.gate.mode is Mode.CLUSTER or await self._sources.node_identity(image)):
+            return True
+        subject, manifest = self._manifest(image)
+        version: Version[ManifestStat | None] = Version(manifest.key, None)
+        return await self.gate.was_granted(subject, ANONYMOUS, version)
+
+    def lacks_record(self, digest: Digest) -> bool:
+        """Whether content would be closed during an outage, as far as this node knows."""
+        return self.gate.mode is not Mode.CLUSTER and not self.gate.ledger.record(ContentKey.of_digest(digest)).grants
+
     async def inherit_grants(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
-        """Record which credentials other nodes have seen accepted for the parts of an image, if it is private."""
-        scope = scope_of(image)
+        """Record who may read the parts of an image, by what other nodes know."""
         for key in map(ContentKey.of_digest, digests):
-            if await self.gate.ledger.is_refused(key, scope, image.host):
-                await self.gate.ledger.copy_grants(key, scope, image.host)
+            await self.gate.ledger.copy_grants(key, scope_of(image), image.host)
 
     # Tags
 
@@ -145,18 +167,11 @@ class Access:
         self, location: ManifestInRegistry, staleness: Staleness
     ) -> tuple[Resolution, PeerdError | None]:
         """The resolution of a tag; and if it is an old one, why. The gate still has to admit its manifest."""
-        scope, tag = scope_of(location), Name.of_tag(location.registry, location.repository, str(location.reference))
+        tag = Name.of_tag(location.registry, location.repository, str(location.reference))
 
         async def ask() -> tuple[Resolution, PeerdError | None]:
             try:
-                # Other nodes would only be refused too, and registries count the 401s of an address.
-                is_refused = self.gate.ledger.record(scope).is_refused
-                is_private = is_refused and await self._upstream.node_secret(location) is None
-                return await self._manifests.resolve(location, NoDelegate() if is_private else None), None
-            except UpstreamRefused as refusal:
-                if location.authorization is None:
-                    self.gate.ledger.record_closed(scope, None, refusal)
-                raise
+                return await self._ask_for_tag(location), None
             except ContentUnknown as error:
                 if staleness is Staleness.NEVER or (kept := await self.gate.kept.resolution(tag)) is None:
                     raise
@@ -176,6 +191,31 @@ class Access:
 
         request = self._hash.of(repr((str(location), location.authorization)))
         return await self.outages.answer(request, location, ask, last_known)
+
+    async def _ask_for_tag(self, tag: ManifestInRegistry) -> Resolution:
+        """Resolve a tag, and pass an answer that is no consent on to the gate."""
+        scope = scope_of(tag)
+        # Other nodes would only be refused too, and registries count the 401s of an address.
+        is_private = self.gate.ledger.record(scope).is_refused and await self._upstream.node_secret(tag) is None
+        try:
+            return await self._manifests.resolve(tag, NoDelegate() if is_private else None)
+        except (UpstreamRefused, UpstreamRejected, ContentUnknown, SourceLied) as answer:
+            if tag.authorization is None and isinstance(answer, UpstreamRefused):
+                self.gate.ledger.record_closed(scope, answer)
+            if self._manifests.pull_through:
+                await self._take_back(tag, answer)
+            raise
+
+    async def _take_back(self, tag: ManifestInRegistry, answer: PeerdError) -> None:
+        """Upstream got the client's credential, and this node's if there was none or it was refused."""
+        client, node = Identity(tag.authorization), await self._sources.node_identity(tag)
+        if reach_of(answer) is Reach.SCOPE:
+            subject: Subject[None] = Subject(location=tag, scope=scope_of(tag), client=client, identities=[client])
+            for identity in filter(None, {client, node} - {ANONYMOUS}):
+                await self.gate.refuse(subject, identity)
+        # Perhaps only the tag was deleted. Consent is for the manifest that it stood for, so that decides.
+        elif (asked := node if client == ANONYMOUS else client) and (known := await self.last_seen(tag)):
+            await self.gate.ask_again(*self._manifest(replace(tag, reference=known.digest or "")), asked)
 
     async def _last_known(self, location: ManifestInRegistry, tag: Name) -> Resolution | None:
         found = await asyncio.gather(self._manifests.last_known(location), self.gate.kept.resolution(tag))

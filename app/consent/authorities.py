@@ -7,13 +7,14 @@ from typing import Generic, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
 from app.consent.gate import Gate
-from app.consent.rule import Identity, Mode
+from app.consent.rule import Identity, Mode, Standing
 from app.consent.subject import Authority, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
+from app.content.signatures import is_signed
 from app.content.source import ManifestStat, NoDelegate, Stat
 from app.errors import ContentUnknown, SourceLied, UpstreamRefused
 from app.reading.library import Found, Library
@@ -36,6 +37,13 @@ class Sources:
     stats: SingleFlight[object, Stat] = field(default_factory=SingleFlight)
     manifest_stats: SingleFlight[object, ManifestStat] = field(default_factory=SingleFlight)
 
+    async def node_identity(self, location: Requested) -> Identity | None:
+        """That of this node's own credentials, if they count and there are any. They are for registries only."""
+        if isinstance(location, FileAtUrl) or self.gate.mode is Mode.UPSTREAM:
+            return None
+        secret = await self.upstream.node_secret(location)
+        return None if secret is None else Identity(secret, is_node=True)
+
 
 class _ByDigest(Authority[Reported | None], Generic[At, Reported, Opened]):
     """Content with a digest. The details of a version are what upstream has just reported, if it was asked."""
@@ -48,11 +56,8 @@ class _ByDigest(Authority[Reported | None], Generic[At, Reported, Opened]):
         self._found: tuple[Version[Reported | None], Opened] | None = None
 
     async def node_identity(self) -> Identity | None:
-        """See `Authority`. This node's credentials are for registries only."""
-        if isinstance(self._location, FileAtUrl) or self._sources.gate.mode is Mode.UPSTREAM:
-            return None
-        secret = await self._sources.upstream.node_secret(self._location)
-        return None if secret is None else Identity(secret, is_node=True)
+        """See `Authority`."""
+        return await self._sources.node_identity(self._location)
 
     async def find(self, version: Version[Reported | None]) -> Opened:
         """Find the content, unless `true_size` has just done so."""
@@ -163,7 +168,9 @@ class FileAuthority(Authority[ResolvedFile]):
 
     async def _version(self, asked: FileAtUrl, resolution: Resolution) -> Version[ResolvedFile]:
         key = await self._library.key_of(asked, resolution)
-        return Version(key, ResolvedFile(asked, resolution), age_seconds=self._library.resolver.age_seconds(resolution))
+        age_seconds = self._library.resolver.age_seconds(resolution)
+        standing = Standing.PRIVATE if is_signed(asked.url) else Standing.UNKNOWN
+        return Version(key, ResolvedFile(asked, resolution), age_seconds=age_seconds, standing=standing)
 
 
 def _is_page(stat: Stat) -> bool:

@@ -18,9 +18,10 @@ from app.consent.kept import NOTHING_KEPT, Kept
 from app.consent.ledger import Ledger, grantee_in
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
-from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Record, Report, Verdict
+from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Reach, Record, Report, Verdict, reach_of
 from app.consent.subject import Authority, Inconclusive, StaleKind, Subject, Version
 from app.content.key import ContentKey
+from app.content.location import ManifestInRegistry
 from app.content.source import Delegate
 from app.errors import (
     ContentUnknown,
@@ -116,7 +117,7 @@ class Gate:
         if (
             version is None
             and key is not None
-            and await self.ledger.is_refused(key, subject.scope, subject.location.host)
+            and await self.ledger.is_closed(key, subject.scope, subject.location.host)
         ):
             self.ledger.record_private(subject.scope)
         else:
@@ -191,7 +192,7 @@ class Gate:
         try:
             await self._accept(subject, authority, identity, version)
         except WrongSize as error:
-            await self._withdraw(subject, authority, identity, error)
+            await self._note_page(subject, authority, identity, error)
             raise _NoConsent(error) from None
         if identity == ANONYMOUS:
             self.ledger.record_public(subject.scope)
@@ -229,25 +230,22 @@ class Gate:
         try:
             version = await authority.ask(identity)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
-            key = subject.fixed.key if subject.fixed else None
-            if isinstance(error, ContentUnknown) and key is not None and self.kept.is_deleted(key, subject.scope):
+            await self._take_back(subject, authority, identity, error)
+            if isinstance(error, ContentUnknown) and self._is_deleted(subject):
                 # Upstream cannot say any more who may read it, so the rule for outages applies.
-                if isinstance(self._memory.get(subject, identity), PeerdError):
-                    self._memory.put(subject, identity, None, requested_at=began)
                 self._metrics.consent("unknown", "upstream")
-                raise UpstreamUnavailable(f"{error}; it is kept only for credentials that were accepted") from error
+                raise UpstreamDown(f"{error}; it is kept only for clients that may read it in an outage") from error
             self._metrics.consent("refused", "upstream")
-            await self._withdraw(subject, authority, identity, error)
             self._memory.put(subject, identity, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
-                self.ledger.record_closed(subject.scope, key, error)
+                self.ledger.record_closed(subject.scope, error)
             raise
         except Inconclusive:
             raise
         except PeerdError as error:
             self._metrics.consent("unknown", "upstream")
             if isinstance(error, SourceLied):  # Such as a page that asks for a login.
-                await self._withdraw(subject, authority, identity, error)
+                await self._note_page(subject, authority, identity, error)
             raise
         answered_at = self._clock() - version.age_seconds
         self._metrics.consent("given", "upstream" if answered_at >= began else "memory")
@@ -257,32 +255,71 @@ class Gate:
     async def _accept(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
     ) -> Version[T]:
-        """Record upstream's consent. Private content is recorded as such before it is fetched. Raises WrongSize."""
+        """Record upstream's consent, unless it has refused the credential since. Raises WrongSize."""
         if identity != ANONYMOUS:
             self.ledger.record_private(subject.scope)
-            self.ledger.record_private(version.key)
         await _check_size(subject, authority, version)
-        await self._record_grant(subject, identity, version)
+        if identity == ANONYMOUS or isinstance(self._memory.get(subject, identity), Granted):
+            await self._record_grant(subject, identity, version)
         return version
 
     async def _record_grant(self, subject: Subject[T], identity: Identity, version: Version[T]) -> None:
         await self.ledger.record_grant(subject, identity, version)
 
-    async def _withdraw(
-        self, subject: Subject[T], authority: Authority[T], identity: Identity, error: PeerdError
+    async def _record_refusal(
+        self, subject: Subject[T], identity: Identity, reach: Reach, key: ContentKey | None
     ) -> None:
-        """Forget what a credential was granted, because upstream has answered it with something else."""
-        if identity == ANONYMOUS:
+        await self.ledger.record_refusal(subject, identity, reach, key)
+
+    async def _note_page(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, error: SourceLied
+    ) -> None:
+        """Upstream has sent something else than the content. For a credential, that may be a page that refuses it."""
+        if identity != ANONYMOUS:
+            await self._take_back(subject, authority, identity, error)
+            self._memory.put(subject, identity, anew(error), requested_at=self._clock())
+
+    def _is_deleted(self, subject: Subject[Any]) -> bool:
+        return bool(subject.fixed and subject.fixed.key and self.kept.is_deleted(subject.fixed.key, subject.scope))
+
+    async def _take_back(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, answer: PeerdError
+    ) -> None:
+        """End what a credential was granted on any node, as far as an answer reaches that is no consent."""
+        reach = reach_of(answer)
+        if identity == ANONYMOUS or (reach is Reach.CONTENT_UNLESS_DELETED and self._is_deleted(subject)):
             return
-        earlier = subject.fixed or self._memory.get(subject, identity)
-        self._memory.put(subject, identity, anew(error), requested_at=self._clock())
-        if earlier is None:
-            # It may have been granted before a restart, or under another name, such as that of a model's commit.
-            earlier = await authority.last_known(identity)
-        if isinstance(earlier, Version | Granted) and earlier.key is not None:
-            # A 404 is about one blob, not about the repository.
-            scopes = [] if isinstance(error, ContentUnknown) else [subject.scope]
-            await self.ledger.revoke(subject, identity, [earlier.key, *scopes])
+        if reach is Reach.SCOPE:
+            await self.refuse(subject, identity)
+        # It may have been granted before a restart, or under another name, such as that of a model's commit.
+        elif (version := subject.fixed or await authority.last_known(identity)) and version.key is not None:
+            await self.refuse(subject, identity, reach, version.key)
+            # Clients can make up any number of requests, so only those that had consent cost a holder's check.
+            if reach is Reach.CONTENT_UNLESS_DELETED and isinstance(subject.location, ManifestInRegistry):
+                is_there = await self.was_granted(subject, identity, version) and await self.kept.is_at_upstream(
+                    subject.location
+                )
+                if reach_of(answer, is_at_upstream=is_there) is Reach.SCOPE:
+                    await self.refuse(subject, identity)
+
+    async def refuse(
+        self, subject: Subject[T], identity: Identity, reach: Reach = Reach.SCOPE, key: ContentKey | None = None
+    ) -> None:
+        """Give a credential nothing within this reach, until upstream accepts it again."""
+        if reach is Reach.SCOPE:
+            self._memory.end_consent(subject.scope, identity)
+        await self._record_refusal(subject, identity, reach, key)
+
+    async def ask_again(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> None:
+        """Ask upstream about private content with a digest, although a credential may still have consent."""
+        if not (self._remembered(subject, ANONYMOUS) or self._is_deleted(subject)):
+            with suppress(PeerdError):
+                await self._ask_upstream(subject, authority, identity)
+
+    async def was_granted(self, subject: Subject[T], identity: Identity, version: Version[T]) -> bool:
+        """Whether an identity could read a version in an outage, if that was deleted."""
+        report = Report() if version.key is None else await self._report(subject, version.key)
+        return await self._verdict(subject, identity, version, report, is_deleted=True) is not None
 
     # Without an answer
 
@@ -292,13 +329,14 @@ class Gate:
         reports: dict[ContentKey, Report] = {}
         silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
-            if isinstance(self._memory.get(subject, identity), PeerdError):
+            if subject.fixed is None and isinstance(self._memory.get(subject, identity), PeerdError):
                 continue
             version = subject.fixed or await authority.last_known(identity)
             if version is None or (key := version.key) is None:
                 continue
             reports[key] = reports.get(key) or await self._report(subject, key)
-            if (verdict := await self._verdict(subject, identity, version, reports[key])) is not None:
+            is_deleted = self.kept.is_deleted(key, subject.scope)
+            if verdict := await self._verdict(subject, identity, version, reports[key], is_deleted=is_deleted):
                 serve = partial(self._serve, subject, authority, version, verdict)
                 found.append(Substitute(serve, verdict.needs_outage, silent_seconds))
                 if not verdict.needs_outage:
@@ -320,9 +358,9 @@ class Gate:
         return await self.ledger.report(key, subject.scope, subject.location.host)
 
     async def _verdict(
-        self, subject: Subject[T], identity: Identity, version: Version[T], report: Report
+        self, subject: Subject[T], identity: Identity, version: Version[T], report: Report, *, is_deleted: bool
     ) -> Verdict | None:
-        return await self.ledger.verdict(subject, identity, version, report)
+        return await self.ledger.verdict(subject, identity, version, report, is_deleted=is_deleted)
 
     async def _serve(
         self, subject: Subject[T], authority: Authority[T], version: Version[T], verdict: Verdict, reason: PeerdError

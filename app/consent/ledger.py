@@ -10,10 +10,13 @@ from app.consent.rule import (
     ANONYMOUS,
     PUBLIC,
     Identity,
+    Reach,
     Record,
     Report,
     Verdict,
     copied_in,
+    is_refused,
+    mark_of,
     opened_in,
     without_upstream,
 )
@@ -51,7 +54,7 @@ class Ledger:
         """This node's own record of content or of a scope."""
         return self._records.get(subject)
 
-    async def is_refused(self, key: ContentKey, scope: Name, host: str) -> bool:
+    async def is_closed(self, key: ContentKey, scope: Name, host: str) -> bool:
         """Whether this node, or one that has the content, has recorded an anonymous refusal in the scope."""
         return self.record(scope).is_refused or (await self.report(key, scope, host)).scope.is_refused
 
@@ -62,50 +65,58 @@ class Ledger:
         return (await self.report(key, scope, host)).is_shared_with_host(size)
 
     async def verdict(
-        self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report, *, is_deleted: bool
     ) -> Verdict | None:
         """Whether an identity may read a version without upstream's answer."""
-        if subject.fixed is not None and report.content.is_private:
-            self.record_private(version.key)  # This node may have a copy for longer than the one that knows.
-        if identity != ANONYMOUS and not (report.content.grants or report.scope.grants):
+        is_anonymous, is_fixed = identity == ANONYMOUS, subject.fixed is not None
+        if version.key is None or not (is_anonymous or report.content.grants or report.scope.grants):
             return None  # No need to compute a fingerprint.
         grantee = await self._grantee(subject, identity, is_accepted=False)
-        is_anonymous, is_fixed = identity == ANONYMOUS, subject.fixed is not None
-        return without_upstream(report, grantee, version.standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
+        if is_refused(self._records.refusals, grantee, version.key, is_deleted=is_deleted):
+            return None
+        standing = version.standing
+        return without_upstream(report, subject.scope, grantee, standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
+
+    def grantees(self, key: ContentKey) -> tuple[str, ...]:
+        """The grantees of content in the record of this node, except refused ones."""
+        return tuple(self.record(key).without(self._records.refusals).grants)
 
     # Upstream's answers
 
     async def record_grant(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
-        """Record that upstream has given a version to an identity."""
-        if version.key is not None:
-            is_public = identity == ANONYMOUS and subject.is_trusted
-            grantee = PUBLIC if is_public else await self._grantee(subject, identity, is_accepted=True)
-            self._records.put(version.key, self.record(version.key).granted(grantee, version.size))
-            if identity != ANONYMOUS and subject.fixed is not None:
-                self._records.put(subject.scope, self.record(subject.scope).granted(grantee, None))
+        """Record that upstream has given a version to an identity, which ends its refusal."""
+        if (key := version.key) is None:
+            return
+        is_public = identity == ANONYMOUS and subject.is_trusted
+        grantee = PUBLIC if is_public else await self._grantee(subject, identity, is_accepted=True)
+        record = self.record(key) | Record(is_private=identity != ANONYMOUS)
+        self._records.put(key, record.granted(grantee, version.size))
+        if identity != ANONYMOUS:
+            self._records.put(subject.scope, self.record(subject.scope).granted(grantee, None))
+        for reach in Reach:
+            self._records.refusals.discard(mark_of(grantee, reach, key))
 
-    async def revoke(self, subject: Subject[Any], identity: Identity, records: Sequence[ContentKey | Name]) -> None:
-        """Remove the grants of an identity from these records."""
-        if any(self.record(one).grants.keys() - {PUBLIC} for one in records):
-            grantee = await self._grantee(subject, identity, is_accepted=False)
-            for one in records:
-                self._records.put(one, self.record(one).revoked(grantee))
+    async def record_refusal(
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+    ) -> None:
+        """Record that upstream has refused a credential."""
+        grantee = await self._grantee(subject, identity, is_accepted=False)
+        was_accepted = grantee in self.record(subject.scope).grants
+        self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted)
 
     def record_public(self, scope: Name) -> None:
         """Record that upstream has accepted an anonymous request."""
         self._records.put(scope, Record())
 
-    def record_private(self, what: ContentKey | Name | None) -> None:
+    def record_private(self, scope: Name) -> None:
         """Record that a credential may have been needed."""
-        if what is not None and not (record := self.record(what)).is_private:
-            self._records.put(what, record | Record(is_private=True))
+        self._records.put(scope, self.record(scope) | Record(is_private=True))
 
-    def record_closed(self, scope: Name, key: ContentKey | None, refusal: UpstreamRefused) -> None:
+    def record_closed(self, scope: Name, refusal: UpstreamRefused) -> None:
         """Record that upstream has refused an anonymous request."""
         schemes = {one.scheme for one in challenges(refusal.challenge)}
         refused = Record(is_private=True, is_refused=True, wants_password=schemes == {"basic"})
         self._records.put(scope, refused | Record(grants=self.record(scope).grants))
-        self.record_private(key)
 
     def record_opened(self, key: ContentKey, scope: Name) -> None:
         """Record that all clients get content within a scope during an outage."""
@@ -130,12 +141,13 @@ class Ledger:
         return True
 
     async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
-        """Record which credentials upstream has accepted for private content on other nodes."""
-        self.add_grants(key, (await self.report(key, scope, host)).content.grants)
+        """Record who may read content by what other nodes know, because this node's copy may outlast them."""
+        report = await self.report(key, scope, host)
+        self.add_grants(key, report.content.grants | ({opened_in(scope): None} if report.is_open_in(scope) else {}))
 
     def add_grants(self, key: ContentKey, grants: Mapping[str, int | None]) -> None:
-        """Record grants for private content that another node has recorded."""
-        record = self.record(key) | Record(is_private=True)
+        """Record grants that another node has recorded."""
+        record = self.record(key) | Record(is_private=PUBLIC not in grants)
         for grantee, size in grants.items():
             if grantee not in record.grants:
                 record = record.granted(grantee, size)

@@ -12,6 +12,7 @@ from app.consent.subject import Subject
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
 from app.content.location import FileAtUrl
+from app.content.names import Name
 from app.errors import PeerdError
 
 CONSENTS_MAX = 16_384
@@ -44,13 +45,20 @@ class ConsentMemory:
         return self._key((type(location).__name__, subject.stale_kind, text), identity)
 
     def get(self, subject: Subject[Any], identity: Identity, seconds: float = math.inf) -> Decision | None:
-        """Upstream's last answer, if it was requested less than `seconds` ago."""
+        """Upstream's last answer, if it was requested less than `seconds` ago and is no consent that has ended."""
         requested_at, decision = self._decisions.get(self.request(subject, identity), (0.0, None))
+        ended_at, _ = self._decisions.get(self._key(subject.scope, identity), (-math.inf, None))
+        if isinstance(decision, Granted) and requested_at <= ended_at:
+            return None
         return decision if self._clock() - requested_at < seconds else None
 
-    def put(self, subject: Subject[Any], identity: Identity, decision: Decision | None, *, requested_at: float) -> None:
+    def put(self, subject: Subject[Any], identity: Identity, decision: Decision, *, requested_at: float) -> None:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
         self._decisions[self.request(subject, identity)] = requested_at, decision
+
+    def end_consent(self, scope: Name, identity: Identity) -> None:
+        """End all consent that an identity has got in a scope so far."""
+        self._decisions[self._key(scope, identity)] = self._clock(), None
 
     def _key(self, what: object, identity: Identity) -> bytes:
         return self._hash.of(repr((what, identity.secret, identity.signature, identity.is_node)))

@@ -3,12 +3,14 @@
 import hashlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.table import Table
-from app.consent.rule import PUBLIC, Record, Report, opened_in
+from app.consent.refusals import Refusals
+from app.consent.rule import BEFORE_RECORDS, PUBLIC, Record, Report, opened_in
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
@@ -18,11 +20,11 @@ from app.upstream import normal_registry
 log = logging.getLogger(__name__)
 
 RECORDS_MAX = 20_000
-"""Beyond this, the oldest records are deleted, except those of content that this node has: without its record, private
-content would count as unknown."""
+"""Beyond this, the oldest records are deleted, except those of content that this node has: without its record,
+content is closed during an outage."""
 
 IN_MEMORY_MAX = 1024
-"""The latest records, which are also all that a node has if its disk refuses them."""
+"""How many of the latest records are in memory, and how many wait there for a disk that refuses them."""
 
 _OWN_DOCUMENTS = "application/vnd.peerd."
 
@@ -38,11 +40,23 @@ class Records:
         self._table = Table(cache.layout.consents(), cache.layout.consent)
         self._limit = self._next_trim = limit
         self._latest: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
+        self._unsaved: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
+        self.refusals = Refusals(cache.layout.refusals)
+        self._mark_older_files()
+
+    def _mark_older_files(self) -> None:
+        """Migrate a cache from before 0.2.0. Its images stay unknown, because a digest is no secret."""
+        layout = self._cache.layout
+        if not any(path.exists() for path in (layout.records, layout.labels)):
+            for meta in (entry.meta for entry in self._cache if entry.meta.digest is None):
+                self.put(meta.key, Record(grants={BEFORE_RECORDS: None}))
+            with suppress(OSError):
+                layout.records.mkdir(exist_ok=True)
 
     def get(self, subject: ContentKey | Name) -> Record:
         """The record of content or of a scope; an empty one if there is none."""
         identity = _identity(subject)
-        if (record := self._latest.get(identity)) is not None:
+        if (record := self._latest.get(identity) or self._unsaved.get(identity)) is not None:
             return record
         try:
             text = self._table.read(identity)
@@ -51,21 +65,21 @@ class Records:
             return Record(is_private=True)
 
     def put(self, subject: ContentKey | Name, record: Record) -> None:
-        """Replace a record."""
-        if record == self.get(subject):
-            return
-        identity = _identity(subject)
-        self._latest[identity] = record
+        """Replace a record. This also saves those that the disk has refused before."""
+        if is_new := record != self.get(subject):
+            self._latest[_identity(subject)] = self._unsaved[_identity(subject)] = record
         try:
-            self._table.write(identity, record.model_dump_json(exclude_defaults=True))
+            while (identity := next(iter(self._unsaved), None)) is not None:
+                self._table.write(identity, self._unsaved[identity].model_dump_json(exclude_defaults=True))
+                del self._unsaved[identity]
         except OSError as error:
-            log.warning("could not save upstream's consent: %s", error)
+            log.log(logging.WARNING if is_new else logging.DEBUG, "could not save upstream's consent: %s", error)
         if len(self._table) > self._next_trim:
             self._table.trim(self._limit - self._limit // 10, keep=self._of_held_content())
             self._next_trim = max(self._limit, len(self._table) + self._limit // 10)
 
     def report(self, key: ContentKey, scope: Name, host: str) -> Report:
-        """What this node knows about content that is requested within `scope`, at `host`."""
+        """What this node knows about content that is requested within `scope`, at `host`, without refused grants."""
         digest = Digest.parse(common_name(key.text)) if key.names_digest else None
         keys = [key] if digest is None else [key, ContentKey.of_unverified(digest, host)]
         holding = [
@@ -74,11 +88,13 @@ class Records:
             for image in images
             if digest in image.blobs
         ]
+        record, is_from_host = self.get(key), any(self._is_from(one, host) for one in keys)
+        # Nodes before 0.4.0 take a cached copy for open unless it is reported as private.
+        is_unknown = (is_from_host and not record.grants) or not all(is_open for _, is_open in holding)
         return Report(
-            # A copy in a cache may have come from that containerd instead of from the host.
-            content=self.get(key) | Record(is_private=not all(is_open for _, is_open in holding)),
-            scope=self.get(scope),
-            is_from_host=any(self._is_from(one, host) for one in keys),
+            content=record.without(self.refusals) | Record(is_private=is_unknown),
+            scope=self.get(scope).without(self.refusals),
+            is_from_host=is_from_host,
             is_in_scope=(scope, True) in holding,
             is_in_closed_image=(scope, False) in holding,
         )

@@ -1,15 +1,22 @@
 """What nodes know about upstream's consent, and who may read content while upstream does not answer. Pure."""
 
+import hashlib
+from collections.abc import Container
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
+from app.content.key import ContentKey
 from app.content.names import Name
+from app.errors import ContentUnknown, PeerdError, UpstreamRefused
 
 PUBLIC: Final = "public"
 """The grantee of content that upstream gave to an anonymous request."""
+
+BEFORE_RECORDS: Final = "cached before 0.2.0"
+"""The mark of a file that a version without records has cached. Its URL is all that a client needs in an outage."""
 
 GRANTS_MAX: Final = 64
 """For each content, the latest ones are kept. Every pull with a registry's token adds one."""
@@ -18,7 +25,7 @@ GRANTS_MAX: Final = 64
 def opened_in(scope: Name) -> str:
     """The grantee of content that all clients got within a scope during an outage, such as an imported image.
 
-    containerd labels it as pulled, so only this grant keeps it open once the node that imported it is gone.
+    Only this grant keeps a copy open once the containerd that had the open image is gone.
     """
     return f"open in {scope.identity[:32]}"
 
@@ -68,7 +75,7 @@ class Record(BaseModel):
         wants_password: of a scope: whether that refusal asked for `Basic`. Unlike a token, a password stays the same
             between pulls, so it can be recognised during an outage.
         grants: of content: the size that upstream reported, by grantee: PUBLIC, a hash of a scope and an identity,
-            or `opened_in` or `copied_in` a scope.
+            BEFORE_RECORDS, or `opened_in` or `copied_in` a scope.
             A page that asks for a login may have status 200, but it has another size than the content.
             Of a scope: the grantees that got some of its content.
     """
@@ -82,13 +89,14 @@ class Record(BaseModel):
 
     def granted(self, grantee: str, size: int | None) -> "Record":
         """This record with another grant. The oldest ones are dropped, but never PUBLIC."""
-        grants = {**self.revoked(grantee).grants, grantee: size}
+        grants = {**self.without({grantee}).grants, grantee: size}
         surplus = [one for one in grants if one != PUBLIC][:-GRANTS_MAX]
         return self.model_copy(update={"grants": {one: grants[one] for one in grants if one not in surplus}})
 
-    def revoked(self, grantee: str) -> "Record":
-        """This record without a grant."""
-        return self.model_copy(update={"grants": {one: size for one, size in self.grants.items() if one != grantee}})
+    def without(self, grantees: Container[str]) -> "Record":
+        """This record without some grants."""
+        grants = {one: size for one, size in self.grants.items() if one not in grantees}
+        return self if len(grants) == len(self.grants) else self.model_copy(update={"grants": grants})
 
     def __or__(self, other: "Record") -> "Record":
         """What two nodes know together."""
@@ -108,7 +116,6 @@ class Report(BaseModel):
         is_in_scope: whether a containerd has the content in an *open* image of that repository: one that was imported,
             or is known to be public. Nodes before 0.3.0 take all images for open.
         is_in_closed_image: the same for any other image of that repository.
-        is_at_older_node: whether a node has it that keeps no records, and serves its content under any name.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -118,7 +125,6 @@ class Report(BaseModel):
     is_from_host: bool = False
     is_in_scope: bool = False
     is_in_closed_image: bool = False
-    is_at_older_node: bool = False
 
     def __or__(self, other: "Report") -> "Report":
         """What two nodes know together."""
@@ -128,7 +134,6 @@ class Report(BaseModel):
             is_from_host=self.is_from_host or other.is_from_host,
             is_in_scope=self.is_in_scope or other.is_in_scope,
             is_in_closed_image=self.is_in_closed_image or other.is_in_closed_image,
-            is_at_older_node=self.is_at_older_node or other.is_at_older_node,
         )
 
     @property
@@ -136,12 +141,21 @@ class Report(BaseModel):
         """Whether a containerd has the content in any image of the repository."""
         return self.is_in_scope or self.is_in_closed_image
 
+    def is_open_in(self, scope: Name) -> bool:
+        """Whether a node has learned that all clients may have the content within the scope during an outage.
+
+        Under other names, a client could ask for any digest at a registry that does not exist.
+        """
+        is_marked = not self.content.grants.keys().isdisjoint({opened_in(scope), BEFORE_RECORDS})
+        return (self.is_in_scope or is_marked) and not self.scope.is_private
+
     def is_part_of(self, scope: Name, anonymous: str, *, is_trusted: bool) -> bool:
         """Whether clients with access to the scope may have the content. `anonymous` is its grantee without a login.
 
         A host that is not trusted can consent to any digest, so its consent counts only for what came from it.
         """
-        if self.is_in_repository or not self.content.grants.keys().isdisjoint({PUBLIC, copied_in(scope)}):
+        marks = {PUBLIC, copied_in(scope), opened_in(scope)}
+        if self.is_in_repository or not self.content.grants.keys().isdisjoint(marks):
             return True
         has_consent = not self.content.grants.keys().isdisjoint({anonymous, *self.scope.grants})
         return has_consent and (is_trusted or self.is_from_host)
@@ -173,28 +187,55 @@ class Verdict:
 
 
 def without_upstream(
-    report: Report, grantee: str, standing: Standing, *, is_anonymous: bool, is_fixed: bool
+    report: Report, scope: Name, grantee: str, standing: Standing, *, is_anonymous: bool, is_fixed: bool
 ) -> Verdict | None:
-    """Whether a grantee may read content about which upstream gives no answer; None if not.
+    """Whether a grantee may read content about which upstream gives no answer; None if not. Unknown is closed.
 
     `is_fixed`: whether the content was requested by its digest. It then stays public, while a file or a model is public
     only until upstream refuses an anonymous request for it.
     """
-    content, scope = report.content, report.scope
+    grants = report.content.grants
     if not is_anonymous:
-        if grantee in content.grants:
-            return Verdict(content.grants[grantee])
+        if grantee in grants:
+            return Verdict(grants[grantee])
         # containerd does not request a layer that it has from another image, so nobody may have asked about that one.
-        return Verdict() if report.is_in_repository and grantee in scope.grants else None
-    if is_fixed or not scope.is_refused:
+        return Verdict() if report.is_in_repository and grantee in report.scope.grants else None
+    if is_fixed or not report.scope.is_refused:
         for one in (PUBLIC, grantee):
-            if one in content.grants:
-                return Verdict(content.grants[one])
+            if one in grants:
+                return Verdict(grants[one])
         if standing is Standing.PUBLIC:
             return Verdict()
-    # Open images, and what older versions have cached, are served under the names that they came by. Otherwise a client
-    # could name any digest at a registry that does not exist. A layer of a private image can also be in an open one.
-    is_at_origin = report.is_in_scope or ((report.is_from_host or report.is_at_older_node) and not content.is_private)
-    if standing is Standing.UNKNOWN and is_at_origin and not scope.is_private:
-        return Verdict(needs_outage=True)
-    return None
+    return Verdict(needs_outage=True) if standing is Standing.UNKNOWN and report.is_open_in(scope) else None
+
+
+class Reach(Enum):
+    """What a credential loses if upstream answers it with something else than consent."""
+
+    SCOPE = auto()
+    CONTENT = auto()
+    CONTENT_UNLESS_DELETED = auto()
+
+
+def reach_of(answer: PeerdError, *, is_at_upstream: bool = False) -> Reach:
+    """A refusal belongs to the credential, and any other answer to the content. A 404 may also be a deletion.
+
+    `is_at_upstream`: whether upstream has just given the same content to a node that keeps it.
+    """
+    if isinstance(answer, ContentUnknown):
+        return Reach.SCOPE if is_at_upstream else Reach.CONTENT_UNLESS_DELETED
+    # Only a hub has a 404 that is known to refuse.
+    return Reach.SCOPE if isinstance(answer, UpstreamRefused) and answer.status in (401, 403, 404) else Reach.CONTENT
+
+
+def mark_of(grantee: str, reach: Reach, key: ContentKey | None) -> str:
+    """Identifies a refusal. It is stored, so it must not change."""
+    return (
+        grantee if reach is Reach.SCOPE else hashlib.sha256(f"{grantee} {reach.name} {key}".encode()).hexdigest()[:32]
+    )
+
+
+def is_refused(marks: Container[str], grantee: str, key: ContentKey, *, is_deleted: bool) -> bool:
+    """Whether a node has refusals that outweigh all grants. A deletion costs a credential nothing."""
+    reaches = set(Reach) - {Reach.CONTENT_UNLESS_DELETED} if is_deleted else Reach
+    return any(mark_of(grantee, reach, key) in marks for reach in reaches)

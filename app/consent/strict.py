@@ -4,7 +4,7 @@ from typing import Any, TypeVar
 
 from app.consent.gate import Gate
 from app.consent.memory import Granted
-from app.consent.rule import ANONYMOUS, Identity, Report, Verdict
+from app.consent.rule import ANONYMOUS, Identity, Reach, Report, Verdict
 from app.consent.subject import Subject, Version
 from app.content.key import ContentKey
 from app.content.source import Delegate
@@ -36,11 +36,22 @@ class StrictGate(Gate):
     async def _record_grant(self, subject: Subject[T], identity: Identity, version: Version[T]) -> None:
         """Consent stays in memory."""
 
+    async def _record_refusal(
+        self, subject: Subject[T], identity: Identity, reach: Reach, key: ContentKey | None
+    ) -> None:
+        """So do refusals."""
+
     async def _report(self, subject: Subject[Any], key: ContentKey) -> Report:  # noqa: ARG002
         return Report()
 
     async def _verdict(
-        self, subject: Subject[T], identity: Identity, version: Version[T], _report: Report
+        self,
+        subject: Subject[T],
+        identity: Identity,
+        version: Version[T],
+        _report: Report,
+        *,
+        is_deleted: bool,  # noqa: ARG002
     ) -> Verdict | None:
         seconds = max(self.ttl_seconds, PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
         granted = self._memory.get(subject, identity, seconds)

@@ -43,6 +43,11 @@ class Name:
         return cls(hashlib.sha256(f"imports:{scope.identity}".encode()).hexdigest())
 
     @classmethod
+    def of_deleted(cls, tag: "Name") -> Self:
+        """What a tag stood for when upstream stopped knowing it."""
+        return cls(hashlib.sha256(f"deleted:{tag.identity}".encode()).hexdigest())
+
+    @classmethod
     def of_url(cls, url: str) -> Self:
         """A URL. Those that differ only in interchangeable signatures have the same name (`named_url`)."""
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())

@@ -120,7 +120,7 @@ class ResponseAuthority(Authority[Answered]):
         """Whether a file that was public is not any more. The refusal of any file of its repository shows that."""
         if key is None or not self._target.is_file or is_card(self._target.path):
             return False
-        return await self._gate.ledger.is_refused(key, self._repository, self._host)
+        return await self._gate.ledger.is_closed(key, self._repository, self._host)
 
 
 def _version(memory: HubMemory, found: Resolution, details: T, *, is_private: bool) -> Version[T]:

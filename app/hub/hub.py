@@ -148,7 +148,7 @@ class Hub:
     async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
         """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
         version = await self._last_private(tree, commit)
-        return () if version is None or version.key is None else tuple(self._gate.ledger.record(version.key).grants)
+        return () if version is None or version.key is None else self._gate.ledger.grantees(version.key)
 
     async def copied_files(
         self, tree: Target, commit: str, grantees: Iterable[str], is_wanted: Callable[[str], bool]

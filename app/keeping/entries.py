@@ -15,7 +15,7 @@ from app.keeping.goal import Goal
 from app.settings.loading import EMPTY_VALUES, KEEP_KEY, file_fault
 
 ENTRIES_MAX: Final = 500
-"""Each entry takes up to 24 keys in a node's Bloom filter, and some lookups every second."""
+"""Each entry takes a few dozen keys in a node's Bloom filter, and some lookups every second."""
 
 _KINDS: Final = {"image": ImageReference, "model": ModelReference, "url": FileReference}
 
@@ -60,27 +60,30 @@ class _Written(BaseModel):
     unpack: bool = False
 
 
-def parse_list(text: bytes) -> tuple[Entry, ...]:
-    """The entries of a file. Raises ValueError with a message for the operator, which quotes no secret of a URL."""
+def parse_list(text: bytes) -> tuple[tuple[Entry, ...], str | None]:
+    """The valid entries of a file, and the fault of the first other one. Raises ValueError if the file has no list.
+
+    Both messages are for the operator, and quote no secret of a URL.
+    """
     try:
         document = yaml.load(text, Loader=yaml.BaseLoader) or {}  # noqa: S506 -- it creates only texts, lists and dicts
     except (yaml.YAMLError, RecursionError) as error:
         raise ValueError(file_fault(error)) from None
     written = document.get(KEEP_KEY, []) if isinstance(document, dict) else None
     if written in EMPTY_VALUES:
-        return ()
+        return (), None
     if not isinstance(written, list) or len(written) > ENTRIES_MAX:
         raise ValueError(f"expected the key {KEEP_KEY} with a list of at most {ENTRIES_MAX} entries")
-    entries = []
+    entries, faults = [], []
     for number, one in enumerate(written, 1):
         try:
             entries.append(_entry(one))
         except ValidationError as error:
             first = error.errors()[0]
-            raise ValueError(f"entry {number}: {'.'.join(map(str, first['loc']))}: {first['msg']}") from None
+            faults.append(f"entry {number}: {'.'.join(map(str, first['loc']))}: {first['msg']}")
         except (ValueError, BadRequest) as error:
-            raise ValueError(f"entry {number}: {error}") from None
-    return tuple(entries)
+            faults.append(f"entry {number}: {error}")
+    return tuple(entries), next(iter(faults), None)
 
 
 def _entry(value: object) -> Entry:

@@ -24,8 +24,10 @@ class Statement(StrEnum):
     """What a node says about kept content."""
 
     GOALS = "has goals"
+    VERSIONS = "names the versions that it holds"
     UNDECIDED = "does not know yet which entries are for it"
     APPLIED = "has applied the list"
+    CHANGED = "has lately got other entries for the goal"
     CANDIDATE = "is a candidate for the entry"
     HOLDS = "holds the goal"
     FAILS = "fails at the goal"
@@ -33,7 +35,7 @@ class Statement(StrEnum):
     DELETED = "keeps the deleted digest"
 
     def about(self, *subject: str) -> str:
-        """The statement about an ID, or about a digest in a repository."""
+        """The statement about an ID, about a goal in one version, or about a digest in a repository."""
         return " ".join((self, *subject))
 
 

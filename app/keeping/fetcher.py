@@ -1,21 +1,25 @@
 """Brings the current version of one kept goal into the cache, with the puller of preheats.
 
-If upstream fails, the version that this node has stays. A node without one takes the version of the other holders.
+If upstream fails, the node keeps the newest version that any holder has, and copies it from other nodes.
 """
 
 import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from app.consent import Access, Staleness
 from app.content.digest import Digest
+from app.content.location import FileAtUrl
 from app.content.reference import FileReference, ImageReference, ModelReference, full_text
-from app.errors import ContentError, ContentUnknown, PeerdError, SourceLied, UpstreamUnavailable
+from app.errors import ContentError, ContentUnknown, PeerdError, SourceLied, UpstreamRefused, UpstreamUnavailable
 from app.hub.hub import Hub
+from app.hub.source import Unlisted
 from app.hub.target import parse_target
 from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holding
+from app.keeping.rules import Sighting, version_to_keep
 from app.keeping.versions import KeptVersions
 from app.operations.documents import PullInstruction
 from app.operations.puller import Puller, PullJob
@@ -25,35 +29,46 @@ from app.upstream.auth.credentials import CredentialFile
 PARALLEL_GOALS = 2
 """So that one large model does not delay everything else."""
 
+_OUTAGES = (UpstreamUnavailable, SourceLied)
+
+UPSTREAM_SECONDS = 5.0
+"""How long to wait for upstream while the disk is short."""
+
 
 class Fetcher:
     """Checks and downloads kept goals.
 
     Args:
         puller: downloads.
+        copier: downloads images for which upstream cannot consent.
         versions: what this node and others keep.
         access: with this node's credentials.
         hubs: by name.
-        upstream: None if this node does not fetch from registries.
+        upstream: is asked directly where a remembered answer will not do.
+        pull_through: whether this node fetches from registries.
         credentials: the password of a hub's host is this node's token for it.
     """
 
     def __init__(
         self,
         puller: Puller,
+        copier: Puller,
         versions: KeptVersions,
         access: Access,
         hubs: Mapping[str, Hub],
         *,
-        upstream: UpstreamSource | None,
+        upstream: UpstreamSource,
+        pull_through: bool,
         credentials: CredentialFile,
     ) -> None:
         self._puller = puller
+        self._copier = copier
         self._versions = versions
         self._holdings = versions.list.holdings
         self._access = access
         self._hubs = hubs
         self._upstream = upstream
+        self._pull_through = pull_through
         self._credentials = credentials
         self._slots = asyncio.Semaphore(PARALLEL_GOALS)
 
@@ -62,67 +77,143 @@ class Fetcher:
 
         A refusal is raised even if the content is here, because clients are refused too.
         """
-        goal, held = progress.goal, self._holdings.whole(progress.goal.id)
-        is_image = isinstance(goal.reference, ImageReference)
+        goal, holdings = progress.goal, self._holdings
+        holdings.save()
+        wanted, failure = None, None
         try:
-            version, failure = await self._current(goal, held), None
+            wanted, progress.upstream = await self._current(progress), "available"
         except PeerdError as error:
-            version, failure = None, error
-        is_deleted = is_image and isinstance(failure, ContentUnknown) and self._upstream is not None
-        is_outage = isinstance(failure, UpstreamUnavailable | SourceLied)
-        progress.upstream = "deleted" if is_deleted else "unavailable" if failure else "available"
-        if held is None or version not in (None, held.version):
-            seen_at = time.time()
-            if failure is not None and isinstance(goal.reference, ImageReference):
-                version, seen_at = await self._last_version(goal, goal.reference, failure)
-            await self._download(progress, version, seen_at)
-        if failure is not None and not (is_deleted or is_outage):
+            failure = error
+        is_lost = isinstance(failure, _OUTAGES)
+        if failure is not None and isinstance(goal.reference, ImageReference):
+            wanted, is_lost = await self._without_upstream(progress, goal.reference, failure)
+        elif failure is not None:
+            progress.upstream = "unavailable"
+        held = holdings.get(goal.id)
+        if is_held := held is not None and (wanted is None or wanted.version == held.version):
+            holdings.update(goal.id, is_deleted=progress.upstream == "deleted", seen_at=wanted.seen_at if wanted else 0)
+        if not progress.is_hashed:
+            await holdings.hash(goal.id)
+            progress.is_hashed = True
+        puller = self._copier if is_lost and isinstance(goal.reference, ImageReference) else self._puller
+        whole = holdings.whole(goal.id) if is_held else None
+        is_trusted = progress.is_checked or (failure is not None and not is_lost)  # A refused node cannot check more.
+        if whole is None or not (is_trusted or await self._is_complete(goal, whole, puller)):
+            progress.is_checked &= not is_held
+            await self._download(progress, wanted, puller)
+        progress.is_checked = True
+        if failure is not None and not is_lost:
             raise failure
+        if not holdings.is_saved(goal.id):
+            raise ContentError("this node cannot save that it keeps this; free space on its disk")
 
-    async def _current(self, goal: Goal, held: Holding | None) -> str | None:
+    async def _is_complete(self, goal: Goal, held: Holding, puller: Puller) -> bool:
+        """The records of an image's parts may have been lost, and earlier releases kept fewer of its manifests."""
+        if not isinstance(image := goal.reference, ImageReference):
+            return True
+        plan = PullJob(PullInstruction(goal.id, (str(replace(image, digest=Digest.parse(held.version))),)))
+        await puller.plan(plan)
+        # Foreign layers are left out if they are unavailable, so such an image is read again.
+        is_same = plan.progress.error is None and plan.parts == held.parts
+        return is_same and not any(self._access.lacks_record(Digest.parse(part)) for part in held.parts)
+
+    async def _current(self, progress: Progress) -> Sighting | None:
         """The version that upstream has; None if only the download can tell."""
+        goal, held, now = progress.goal, self._holdings.get(progress.goal.id), time.time()
         match reference := goal.reference:
             case ImageReference(digest=None):
-                return str((await self._access.find_manifest(reference.location, Staleness.NEVER)).digest)
+                found = await self._access.find_manifest(reference.location, Staleness.NEVER)
+                return Sighting(str(found.digest), found.seen_at)
             case ImageReference():  # It cannot change, so one node is enough to notice its deletion.
-                if held is not None and self._upstream is not None and self._versions.list.is_first_holder(goal):
+                is_in_doubt = progress.failures or progress.upstream != "available" or (held and held.is_deleted)
+                if self._pull_through and (is_in_doubt or self._versions.list.is_first_holder(goal)):
                     await self._upstream.manifest_stat(reference.location)
-                return str(reference.digest)
+                return Sighting(str(reference.digest), now)
             case FileReference() if held is not None:
-                return await self._puller.file_id(reference)
+                return Sighting(await self._puller.file_id(reference), now)
             case ModelReference() if held is not None and (tree := parse_target(reference.files)) is not None:
                 token = await self._token(reference) if held.is_private else None
-                return (await self._hub(reference).memory.at_commit(tree, token)).revision
+                return Sighting((await self._hub(reference).memory.at_commit(tree, token)).revision, now)
         return None
 
-    async def _last_version(self, goal: Goal, image: ImageReference, failure: PeerdError) -> tuple[str, float]:
-        """The digest of a tag that upstream does not resolve, and its time. Raises `failure` if no node knows one."""
-        if (kept := await self._versions.of_image(goal)) is not None:
-            return str(kept.digest), kept.seen_at
-        if not isinstance(failure, UpstreamUnavailable):
-            raise failure
-        return str((await self._access.find_manifest(image.location)).digest), 0.0
+    async def _without_upstream(
+        self, progress: Progress, image: ImageReference, failure: PeerdError
+    ) -> tuple[Sighting, bool]:
+        """The version to keep, and whether upstream has lost it or is down, rather than refusing this node.
 
-    async def _download(self, progress: Progress, version: str | None, seen_at: float) -> None:
+        Raises `failure` if no node knows a version.
+        """
+        goal, held = progress.goal, self._holdings.get(progress.goal.id)
+        was_deleted = held is not None and held.is_deleted
+        is_missing = isinstance(failure, ContentUnknown) and self._pull_through
+        is_down = isinstance(failure, _OUTAGES)
+        kept = [Sighting(str(image.digest), 0.0)] if image.digest else await self._versions.of_holders(goal)
+        if held is not None and not progress.failures:  # A damaged copy may be repaired from containerd.
+            kept.append(Sighting(held.version, held.seen_at))
+        known = await self._access.last_seen(image.location) if not kept and (is_missing or is_down) else None
+        seen = Sighting(str(known.digest), known.seen_at) if known else None
+        if (wanted := version_to_keep(kept, seen)) is None:
+            progress.upstream = "deleted" if is_missing else "unavailable"
+            raise failure
+        pinned = replace(image, digest=Digest.parse(wanted.version)).location
+        is_lost = (is_missing or is_down) and await self._access.may_keep(pinned, is_missing=is_missing)
+        if is_lost and is_missing and held is None:  # Upstream may hide it from this node alone.
+            is_lost = not await self._versions.is_at_upstream(pinned)
+        is_deleted = is_lost and (is_missing or was_deleted)
+        if is_deleted and held is not None and progress.upstream != "deleted":  # This copy may outlast all others.
+            await self._access.inherit_grants(pinned, map(Digest.parse, held.parts))
+        progress.upstream = "deleted" if is_deleted else "unavailable"
+        return wanted, is_lost
+
+    async def is_at_upstream(self, goal: Goal) -> bool | None:
+        """Whether upstream itself says now that a goal could be fetched again; None if it gives no answer."""
+        if isinstance(goal.reference, ImageReference) and not self._pull_through:
+            return None
+        try:
+            async with asyncio.timeout(UPSTREAM_SECONDS):
+                match reference := goal.reference:
+                    case ImageReference():
+                        await self._upstream.manifest_stat(reference.location)
+                    case FileReference():
+                        await self._upstream.stat(FileAtUrl(reference.url))
+                    case ModelReference() if (tree := parse_target(reference.files)) is not None:
+                        source, token = self._hub(reference).source, await self._token(reference)
+                        commit = await source.commit(tree, token)
+                        with suppress(Unlisted):  # Unlike its files, the commit of a gated model is public.
+                            await source.listing(tree.at(commit), token)
+        except (ContentUnknown, UpstreamRefused):
+            return False
+        except (PeerdError, TimeoutError):
+            return None
+        return True
+
+    async def _download(self, progress: Progress, wanted: Sighting | None, puller: Puller) -> None:
         goal, reference = progress.goal, progress.goal.reference
-        if isinstance(reference, ImageReference) and version is not None:
-            reference = replace(reference, digest=Digest.parse(version))
+        if isinstance(reference, ImageReference) and wanted is not None:
+            reference = replace(reference, digest=Digest.parse(wanted.version))
         token = await self._token(reference) if isinstance(reference, ModelReference) else None
         instruction = PullInstruction(goal.id, (full_text(reference),), selection=goal.selection)
         if progress.state == "ready":
             progress.state = "waiting"
+
+        async def parts() -> dict[str, int]:
+            await puller.plan(plan := PullJob(instruction, token))
+            _check(plan, reference)
+            return plan.parts
+
+        await parts()  # Without a slot, so that a silent host holds up no other goal.
         async with self._slots:
             # The parts must be known first: they must fit, and must not evict each other.
-            await self._puller.plan(plan := PullJob(instruction, token))
-            _check(plan, reference)
-            with self._holdings.downloading(goal.id, plan.parts):
+            with self._holdings.downloading(goal.id, await parts(), is_at_upstream=progress.upstream == "available"):
                 progress.state, progress.job = "fetching", PullJob(instruction, token)
-                await self._puller.pull(job := progress.job)
+                await puller.pull(job := progress.job)
                 _check(job, reference)
                 is_inherited = progress.upstream != "available" or self._versions.list.is_irreplaceable(goal)
                 if isinstance(reference, ImageReference) and is_inherited:
                     await self._access.inherit_grants(reference.location, map(Digest.parse, job.parts))
-                self._holdings.put(goal.id, job.versions[0], seen_at, job.parts, is_private=bool(job.private_commits))
+                holding = Holding(job.versions[0], wanted.seen_at if wanted else 0.0, job.parts)
+                is_private, is_deleted = bool(job.private_commits), progress.upstream == "deleted"
+                self._holdings.put(goal.id, replace(holding, is_private=is_private, is_deleted=is_deleted))
 
     def _hub(self, model: ModelReference) -> Hub:
         if (hub := self._hubs.get(model.hub)) is None:

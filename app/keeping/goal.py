@@ -20,7 +20,7 @@ class Goal:
 
     Attributes:
         reference: the tag or branch of a kept goal is followed. A prepared image has a digest, and its tag if known.
-        reason: kept content is evicted last. Prepared content comes from other nodes, and only its snapshots must stay.
+        reason: kept content is not evicted. Prepared content comes from other nodes, and only its snapshots must stay.
         unpack: whether containerd must also have the snapshots of the image.
         selection: the files of a model.
     """
@@ -46,6 +46,8 @@ class Progress:
         upstream: what the last check of a kept goal found.
         job: the download in progress.
         unsuitable: an image that cannot be unpacked here, and why.
+        is_hashed: whether this process has hashed the kept content.
+        is_checked: whether it has also found that it has all that a pull needs.
         failures: the number of failed attempts in a row.
         due_at: the time of the next attempt, on the clock of the event loop.
     """
@@ -56,6 +58,8 @@ class Progress:
     upstream: Literal["available", "unavailable", "deleted"] = "available"
     job: PullJob | None = None
     unsuitable: tuple[ImageReference, str] | None = None
+    is_hashed: bool = False
+    is_checked: bool = False
     failures: int = 0
     due_at: float = 0.0
 

@@ -1,9 +1,10 @@
 """What this node keeps for each goal. It protects that from eviction, also after a restart, and limits its size."""
 
+import asyncio
 import logging
-from collections.abc import Container, Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 
 from pydantic import TypeAdapter
 
@@ -18,6 +19,12 @@ log = logging.getLogger(__name__)
 SHARE_MAX = 0.75
 """How much of the cache may be kept. Pulls need the rest, because they fetch up to a quarter of the cache ahead."""
 
+HASH_SECONDS = 6 * 3600.0
+"""How often kept bytes are hashed, apart from each start. Clients may never read them, so nothing else finds damage."""
+
+HASHING_SHARE = 0.25
+"""The share of the time for which kept bytes are read and hashed, one chunk at a time, while a check runs."""
+
 
 @dataclass(frozen=True, slots=True)
 class Holding:
@@ -25,17 +32,19 @@ class Holding:
 
     Attributes:
         version: the digest of an image, the commit of a model, or the ID of a file.
-        seen_at: when upstream first named this version, in seconds since the epoch.
+        seen_at: when upstream last named this version, in seconds since the epoch; 0 if that is unknown.
         parts: the sizes of its manifests, blobs, files and responses of a hub, by `Meta.content_id`.
         keys: under which the cache has them.
         is_private: whether it is a model that needs a token.
+        is_deleted: whether it is an image for which upstream's last answer was 404.
     """
 
     version: str
     seen_at: float
     parts: dict[str, int]
-    keys: tuple[str, ...]
+    keys: tuple[str, ...] = ()
     is_private: bool = False
+    is_deleted: bool = False
 
 
 _STORED = TypeAdapter(dict[str, Holding])
@@ -63,13 +72,16 @@ class Holdings:
     def __init__(self, cache: ChunkCache, stored: Mapping[str, Holding]) -> None:
         self._cache = cache
         self._held = dict(stored)
+        self._saved = dict(stored)
+        self._is_dirty = False
         self._downloading: dict[str, Mapping[str, int]] = {}
+        self._hashing = asyncio.Lock()
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._held)
 
     def get(self, goal_id: str) -> Holding | None:
-        """The last complete version of a goal. Parts of it may have been evicted or purged since."""
+        """The last complete version of a goal. Parts of it may have been damaged or purged since."""
         return self._held.get(goal_id)
 
     def whole(self, goal_id: str) -> Holding | None:
@@ -78,52 +90,119 @@ class Holdings:
         entries = (self._cache.get(ContentKey(key)) for key in (held.keys if held else ()))
         return held if all(entry is not None and advertised.is_whole(entry) for entry in entries) else None
 
+    @property
+    def excess_bytes(self) -> int:
+        """By how much kept content exceeds what the cache may use."""
+        return max(0, self._cache.kept_bytes - self._room())
+
+    def _room(self) -> int:
+        return max(0, min(self._cache.quota, self._cache.room.spare))
+
+    async def hash_regularly(self) -> None:
+        """Run until cancelled. The keeper notices what is missing afterwards."""
+        while True:
+            await asyncio.sleep(HASH_SECONDS)
+            for goal_id in list(self._held):
+                with suppress(OSError):
+                    await self.hash(goal_id)
+
+    async def hash(self, goal_id: str) -> None:
+        """Hash the chunks of a goal slowly. The cache drops damaged ones. Raises OSError."""
+        held, clock = self._held.get(goal_id), asyncio.get_running_loop().time
+        for entry in filter(None, [self._cache.get(ContentKey(key)) for key in (held.keys if held else ())]):
+            for index in range(entry.meta.chunks):
+                async with self._hashing:
+                    began = clock()
+                    await self._cache.check(entry, index)
+                    await asyncio.sleep((clock() - began) * (1 / HASHING_SHARE - 1))
+
     @contextmanager
-    def downloading(self, goal_id: str, parts: Mapping[str, int]) -> Iterator[None]:
-        """Protect the parts of a new version within this block. Raises ContentError if they do not fit."""
-        others = parts_of(held for one, held in self._held.items() if one != goal_id and self.whole(one))
-        for more in self._downloading.values():
-            others.update(more)
-        room = int(max(0, min(self._cache.quota, self._cache.room.spare)) * SHARE_MAX)
-        if (needed := sum({**others, **parts}.values())) > room:
-            advice = "raise --cache-size" if self._cache.quota <= self._cache.room.spare else "free space on its disk"
-            raise ContentError(
-                f"no room: kept content would take {needed} bytes, and may take {room}, "
-                f"{SHARE_MAX:.0%} of what the cache may use; {advice}"
+    def downloading(self, goal_id: str, parts: Mapping[str, int], *, is_at_upstream: bool) -> Iterator[None]:
+        """Protect the parts of a version within this block. Raises ContentError if a new one does not fit.
+
+        If only one version fits, the old one is given up first, but only for one that upstream provides.
+        """
+        old = self._held.get(goal_id)
+        if old is None or not parts.keys() <= old.parts.keys():
+            others = parts_of(
+                held for one, held in self._held.items() if (one != goal_id or not is_at_upstream) and self.whole(one)
             )
+            for more in self._downloading.values():
+                others.update(more)
+            if (needed := sum({**others, **parts}.values())) > (room := int(self._room() * SHARE_MAX)):
+                is_small = self._cache.quota <= self._cache.room.spare
+                raise ContentError(
+                    f"no room: kept content would take {needed} bytes, and may take {room}, {SHARE_MAX:.0%} of what "
+                    f"the cache may use; {'raise --cache-size' if is_small else 'free space on its disk'}"
+                )
+            if old is not None and sum({**others, **old.parts, **parts}.values()) > room:
+                self.give_up({goal_id})
         self._downloading[goal_id] = parts
-        if (old := self._held.get(goal_id)) and sum({**others, **old.parts, **parts}.values()) > room:
-            self.keep_only(self._held.keys() - {goal_id})
         self._protect()
         try:
             yield
         finally:
-            del self._downloading[goal_id]
+            self._downloading.pop(goal_id, None)
             self._protect()
 
-    def put(self, goal_id: str, version: str, seen_at: float, parts: dict[str, int], *, is_private: bool) -> None:
+    def drop_downloads(self) -> None:
+        """Stop protecting the downloads in progress if they do not fit any more. Their sources still have them."""
+        if self._downloading and self.excess_bytes:
+            self._downloading.clear()
+            self._protect()
+
+    def put(self, goal_id: str, holding: Holding) -> None:
         """Record a version that was just downloaded, in place of the previous one. Raises ContentError."""
-        keys = {
-            entry.meta.content_id: entry.meta.key.text
-            for entry in self._cache
-            if entry.meta.content_id in parts and entry.owned and advertised.is_whole(entry)
-        }
-        if missing := parts.keys() - keys:
-            raise ContentError(f"{min(missing)} did not stay in the cache; free space on its disk")
-        self._replace(self._held | {goal_id: Holding(version, seen_at, parts, tuple(keys.values()), is_private)})
+        old = self.whole(goal_id)
+        if old is not None and old.parts == holding.parts:
+            keys = old.keys
+        else:
+            found = {
+                entry.meta.content_id: entry.meta.key.text
+                for entry in self._cache
+                if entry.meta.content_id in holding.parts and entry.owned and advertised.is_whole(entry)
+            }
+            if missing := holding.parts.keys() - found:
+                raise ContentError(f"{min(missing)} did not stay in the cache; free space on its disk")
+            keys = tuple(found.values())
+        self._change(goal_id, replace(holding, keys=keys))
+        self._protect()
 
-    def keep_only(self, goal_ids: Container[str]) -> None:
-        """Give up all other goals. Their content stays in the cache, until it is evicted like any other."""
-        self._replace({one: held for one, held in self._held.items() if one in goal_ids})
+    def update(self, goal_id: str, *, is_deleted: bool, seen_at: float = 0.0) -> None:
+        """Note upstream's latest answer about the version of a goal, if this node has one."""
+        if (held := self._held.get(goal_id)) is not None:
+            self._change(goal_id, replace(held, is_deleted=is_deleted, seen_at=max(held.seen_at, seen_at)))
 
-    def _replace(self, held: dict[str, Holding]) -> None:
-        if held != self._held:
-            self._held = held
+    def give_up(self, goal_ids: Collection[str]) -> None:
+        """Their content stays in the cache, until it is evicted like any other."""
+        if goal_ids:
+            self._held = {one: held for one, held in self._held.items() if one not in goal_ids}
             self._protect()
+            self.save(is_changed=True)
+
+    def is_saved(self, goal_id: str) -> bool:
+        """Whether a restart would find the version of a goal."""
+        held, saved = self._held.get(goal_id), self._saved.get(goal_id)
+        return held is not None and saved is not None and held.keys == saved.keys
+
+    def save(self, *, is_changed: bool = False) -> None:
+        """Write the holdings if they have changed, or if the disk has refused them before."""
+        if is_changed or self._is_dirty:
             try:
-                write_whole(self._cache.layout.kept, _STORED.dump_json(held).decode())
+                write_whole(self._cache.layout.kept, _STORED.dump_json(self._held).decode())
+                self._saved, self._is_dirty = dict(self._held), False
             except OSError as error:
-                log.warning("could not save what this node keeps: %s", error)
+                log.log(
+                    logging.DEBUG if self._is_dirty else logging.WARNING,
+                    "could not save what this node keeps: %s",
+                    error,
+                )
+                self._is_dirty = True
+
+    def _change(self, goal_id: str, holding: Holding) -> None:
+        """A later time alone is not saved, because each check brings one."""
+        old, self._held[goal_id] = self._held.get(goal_id), holding
+        self.save(is_changed=old is None or replace(old, seen_at=holding.seen_at) != holding)
 
     def _protect(self) -> None:
         self._cache.keep(frozenset(parts_of(self._held.values())).union(*self._downloading.values()))

@@ -15,6 +15,7 @@ from app.errors import PeerdError
 from app.keeping.facts import Facts, Statement
 from app.keeping.goal import Goal, GoalSource, Progress, Unpacker, Unsuitable
 from app.keeping.holdings import Holdings
+from app.keeping.rules import is_ready
 
 log = logging.getLogger(__name__)
 
@@ -64,12 +65,13 @@ class Keeper:
         self._attempts: dict[str, asyncio.Task[None]] = {}
         self._woken = asyncio.Event()
 
-    def current(self) -> Collection[Progress]:
-        """All goals. One that has lost content since it was ready is due again."""
-        for progress in self._progress.values():
+    def current(self, goal_id: str | None = None) -> Collection[Progress]:
+        """All goals, or the one with an ID. One that has lost content since it was ready is due again."""
+        found = [one for identity, one in self._progress.items() if goal_id in (None, identity)]
+        for progress in found:
             if progress.state == "ready" and not self._is_reached(progress):
                 progress.state, progress.due_at = "waiting", 0.0
-        return self._progress.values()
+        return found
 
     def wake(self) -> None:
         """Begin the next round now."""
@@ -102,10 +104,12 @@ class Keeper:
         self._progress = {identity: self._progress.get(identity) or Progress(goal) for identity, goal in goals.items()}
 
     def _is_reached(self, progress: Progress) -> bool:
-        goal = progress.goal
-        if goal.reason == "kept" and self._holdings.whole(goal.id) is None:
-            return False
-        return (image := self._to_unpack(progress)) is None or self._unpacker.holds(goal, image)
+        goal, image, is_kept = progress.goal, self._to_unpack(progress), progress.goal.reason == "kept"
+        return is_ready(
+            is_whole=not is_kept or self._holdings.whole(goal.id) is not None,
+            is_checked=not is_kept or progress.is_checked,
+            is_unpacked=image is None or self._unpacker.holds(goal, image),
+        )
 
     def _to_unpack(self, progress: Progress) -> ImageReference | None:
         goal, held = progress.goal, self._holdings.get(progress.goal.id)
@@ -134,7 +138,8 @@ class Keeper:
             why = f": {progress.why}" if progress.why else ""
             log.log(level, "%s (%s): %s%s", goal.reference, goal.reason, progress.state, why)
         self._attempts.pop(goal.id, None)
-        self._facts.publish("progress", self._statements())
+        if (progress.state, progress.why) != said:
+            self._woken.set()
 
     async def _reach(self, progress: Progress) -> None:
         goal = progress.goal
@@ -151,16 +156,16 @@ class Keeper:
 
     def _statements(self) -> Iterable[str]:
         if self._progress:
-            yield Statement.GOALS
+            yield from (Statement.GOALS, Statement.VERSIONS)
         for identity in self._holdings:
-            if self._holdings.whole(identity) is not None:
-                yield Statement.HOLDS.about(identity)
+            if (held := self._holdings.whole(identity)) is not None:
+                yield from (Statement.HOLDS.about(identity), Statement.HOLDS.about(identity, held.version))
         for identity, progress in self._progress.items():
             if progress.goal.reason == "kept" and progress.failures:
                 yield Statement.FAILS.about(identity)
-            if progress.upstream != "available" and (held := self._holdings.get(identity)) is not None:
+            if (held := self._holdings.get(identity)) and (held.is_deleted or progress.upstream != "available"):
                 yield Statement.IRREPLACEABLE.about(identity)
-                if progress.upstream == "deleted" and isinstance(image := progress.goal.reference, ImageReference):
+                if held.is_deleted and isinstance(image := progress.goal.reference, ImageReference):
                     scope = scope_of(image.location).identity
                     yield from (Statement.DELETED.about(part, scope) for part in held.parts)
 

@@ -3,9 +3,14 @@
 import asyncio
 import hashlib
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
+from app.consent.access import scope_of
+from app.content.names import Name
+from app.content.reference import ImageReference
 from app.keeping.entries import Entry, parse_list
 from app.keeping.facts import Facts, Statement
 from app.keeping.goal import Goal
@@ -36,12 +41,14 @@ class KeptList:
     """The entries, and the goals that they give to this node.
 
     Attributes:
-        entries: the last valid list; None before the first.
+        entries: the valid ones; None before the first list. While one is invalid, those of earlier lists remain too.
+        spare: the goals that this node holds, although the list wants them on other nodes, and these have them.
         faults: why the list or the labels cannot be read.
     """
 
     def __init__(self, facts: Facts, holdings: Holdings, labels: Mapping[str, str], *, grace_seconds: float) -> None:
         self.entries: Sequence[Entry] | None = None
+        self.spare: dict[str, Goal] = {}
         self.faults: dict[str, str] = {}
         self.facts = facts
         self.holdings = holdings
@@ -52,7 +59,11 @@ class KeptList:
         self._goals: dict[str, Goal] = {}
         self._started_at = self._due_at = asyncio.get_running_loop().time()
         self._is_settled = False
+        self._is_complete = False
+        self._by_goal: dict[str, list[Entry]] = {}
+        self._images: dict[Name, list[tuple[Goal, ImageReference]]] = {}
         self._list_id, self._spread_at = "", 0.0
+        self._lately_changed: set[str] = set()
         self._changed = asyncio.Event()
 
     def goals(self) -> Collection[Goal]:
@@ -61,13 +72,17 @@ class KeptList:
         if self.entries is None or now < self._due_at:
             return self._goals.values()
         self._is_settled = self._is_settled or (bool(self.entries) and self.facts.is_settled(now - self._started_at))
-        self.facts.publish("entries", self._statements(self.entries))
-        self._goals, self._due_at = {}, now
-        for entry in self.entries:
-            if self._is_mine(entry, now):
-                known = self._goals.get(entry.goal.id, entry.goal)
-                self._goals[known.id] = entry.goal if entry.goal.unpack else known
-        self.holdings.keep_only(self._goals)
+        self.facts.publish("entries", self._statements(self.entries, now))
+        self._goals, self.spare, self._due_at = {}, {}, now
+        for identity, entries in self._by_goal.items():
+            if mine := [entry.goal for entry in entries if self._is_mine(entry, now)]:
+                self._goals[identity] = max(mine, key=lambda goal: goal.unpack)
+            elif (held := self.holdings.get(identity)) is not None:
+                goal = self._goals[identity] = replace(entries[0].goal, unpack=False)
+                if len(self.holders(goal, held.version) - {self.facts.me}) >= max(one.copies or 1 for one in entries):
+                    self.spare[identity] = goal
+        if self._is_complete:
+            self.holdings.give_up(set(self.holdings) - self._by_goal.keys())
         return self._goals.values()
 
     def undecided(self, others: Iterable[str]) -> frozenset[str]:
@@ -77,17 +92,34 @@ class KeptList:
             late = frozenset([self.facts.me, *others]) - self.facts.nodes(Statement.APPLIED.about(self._list_id))
         return late | self.facts.nodes(Statement.UNDECIDED)
 
+    def is_outdated(self, goal_id: str) -> bool:
+        """Whether this node has no entry for a goal, or another node has lately got other entries than this one."""
+        every, same = map(self.facts.nodes, self._changes(goal_id))
+        return not self.entries_of(goal_id) or bool(every - same)
+
+    def _changes(self, goal_id: str) -> tuple[str, str]:
+        entries = [(entry.id, entry.copies, entry.goal.unpack) for entry in self.entries_of(goal_id)]
+        return Statement.CHANGED.about(goal_id), Statement.CHANGED.about(goal_id, repr(entries))
+
     def is_required(self, goal: Goal) -> bool:
         """Whether an entry names this node among all that must have a goal, rather than a number of nodes."""
         return any(not one.copies and one.matches(self._labels or {}) for one in self.entries_of(goal.id))
 
+    def listed(self) -> list[Goal]:
+        """The goals of all entries, whichever nodes they are for."""
+        return [entries[0].goal for entries in self._by_goal.values()]
+
     def entries_of(self, goal_id: str) -> list[Entry]:
         """The entries with one goal, which may have several selectors."""
-        return [entry for entry in self.entries or () if entry.goal.id == goal_id]
+        return self._by_goal.get(goal_id, [])
 
-    def holders(self, goal: Goal) -> frozenset[str]:
-        """The live nodes that have a complete copy."""
-        return self.facts.nodes(Statement.HOLDS.about(goal.id))
+    def images_of(self, name: Name) -> Sequence[tuple[Goal, ImageReference]]:
+        """The listed images with a tag, or in a repository (`Name.of_scope`)."""
+        return self._images.get(name, ())
+
+    def holders(self, goal: Goal, *version: str) -> frozenset[str]:
+        """The live nodes that have a complete copy, or one of this version. Nodes before 0.4.0 name no version."""
+        return self.facts.nodes(Statement.HOLDS.about(goal.id, *version))
 
     def is_irreplaceable(self, goal: Goal) -> bool:
         """Whether a holder has found that upstream does not provide a goal."""
@@ -97,7 +129,9 @@ class KeptList:
         """Whether this node comes first among the holders."""
         return ranked(goal.id, self.holders(goal))[:1] == (self.facts.me,)
 
-    def _statements(self, entries: Sequence[Entry]) -> Iterator[str]:
+    def _statements(self, entries: Sequence[Entry], now: float) -> Iterator[str]:
+        for identity in self._lately_changed if now < self._spread_at else ():
+            yield from self._changes(identity)
         if entries:
             yield Statement.APPLIED.about(self._list_id)
         if not all(map(self._can_decide, entries)):
@@ -117,8 +151,8 @@ class KeptList:
         matches = entry.matches(self._labels or {})
         if not matches and not is_held:
             return False
-        if entry.copies is None:  # A node that no longer matches does not drop the last copy.
-            return matches or not self.holders(goal) - {facts.me}
+        if entry.copies is None:
+            return matches
         view = View(
             facts.nodes(Statement.CANDIDATE.about(entry.id)),
             self.holders(goal),
@@ -128,12 +162,25 @@ class KeptList:
         self._due_at += len(view.candidates) / LOOKUPS_PER_SECOND
         return self._placements[entry.id].is_mine(entry.copies, view, now=now)
 
-    def set_entries(self, entries: Sequence[Entry]) -> None:
-        """Replace the list."""
+    def set_entries(self, entries: Sequence[Entry], *, is_complete: bool = True) -> None:
+        """Replace the list. Unless it `is_complete`, an invalid entry may stand for any goal that is missing now."""
         now = asyncio.get_running_loop().time()
+        before, still_new = self._by_goal, self._lately_changed if now < self._spread_at else set()
         if self.entries is not None:
             self._spread_at = now + SPREAD_SECONDS
-        self.entries, self._due_at = entries, 0.0
+        if not is_complete:
+            listed = {entry.goal.id for entry in entries}
+            entries = [*entries, *(entry for entry in self.entries or () if entry.goal.id not in listed)]
+        self.entries, self._is_complete, self._due_at = entries, is_complete, 0.0
+        self._by_goal, self._images = defaultdict(list), defaultdict(list)
+        for entry in entries:
+            self._by_goal[entry.goal.id].append(entry)
+        for goal in self.listed():
+            if isinstance(image := goal.reference, ImageReference):
+                for name in filter(None, (image.name, scope_of(image.location))):
+                    self._images[name].append((goal, image))
+        changed = {one for one, same in self._by_goal.items() if one in still_new or same != before.get(one)}
+        self._lately_changed = changed if now < self._spread_at else set()
         self._list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
         self._placements = {
             one.id: self._placements.get(one.id)
@@ -146,14 +193,18 @@ class KeptList:
         """Read the list, and again whenever it changes. An unusable file changes nothing."""
         applied: bytes | None = None
         previous: bytes | None = None
+        invalid: str | None = None
         while True:
             try:
                 text = await asyncio.to_thread(path.read_bytes)
                 # A file that is being written may look like a shorter list, so a change must be seen twice.
                 if text != applied and (text == previous or self.entries is None):
-                    self.set_entries(await asyncio.to_thread(parse_list, text))
+                    entries, invalid = await asyncio.to_thread(parse_list, text)
+                    self.set_entries(entries, is_complete=invalid is None)
                     applied = text
-                if text == applied:
+                if text == applied and invalid:
+                    self._fault("list", f"the list in {path} has an invalid entry, so none is removed: {invalid}")
+                elif text == applied:
                     self.faults.pop("list", None)
                 previous = text
             except (OSError, ValueError) as error:

@@ -19,21 +19,26 @@ from app.keeping.entries import Entry
 from app.keeping.facts import Statement
 from app.keeping.goal import Goal, Progress, State
 from app.keeping.keeper import Keeper
-from app.keeping.kept_list import KeptList
-from app.keeping.reports import Report, Reporters, Reports, alias
+from app.keeping.reports import Question, Report, Reporters, Reports, alias
+from app.keeping.versions import KeptVersions
 from app.observability.metrics import KeepingMetrics
 from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX, NODES_AT_ONCE
 from app.operations.loads import REQUESTS_PER_SECOND
 
 log = logging.getLogger(__name__)
 
+_LATE = "it has not applied this list yet"
+
 
 class Overview:
     """The goals of this node and of the cluster."""
 
-    def __init__(self, keeper: Keeper, kept: KeptList, others: Reporters, records: Records, *, consent: Mode) -> None:
+    def __init__(
+        self, keeper: Keeper, versions: KeptVersions, others: Reporters, records: Records, *, consent: Mode
+    ) -> None:
         self._keeper = keeper
-        self._kept = kept
+        self._versions = versions
+        self._kept = kept = versions.list
         self._holdings = kept.holdings
         self._facts = kept.facts
         self._others = others
@@ -48,6 +53,14 @@ class Overview:
         reports = list(map(self._report, self._keeper.current()))
         return Reports(goals=reports, faults=list(self._kept.faults.values()))
 
+    async def answer(self, question: Question) -> Reports:
+        """Answer another node."""
+        if question.goal is None:
+            return self.own()
+        if question.checks:
+            return await self._versions.check(question)
+        return Reports(goals=[self._report(one) for one in self._keeper.current(question.goal)])
+
     def refresh(self, metrics: KeepingMetrics) -> None:
         """Set the gauges, without a request."""
         own = self._keeper.current()
@@ -58,6 +71,7 @@ class Overview:
             + sum(map(self._is_lacking, own))
         )
         metrics.only_in_cluster.set(sum(map(self._is_deleted, own)))
+        metrics.excess_bytes.set(self._holdings.excess_bytes)
         metrics.faults.set(len(self._kept.faults))
 
     async def of_cluster(self, reference: Reference | None) -> GoalList:
@@ -80,7 +94,9 @@ class Overview:
                 *(a for r in by_node.values() for a in r.aliases),
             ]
             if wanted is None or wanted in aliases:
-                rows.append(_row(identity, self._name(entries, by_node), entries, by_node, undecided))
+                row = _row(identity, self._name(entries, by_node), entries, by_node, undecided)
+                is_unknown = row.reason == "kept" and self._kept.is_outdated(identity)
+                rows.append(_waiting_for(self._facts.me, row) if is_unknown else row)
         silent = sorted(node for node, answer in answers.items() if answer is None)
         return GoalList(goals=rows, unanswered=silent, faults=list(faults.values())[:MISSING_NAMES_MAX])
 
@@ -96,7 +112,7 @@ class Overview:
         async def ask() -> None:
             for name in pending:
                 try:
-                    answers[name] = await self._others.goals(name)
+                    answers[name] = await self._others.goals(name, Question())
                 except SourceError as error:
                     log.debug("could not get the goals of %s: %s", name, error)
 
@@ -131,6 +147,10 @@ class Overview:
             seen_at=held.seen_at if held else 0.0,
             size=size,
             done=job.progress.done if job else size or 0,
+            stays=progress.is_checked
+            and self._holdings.is_saved(goal.id)
+            and self._versions.stays(goal)
+            and self._holdings.whole(goal.id) is not None,
         )
 
     def _is_lacking(self, progress: Progress) -> bool:
@@ -139,7 +159,7 @@ class Overview:
         return is_useless or (progress.state != "ready" and self._kept.is_required(progress.goal))
 
     def _is_deleted(self, progress: Progress) -> bool:
-        return progress.upstream == "deleted" and self._holdings.whole(progress.goal.id) is not None
+        return (held := self._holdings.whole(progress.goal.id)) is not None and held.is_deleted
 
     def _is_shown(self, goal: Goal) -> bool:
         """Whether clients may see a name, as for the lists of content."""
@@ -205,6 +225,13 @@ def _row(
     )
 
 
+def _waiting_for(node: str, row: GoalStatus) -> GoalStatus:
+    """A node without the newest list cannot tell how many nodes should have a goal, so that is not ready."""
+    remark = GoalRemark(state="waiting", why=_LATE, count=1, names=[node])
+    wanted = max(row.wanted_nodes, row.ready_nodes + 1)
+    return row.model_copy(update={"wanted_nodes": wanted, "remarks": [remark, *row.remarks][:MISSING_NAMES_MAX]})
+
+
 def _remarks(
     by_node: Mapping[str, Report], ready: set[str], undecided: frozenset[str]
 ) -> Iterator[tuple[str, State, str | None]]:
@@ -214,4 +241,4 @@ def _remarks(
         elif report.state != "ready" or report.why is not None:
             yield node, report.state, report.why
     for node in undecided:
-        yield node, "waiting", "it has not applied this list yet"
+        yield node, "waiting", _LATE

@@ -4,7 +4,7 @@ The candidates are ranked by rendezvous hashing, so all nodes agree, goals sprea
 leaves moves only its own part. Four rules refine that:
 
 - A node takes on a new entry only when the other candidates have had time to announce themselves.
-- A holder gives its copy up only when all chosen nodes have theirs.
+- A holder's copy is spare only when all chosen nodes have theirs. `releases` then gives it up.
 - A holder that disappears keeps its place for a while, so that a restart moves nothing.
 - A node that fails keeps trying, but does not count. So the next one is chosen too.
 """

@@ -20,6 +20,7 @@ class Report(BaseModel):
         aliases: by which a client can ask for it without learning its name.
         is_required: whether this very node must have it, rather than some number of nodes.
         is_private, version, seen_at: as in `Holding`.
+        stays: whether the node has checked its copy, and will not give it up without asking first.
     """
 
     id: str
@@ -35,13 +36,23 @@ class Report(BaseModel):
     seen_at: float
     size: NonNegativeInt | None
     done: NonNegativeInt
+    stays: bool = False
+
+
+class Question(BaseModel):
+    """Asks for all goals or for one. With `checks`, the holder of an image asks upstream for its version instead."""
+
+    goal: str | None = None
+    checks: bool = False
 
 
 class Reports(BaseModel):
-    """All goals of one node, and its `KeptList.faults`."""
+    """The goals of one node and its `KeptList.faults`; or the result of a check, with the parts of a deleted image."""
 
-    goals: list[Report]
-    faults: list[str]
+    goals: list[Report] = []
+    faults: list[str] = []
+    is_at_upstream: bool = False
+    deleted: list[str] = []
 
 
 class Reporters(Protocol):
@@ -50,7 +61,7 @@ class Reporters(Protocol):
     def live(self) -> Sequence[OtherNode]:
         """Return the nodes that are alive now."""
 
-    async def goals(self, name: str) -> Reports:
+    async def goals(self, name: str, question: Question) -> Reports:
         """Ask one of them. Raises SourceError."""
 
 

@@ -1,52 +1,147 @@
-"""Tells `app.consent` what the cluster keeps, so that pulls work after upstream has deleted an image."""
+"""What holders know about kept content: their versions, and whether upstream still has them. Both sides of that call.
+
+`app.consent` gets it from here, so that pulls work after upstream has deleted an image.
+"""
 
 import asyncio
 import logging
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 
+from cachetools import TTLCache
+
+from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
+from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
-from app.errors import BadRequest, SourceError
+from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError
 from app.keeping.facts import Statement
 from app.keeping.goal import Goal
 from app.keeping.kept_list import KeptList
 from app.keeping.placement import ranked
-from app.keeping.reports import Reporters
+from app.keeping.reports import Question, Reporters, Reports
+from app.keeping.rules import Sighting, version_to_keep
+from app.upstream import UpstreamSource
 
 log = logging.getLogger(__name__)
 
-ASKED_MAX, ASK_SECONDS = 2, 1.0
-"""How many holders are asked, and for how long each. A client is waiting."""
+ASKED_MAX, ASK_SECONDS = 3, 1.0
+"""How many holders are asked, and for how long each. A client may be waiting."""
+
+CHECK_SECONDS = 1.5
+"""How long a holder waits for upstream while another node waits for it."""
+
+GOSSIP_SECONDS = 10.0
+"""How long a holder's answer about a deletion is remembered. By then, gossip has brought its statements."""
 
 
 class KeptVersions:
-    """The versions that the holders have. Only the entries of this node's own list count."""
+    """Only the entries of this node's own list count. `upstream` is None if the node does not ask registries."""
 
-    def __init__(self, kept: KeptList, others: Reporters) -> None:
+    def __init__(self, kept: KeptList, others: Reporters, upstream: UpstreamSource | None) -> None:
         self.list = kept
         self._others = others
+        self._upstream = upstream
+        self._leaving: set[str] = set()
+        self._deleted: TTLCache[str, None] = TTLCache(4096, GOSSIP_SECONDS, time.monotonic)
 
     async def resolution(self, tag: Name) -> Resolution | None:
         """See `Kept`."""
-        for entry in self.list.entries or ():
-            if isinstance(image := entry.goal.reference, ImageReference) and image.name == tag:
-                return Resolution(None, image.digest) if image.digest else await self.of_image(entry.goal)
+        for goal, image in self.list.images_of(tag):
+            if image.digest is not None:
+                return Resolution(None, image.digest)
+            if (found := version_to_keep(await self.of_holders(goal), None)) is not None:
+                return Resolution(None, Digest.parse(found.version), seen_at=found.seen_at)
         return None
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """See `Kept`."""
-        return bool(self.list.entries and self.list.facts.nodes(Statement.DELETED.about(key.text, scope.identity)))
+        fact = Statement.DELETED.about(key.text, scope.identity)
+        return bool(self.list.entries and (fact in self._deleted or self.list.facts.nodes(fact)))
 
-    async def of_image(self, goal: Goal) -> Resolution | None:
-        """The digest that this node or another one keeps for an image; None if no holder answers."""
-        if (held := self.list.holdings.get(goal.id)) is not None:
-            return Resolution(None, Digest.parse(held.version), seen_at=held.seen_at)
-        for name in ranked(goal.id, self.list.holders(goal))[:ASKED_MAX]:
-            try:
-                for report in (await asyncio.wait_for(self._others.goals(name), ASK_SECONDS)).goals:
-                    if report.id == goal.id and report.version is not None:
-                        return Resolution(None, Digest.parse(report.version), seen_at=report.seen_at)
-            except (SourceError, BadRequest, TimeoutError) as error:
-                log.debug("%s did not name its version of %s: %s", name, goal.reference, error)
-        return None
+    async def of_holders(self, goal: Goal) -> list[Sighting]:
+        """The versions of an image that nodes have completely, or else this node's own."""
+        facts, whole, held = self.list.facts, self.list.holdings.whole(goal.id), self.list.holdings.get(goal.id)
+        found = [Sighting(whole.version, whole.seen_at)] if whole else []
+        left = self.list.holders(goal) - {facts.me}
+        for _ in range(ASKED_MAX):
+            for one in found:  # Only nodes that say that they have another version are worth asking.
+                left = (left & facts.nodes(Statement.VERSIONS)) - self.list.holders(goal, one.version)
+            if not left:
+                break
+            left -= {name := ranked(goal.id, left)[0]}
+            for report in (await self._ask(name, Question(goal=goal.id))).goals:
+                with suppress(BadRequest):
+                    if report.id == goal.id:  # Nodes before 0.4.0 report all their goals.
+                        found.append(Sighting(str(Digest.parse(report.version or "")), report.seen_at))
+        return found or ([Sighting(held.version, held.seen_at)] if held else [])
+
+    # Handing a copy over
+
+    @contextmanager
+    def leaving(self, goal: Goal) -> Iterator[None]:
+        """Within this block, other nodes cannot count on this node's copy."""
+        self._leaving.add(goal.id)
+        try:
+            yield
+        finally:
+            self._leaving.remove(goal.id)
+
+    def stays(self, goal: Goal) -> bool:
+        """Whether this node will not give up its copy without asking first."""
+        return goal.id not in self._leaving and bool(self.list.entries_of(goal.id))
+
+    async def has_successor(self, goal: Goal, version: str) -> bool:
+        """Whether another node says now that it holds this version and stays."""
+        for name in ranked(goal.id, self.list.holders(goal, version) - {self.list.facts.me})[:ASKED_MAX]:
+            if any(
+                one.stays and one.version == version for one in (await self._ask(name, Question(goal=goal.id))).goals
+            ):
+                return True
+        return False
+
+    # Telling a deletion from a refusal
+
+    async def is_at_upstream(self, location: ManifestInRegistry) -> bool:
+        """See `Kept`."""
+        me, scope = self.list.facts.me, scope_of(location)
+        holders = [
+            (name, Question(goal=goal.id, checks=True))
+            for goal, _ in self.list.images_of(scope)
+            for name in ranked(goal.id, self.list.holders(goal, str(location.reference)))
+        ]
+        for name, question in sorted(holders, key=lambda one: one[0] != me)[:ASKED_MAX]:
+            answer = await (self.check(question) if name == me else self._ask(name, question))
+            self._deleted.update({Statement.DELETED.about(part, scope.identity): None for part in answer.deleted})
+            if answer.is_at_upstream or answer.deleted:
+                return answer.is_at_upstream
+        return False
+
+    async def check(self, question: Question) -> Reports:
+        """Ask upstream about an image that this node holds. Without a credential, it cannot tell."""
+        entries, held = self.list.entries_of(question.goal or ""), self.list.holdings.get(question.goal or "")
+        image = entries[0].goal.reference if entries else None
+        if self._upstream is None or held is None or not isinstance(image, ImageReference):
+            return Reports()
+        location = replace(image, digest=Digest.parse(held.version)).location
+        try:
+            if await self._upstream.has_credential(location):
+                await asyncio.wait_for(self._upstream.manifest_stat(location), CHECK_SECONDS)
+                return Reports(is_at_upstream=True)
+        except ContentUnknown:
+            self.list.holdings.update(entries[0].goal.id, is_deleted=True)
+            return Reports(deleted=list(held.parts))
+        except (PeerdError, TimeoutError) as error:
+            log.debug("%s could not be checked: %s", location, error)
+        return Reports()
+
+    async def _ask(self, name: str, question: Question) -> Reports:
+        try:
+            return await asyncio.wait_for(self._others.goals(name, question), ASK_SECONDS + question.checks)
+        except (SourceError, TimeoutError) as error:
+            log.debug("%s did not answer about what it keeps: %s", name, error)
+            return Reports()

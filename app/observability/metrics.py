@@ -39,7 +39,9 @@ class KeepingMetrics:
             registry=registry,
         )
         self.set_goals({})
-        self.bytes = Gauge("peerd_kept_bytes", "Bytes in the chunk cache that are evicted last.", registry=registry)
+        self.bytes = Gauge(
+            "peerd_kept_bytes", "Bytes in the chunk cache that are kept for the list.", registry=registry
+        )
         self.missing_copies = Gauge(
             "peerd_kept_missing_copies",
             "Copies that the cluster lacks of entries with a number of copies, and this node of those for all nodes.",
@@ -47,6 +49,11 @@ class KeepingMetrics:
         )
         self.only_in_cluster = Gauge(
             "peerd_kept_only_in_cluster", "Images that this node keeps and upstream has deleted.", registry=registry
+        )
+        self.excess_bytes = Gauge(
+            "peerd_kept_excess_bytes",
+            "Bytes by which kept content exceeds --cache-size, or the room above --cache-min-free.",
+            registry=registry,
         )
         self.faults = Gauge(
             "peerd_keep_faults",

@@ -39,12 +39,13 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class FoundManifest:
-    """A manifest that this node has."""
+    """A manifest that this node has. `seen_at` is that of the resolution, if it was requested by a tag."""
 
     digest: Digest
     media_type: str
     data: bytes
     entry: Entry
+    seen_at: float = 0.0
 
 
 class Manifests:
@@ -69,7 +70,7 @@ class Manifests:
         )
         self._resolver = resolver
         self._upstream = upstream
-        self._pull_through = pull_through
+        self.pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
     async def resolve(self, location: ManifestInRegistry, delegate: Delegate | None = None) -> Resolution:
@@ -77,7 +78,7 @@ class Manifests:
 
         Raises the same errors as `find`.
         """
-        if not self._pull_through:
+        if not self.pull_through:
             raise ContentUnknown(
                 "only upstream can resolve a tag, and this node does not fetch from registries (--no-pull-through)"
             )
@@ -103,9 +104,16 @@ class Manifests:
 
     async def last_known(self, location: ManifestInRegistry) -> Resolution | None:
         """The newest resolution of a tag whose manifest a node has, however old it is. Does not ask upstream."""
-        if not self._pull_through:
+        if not self.pull_through:
             return None
         return await self._resolver.last_known(_name(location), partial(self._is_usable, location, may_ask=False))
+
+    async def last_seen(self, location: ManifestInRegistry) -> Resolution | None:
+        """As `last_known`, but also for a tag that upstream has deleted. The result is not stored for the tag."""
+        for found in await self._resolver.known(_name(location), Name.of_deleted(_name(location))):
+            if await self._is_usable(location, found, may_ask=False):
+                return found
+        return None
 
     async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution, *, may_ask: bool) -> bool:
         """Whether the manifest of a resolution can be obtained: from nodes, or if `may_ask` also from upstream."""
@@ -159,7 +167,7 @@ class Manifests:
         entry = await self._documents.fetched(digest, location.registry)
         if entry is not None and (found := self._read(location, digest, entry)) is not None:
             return found
-        if not self._pull_through:
+        if not self.pull_through:
             raise ContentUnknown(
                 f"no node has {digest}, and this node does not fetch from registries (--no-pull-through)"
             )

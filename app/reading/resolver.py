@@ -108,6 +108,8 @@ class Resolver:
                 found = await ask_upstream()
             except ContentUnknown:
                 if credential is None:  # Upstream may hide from one credential what it gives to others.
+                    if (known := self._table.get(name)) is not None and known.digest is not None:
+                        await self._keep(Name.of_deleted(name), known)
                     await self.forget(name)
                 raise
             return await self._remember(name, replace(found, seen_at=self._clock()), credential, seconds)
@@ -125,11 +127,15 @@ class Resolver:
         """The stored resolution, however old it is."""
         return self._table.get(name)
 
+    async def known(self, *names: Name) -> list[Resolution]:
+        """The resolutions that this node, its containerd and other nodes have for these names, the newest first."""
+        known = [*map(self._table.get, names), *[await one.resolve(name) for one in self._catalogues for name in names]]
+        return sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True)
+
     async def last_known(self, name: Name, usable: Usable = _always) -> Resolution | None:
         """The newest usable resolution of this node, its containerd and other nodes, however old it is."""
         own = self._table.get(name)
-        known = [own, *[await catalogue.resolve(name) for catalogue in self._catalogues]]
-        for found in sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True):
+        for found in await self.known(name):
             if await usable(found):
                 if found != self._table.get(name) == own:  # Unless upstream has answered meanwhile.
                     await self._keep(name, found)

@@ -20,9 +20,9 @@ from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import SourceError
 from app.swarm import protocol
-from app.swarm.client import ASKED_MAX, Declined, PeerClient, Peers
+from app.swarm.client import ASKED_MAX, PeerClient, Peers
 from app.swarm.client.peer_client import DOCUMENT_SECONDS
-from app.swarm.policy import Answer, Roster, chunk_hash
+from app.swarm.policy import Roster, chunk_hash
 from app.swarm.routes import route
 from peerd_gossip import Member
 
@@ -55,18 +55,16 @@ class NodeWitnesses:
         if not thorough:
             with suppress(TimeoutError):  # A crowd overloads the first holders. The home can answer instead.
                 async with asyncio.timeout(DOCUMENT_SECONDS):
-                    reports = [await self.peers.first(holders, lambda one: self._report(one, path, is_holder=False))]
+                    reports = [await self.peers.first(holders, lambda one: self._report(one, path))]
         else:
             roster = self.roster()
             members = {*holders, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}
-            reports = await asyncio.gather(*(self._report(one, path, is_holder=one in holders) for one in members))
+            reports = await asyncio.gather(*(self._report(one, path) for one in members))
         return [report for report in reports if report is not None]
 
-    async def _report(self, member: Member, path: str, *, is_holder: bool) -> Report | None:
+    async def _report(self, member: Member, path: str) -> Report | None:
         try:
             return await self.client.call(member, path, Report.model_validate_json)
-        except Declined as declined:
-            return Report(is_at_older_node=True) if is_holder and declined.reply.answer is Answer.LACKS else None
         except SourceError as error:
             log.debug("%s: %s", member.name, error)
         return None

@@ -33,6 +33,7 @@ from app.errors import (
 )
 from app.http1 import Pool, Response
 from app.upstream.auth import CredentialFile, LogIns, Tokens
+from app.upstream.auth.token import THIS_PROCESS
 from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure, sending
@@ -177,6 +178,10 @@ class UpstreamSource:
         """The bytes of a manifest, not checked against their digest, and its media type; errors as in `stat`."""
         key = ("GET", request_hash(location))
         return await self._gates.unless_failed(key, ContentUnknown, lambda: self._registry.manifest(location))
+
+    async def has_credential(self, location: ManifestInRegistry) -> bool:
+        """Whether this node has a credential for this very registry or a mirror of it, rather than only for others."""
+        return bool(set((await self.node_secret(location) or "").split()) - {THIS_PROCESS})
 
     async def is_down(self, location: Requested, seconds: float) -> bool:
         """Whether upstream has an outage: each of its hosts accepts no connection within `seconds`, or answers 5xx.

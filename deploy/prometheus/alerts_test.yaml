@@ -355,11 +355,22 @@ tests:
       - { series: 'peerd_kept_missing_copies{job="peerd",instance="ill"}', values: 2x40 }
       - { series: 'peerd_kept_missing_copies{job="peerd",instance="well"}', values: 0x40 }
       - { series: 'peerd_kept_only_in_cluster{job="peerd",instance="ill"}', values: 1x40 }
+      - { series: 'peerd_kept_excess_bytes{job="peerd",instance="ill"}', values: 1000x40 }
+      - { series: 'peerd_kept_excess_bytes{job="peerd",instance="well"}', values: 1000 0x39 }
       - { series: 'peerd_keep_faults{job="peerd",instance="ill"}', values: 1x40 }
     alert_rule_test:
       - { eval_time: 29m, alertname: PeerdKeptShortfall, exp_alerts: [] }
       - { eval_time: 4m, alertname: PeerdKeptOnlyInCluster, exp_alerts: [] }
       - { eval_time: 4m, alertname: PeerdKeepListUnusable, exp_alerts: [] }
+      - { eval_time: 4m, alertname: PeerdKeptPressesOnDisk, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: PeerdKeptPressesOnDisk
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd, instance: ill }
+            exp_annotations:
+              summary: Kept content on ill takes more room than the cache may use
+              description: Upstream does not provide it, so it stays, even if the kubelet evicts pods. `peerd ls` names it.
+              runbook_url: docs/operations.md#peerdkeptpressesondisk
       - eval_time: 30m
         alertname: PeerdKeptShortfall
         exp_alerts:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -83,27 +84,41 @@ def test_registry_that_redirects_gets_the_credential_of_the_node(world: World, t
         assert {target: gets(node, target) for target in private} == private
 
 
-def test_cache_without_records_is_served_in_an_outage_only_and_under_its_own_host(world: World, tmp_path: Path) -> None:
-    """As released versions have left it."""
-    public = image(world, "open/app") | {f"/blobs/{world.origin.url}/files/open": world.files["open"]}
+@pytest.mark.parametrize("is_older", [True, False], ids=["of a version without records", "that has lost them"])
+def test_cache_without_records_is_closed_except_for_older_files(world: World, tmp_path: Path, is_older: bool) -> None:
+    files = f"/blobs/{world.origin.url}/files"
+    public = {f"{files}/open": world.files["open"]} if is_older else {}
     public[WEIGHTS.format("open")] = world.models["open"]
-    private = image(world, "alice/app")
+    closed = [*image(world, "alice/app"), *image(world, "open/app"), f"{files}/signed?sv=1&sig=right", f"{files}/open"]
     with local_node(tmp_path, *world.options, *NOW) as node:
-        assert {
-            target: gets(node, target, ALICE if target in private else None) for target in public | private
-        } == public | private
+        assert all(gets(node, target, ALICE if "alice" in target else None) for target in (*public, *closed))
         node.stop()
         shutil.rmtree(tmp_path / "node/v2/consent")
-        world.cause("429")
-        node.start()
-        assert [gets(node, target) for target in private] == [None] * len(private)
-        node.restart()
+        if is_older:
+            (tmp_path / "node/v2/labels.json").unlink()
         world.cause("500")
+        node.start()
+        node.restart()
         assert {target: gets(node, target) for target in public} == public
-        assert not any(gets(node, target.replace("reg.test", "dead.test")) for target in private)
-        for trouble in (None, "500"):  # Once upstream has refused it, it is known to be private.
-            world.cause(trouble)
-            assert not any(gets(node, target) for target in private | image(world, "alice/app", as_="alice/other"))
+        assert [one for one in closed if one not in public and gets(node, one.replace("right", "forged"))] == []
+
+
+def test_refused_tag_ends_all_consent_in_its_repository_until_the_next(world: World, tmp_path: Path) -> None:
+    private, tag = image(world, "alice/app"), "/v2/alice/app/manifests/v1?ns=reg.test"
+    with local_node(tmp_path, *world.options, "--tag-ttl", "0s") as node:
+        assert {target: gets(node, target, ALICE) for target in private} == private
+        time.sleep(1.1)  # Responses are repeated for a second without the gate.
+        world.revoked.add(ALICE)
+        assert gets(node, tag, ALICE) is None
+        world.cause("500")
+        for _ in ("from memory", "after a restart"):
+            assert not any(gets(node, target, ALICE) for target in private)
+            node.restart()
+        world.revoked.clear()
+        world.cause(None)
+        assert gets(node, tag, ALICE)
+        world.cause("500")
+        assert {target: gets(node, target, ALICE) for target in private} == private
 
 
 @pytest.mark.parametrize("consent", ["auto", "cluster"])

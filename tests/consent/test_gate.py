@@ -5,7 +5,7 @@ import pytest
 from app.consent import ANONYMOUS, Identity, Mode
 from app.consent.gate import REFUSED_SECONDS
 from app.consent.strict import PUBLIC_SECONDS
-from app.errors import UpstreamUnavailable
+from app.errors import ContentUnknown, UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
 
 OWN_HOST = "own.test"
@@ -88,6 +88,36 @@ async def test_refused_credential_stays_refused_in_an_outage(gates: Gates) -> No
     node.restart()
     gates.begin_outage()
     assert not await node.admits(LAYER, ALICE)
+
+
+async def test_refusal_outweighs_the_grants_of_other_nodes_and_is_not_undone_by_them(gates: Gates) -> None:
+    first, second, gates.registry.sizes = await gates.node(), await gates.node(), {ALICE: SIZE, BOB: SIZE}
+    assert [await first.admits(LAYER, one) for one in (ALICE, BOB)] == [True, True]
+    del gates.registry.sizes[BOB]
+    assert not await second.admits(MANIFEST, BOB)
+    second.restart()
+    gates.begin_outage()
+    assert [await second.admits(LAYER, one) for one in (ALICE, BOB)] == [True, False]
+
+
+async def test_refused_grant_is_not_reported_to_other_nodes(gates: Gates) -> None:
+    first, second, gates.registry.sizes = await gates.node(), await gates.node(), {ALICE: SIZE}
+    assert await first.admits(LAYER, ALICE)
+    gates.registry.sizes = {}
+    assert not await first.admits(MANIFEST, ALICE)
+    gates.begin_outage()
+    assert not await second.admits(LAYER, ALICE)
+
+
+async def test_404_closes_only_what_was_requested(gates: Gates) -> None:
+    node, gates.registry.sizes = await gates.node(), {ALICE: SIZE}
+    assert [await node.admits(one, ALICE) for one in (MANIFEST, LAYER)] == [True, True]
+    gates.now += TTL_SECONDS
+    gates.registry.failure = ContentUnknown("404")
+    assert not await node.admits(MANIFEST, ALICE)
+    node.restart()
+    gates.begin_outage()
+    assert [await node.admits(one, ALICE) for one in (MANIFEST, LAYER)] == [False, True]
 
 
 async def test_credential_of_a_node_counts_only_on_that_node(gates: Gates) -> None:

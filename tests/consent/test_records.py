@@ -10,6 +10,7 @@ from app.cache.layout import Meta
 from app.cache.small import store
 from app.concurrency.threads import Threads
 from app.consent.records import Records
+from app.consent.refusals import Refusals
 from app.consent.rule import Record
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -43,6 +44,30 @@ async def test_record_survives_a_restart_and_a_damaged_one_is_private(cache: Chu
     (file,) = cache.layout.consents()
     file.write_text("")
     assert Records(cache, dict).get(key) == Record(is_private=True)
+
+
+async def test_record_that_the_disk_refused_is_saved_later(cache: ChunkCache) -> None:
+    records, key = Records(cache, dict), cached(cache, b"data")
+    cache.layout.records.rmdir()
+    cache.layout.records.touch()
+    records.put(key, PRIVATE)
+    cache.layout.records.unlink()
+    records.put(SCOPE, Record())
+    assert Records(cache, dict).get(key) == PRIVATE
+
+
+async def test_copy_without_a_record_is_reported_as_private(cache: ChunkCache) -> None:
+    """Release 0.3.0 would take it for open."""
+    assert Records(cache, dict).report(cached(cache, b"data"), SCOPE, "reg.test").content.is_private
+
+
+def test_refusals_survive_a_restart_and_a_flood_displaces_none_of_a_known_credential(tmp_path: Path) -> None:
+    refusals = Refusals(tmp_path / "refused", limit=3)
+    refusals.add("e", was_accepted=True)
+    for mark in "abcad":
+        refusals.add(mark, was_accepted=False)
+    refusals.discard("c")
+    assert [mark for mark in "abcde" if mark in Refusals(tmp_path / "refused")] == ["a", "d", "e"]
 
 
 async def test_flood_of_records_does_not_displace_those_of_held_content(cache: ChunkCache) -> None:

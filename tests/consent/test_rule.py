@@ -2,14 +2,33 @@
 
 import pytest
 
-from app.consent.rule import GRANTS_MAX, PUBLIC, Record, Report, Standing, Verdict, without_upstream
+from app.consent.rule import (
+    BEFORE_RECORDS,
+    GRANTS_MAX,
+    PUBLIC,
+    Reach,
+    Record,
+    Report,
+    Standing,
+    Verdict,
+    is_refused,
+    mark_of,
+    opened_in,
+    reach_of,
+    without_upstream,
+)
+from app.content.key import ContentKey
+from app.content.names import Name
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamRefused
+from tests.consent.gates import SCOPE
 
 PRIVATE, REFUSED = Record(is_private=True), Record(is_private=True, is_refused=True)
+OPENED = Record().granted(opened_in(SCOPE), None)
 IN_OUTAGE = Verdict(needs_outage=True)
 
 
 def verdict(report: Report, standing: Standing = Standing.UNKNOWN, *, is_fixed: bool = True) -> Verdict | None:
-    return without_upstream(report, "nobody here", standing, is_anonymous=True, is_fixed=is_fixed)
+    return without_upstream(report, SCOPE, "nobody here", standing, is_anonymous=True, is_fixed=is_fixed)
 
 
 @pytest.mark.parametrize(
@@ -22,9 +41,11 @@ def verdict(report: Report, standing: Standing = Standing.UNKNOWN, *, is_fixed: 
         ),
         pytest.param(Report(content=Record(grants={"nobody here": 7})), Verdict(7), id="public at this host"),
         pytest.param(Report(content=Record(grants={"alice": 7})), None, id="granted to another"),
-        pytest.param(Report(is_from_host=True), IN_OUTAGE, id="cached by an older version"),
-        pytest.param(Report(is_from_host=True, content=PRIVATE), None, id="cached with a credential"),
-        pytest.param(Report(is_from_host=True, scope=REFUSED), None, id="cached, and refused since"),
+        pytest.param(Report(is_from_host=True), None, id="cached without a record"),
+        pytest.param(Report(content=Record(grants={BEFORE_RECORDS: None})), IN_OUTAGE, id="an older version's file"),
+        pytest.param(Report(content=OPENED), IN_OUTAGE, id="copy of an open image"),
+        pytest.param(Report(content=OPENED, scope=REFUSED), None, id="the same, and refused since"),
+        pytest.param(Report(content=Record().granted(opened_in(Name("other")), None)), None, id="open elsewhere"),
         pytest.param(Report(is_in_scope=True), IN_OUTAGE, id="imported"),
         pytest.param(Report(is_in_closed_image=True), None, id="pulled past peerd"),
         pytest.param(Report(is_in_scope=True, content=PRIVATE), IN_OUTAGE, id="imported, and in a private image too"),
@@ -52,7 +73,8 @@ def test_standing_of_a_hubs_response_counts_without_a_record() -> None:
 def test_credential_needs_its_own_grant() -> None:
     report = Report(content=PRIVATE.granted("alice", 7), scope=REFUSED, is_from_host=True, is_in_scope=True)
     found = [
-        without_upstream(report, one, Standing.UNKNOWN, is_anonymous=False, is_fixed=True) for one in ("alice", "bob")
+        without_upstream(report, SCOPE, one, Standing.UNKNOWN, is_anonymous=False, is_fixed=True)
+        for one in ("alice", "bob")
     ]
     assert found == [Verdict(7), None]
 
@@ -64,13 +86,34 @@ def test_credential_gets_a_layer_that_containerd_has_in_an_image_of_its_reposito
         Report(scope=accepted),
         Report(scope=REFUSED, is_in_scope=True),
     ]
-    found = [without_upstream(one, "alice", Standing.UNKNOWN, is_anonymous=False, is_fixed=True) for one in reports]
+    found = [
+        without_upstream(one, SCOPE, "alice", Standing.UNKNOWN, is_anonymous=False, is_fixed=True) for one in reports
+    ]
     assert found == [Verdict(), None, None]
 
 
-def test_older_node_counts_in_an_outage_but_vouches_for_no_host() -> None:
-    report = Report(is_at_older_node=True)
-    assert (verdict(report), report.is_shared_with_host(7)) == (IN_OUTAGE, False)
+@pytest.mark.parametrize(
+    ("answer", "is_at_upstream", "expected"),
+    [
+        pytest.param(UpstreamRefused("", status=401), False, Reach.SCOPE, id="refusal"),
+        pytest.param(UpstreamRefused("", status=412), False, Reach.CONTENT, id="image with vulnerabilities"),
+        pytest.param(SourceLied(), False, Reach.CONTENT, id="login page"),
+        pytest.param(ContentUnknown(), False, Reach.CONTENT_UNLESS_DELETED, id="404"),
+        pytest.param(ContentUnknown(), True, Reach.SCOPE, id="404 that hides"),
+    ],
+)
+def test_reach_of_an_answer(answer: PeerdError, is_at_upstream: bool, expected: Reach) -> None:
+    assert reach_of(answer, is_at_upstream=is_at_upstream) is expected
+
+
+@pytest.mark.parametrize("reach", Reach)
+def test_deletion_explains_only_a_404(reach: Reach) -> None:
+    key, other = ContentKey("one"), ContentKey("other")
+    marks = {mark_of("bob", reach, key)}
+    assert is_refused(marks, "bob", key, is_deleted=False)
+    assert is_refused(marks, "bob", key, is_deleted=True) is (reach is not Reach.CONTENT_UNLESS_DELETED)
+    assert is_refused(marks, "bob", other, is_deleted=False) is (reach is Reach.SCOPE)
+    assert not is_refused(marks, "alice", key, is_deleted=False)
 
 
 def test_oldest_grants_are_dropped_but_not_the_public_one() -> None:

@@ -187,7 +187,8 @@ def test_list_of_kept_content_reaches_the_node_without_a_restart(rendered: Rende
     documents = rendered("kept content")
     path = settings_of(documents, tmp_path).keep_file
     assert path is not None
-    everywhere, seeds = parse_list(path.read_bytes())
+    (everywhere, seeds), fault = parse_list(path.read_bytes())
+    assert fault is None
     assert (str(everywhere.goal.reference), everywhere.copies) == ("docker.io/library/alpine:3.20", None)
     assert (seeds.copies, seeds.goal.selection.include, seeds.matches({"gpu": "true"})) == (2, ("*.json",), True)
     assert peerd_of(documents) == peerd_of(rendered("defaults"))

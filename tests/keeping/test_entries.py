@@ -1,5 +1,7 @@
 """The syntax of the list."""
 
+import re
+
 import pytest
 
 from app.keeping.entries import parse_list
@@ -7,17 +9,19 @@ from app.keeping.entries import parse_list
 
 @pytest.mark.parametrize("text", ["", "cache-size: 1GiB", "keep:", "keep: null", "keep: []"])
 def test_empty_list(text: str) -> None:
-    assert parse_list(text.encode()) == ()
+    assert parse_list(text.encode()) == ((), None)
 
 
 def test_spellings_of_one_goal_have_one_id() -> None:
-    short, long = parse_list(b"keep: [alpine, {image: 'docker.io/library/alpine:latest', copies: 2, unpack: true}]")
+    (short, long), _ = parse_list(
+        b"keep: [alpine, {image: 'docker.io/library/alpine:latest', copies: 2, unpack: true}]"
+    )
     assert short.goal.id == long.goal.id
     assert (short.copies, short.goal.unpack, long.copies, long.goal.unpack) == (None, False, 2, True)
 
 
 def test_selector_needs_all_labels_with_one_of_their_values() -> None:
-    [entry] = parse_list(b"keep: [{image: a, node-selector: {gpu: true, pool: [x, y]}}]")
+    [entry], _ = parse_list(b"keep: [{image: a, node-selector: {gpu: true, pool: [x, y]}}]")
     assert entry.matches({"gpu": "true", "pool": "y", "other": "1"})
     assert not entry.matches({"gpu": "true", "pool": "z"})
     assert not entry.matches({"pool": "x"})
@@ -29,7 +33,17 @@ def test_selector_needs_all_labels_with_one_of_their_values() -> None:
         ("keep: alpine", "expected the key keep with a list"),
         ("- alpine", "expected the key keep with a list"),
         ("keep: [", "line 1, column 8"),
-        ("keep: [a, {copies: 2}]", "entry 2: expected exactly one of"),
+    ],
+)
+def test_file_without_a_list_is_refused(text: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        parse_list(text.encode())
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("keep: [{copies: 2}]", "entry 1: expected exactly one of"),
         ("keep: [{image: a, copies: 0}]", "entry 1: copies: .* 1"),
         ("keep: [{image: a, replicas: 2}]", "entry 1: replicas"),
         ("keep: [{image: a, include: b}]", "only for models"),
@@ -39,6 +53,7 @@ def test_selector_needs_all_labels_with_one_of_their_values() -> None:
         ("keep: ['a b']", "entry 1: invalid image reference"),
     ],
 )
-def test_invalid_list_names_the_fault(text: str, message: str) -> None:
-    with pytest.raises(ValueError, match=message):
-        parse_list(text.encode())
+def test_invalid_entry_is_named_and_the_others_count(text: str, message: str) -> None:
+    [valid], fault = parse_list(f"{text[:-1]}, alpine]".encode())
+    assert valid.goal.reference.repository == "library/alpine"
+    assert re.search(message, fault)

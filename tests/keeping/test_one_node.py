@@ -1,12 +1,16 @@
 """What one real node does for its list: following changes, eviction, purges, and the reasons that it gives."""
 
+import asyncio
 import json
-import os
+import shutil
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from app.cache.layout import Layout
+from app.content.key import ContentKey
 from app.demo.image import Image
 from app.demo.registry import serving
 from tests.keeping.lists import QUICK, STORAGE_OF_HUB, goals, peerd, wait, write_list
@@ -143,20 +147,74 @@ def test_reasons_are_named(node: Node, config: Path, images: GatedRegistry) -> N
     assert node.metric("peerd_kept_only_in_cluster") == images.copies_of(large) == 0
 
 
-def test_kept_content_yields_to_the_reserve_and_returns(tmp_path: Path, images: GatedRegistry) -> None:
-    built, name = pushed(images, "yielding", 24 * MIB), f"{NAME}/yielding:1"
+def test_damaged_chunk_is_repaired_after_a_start(node: Node, config: Path, images: GatedRegistry) -> None:
+    built, name = pushed(images, "damaged", 3 * MIB), f"{NAME}/damaged:1"
+    write_list(config, [name])
+    wait(node, name)
+    node.program.end(signal.SIGKILL)
+    with (Layout(config.with_name(node.name)).content(ContentKey.of_digest(built.blobs[1].digest)) / "data").open(
+        "r+b"
+    ) as data:
+        data.write(b"rot")
+    node.program.start_again()
+
+    wait(node, name)
+
+    assert images.copies_of(built) == pytest.approx(4 / 3, abs=0.001)
+    images.delete("damaged")
+    read_layer(node, "damaged", built)
+    assert images.copies_of(built) == pytest.approx(4 / 3, abs=0.001)
+
+
+def test_silent_host_does_not_hold_up_other_entries(
+    node: Node, config: Path, images: GatedRegistry, origin: Origin
+) -> None:
+    async def silent(*_: object) -> None:
+        asked.append(1)
+        await asyncio.sleep(20)
+
+    asked: list[int] = []
+    for number in range(3):
+        origin.at(f"/silent{number}", silent)
+    urls = [f"{origin.url}/silent{number}" for number in range(3)]
+    write_list(config, urls)
+    node.program.wait_until(lambda: len(asked) >= 3, "asking for all three at once")
+    pushed(images, "healthy", MIB)
+    write_list(config, [*urls, f"{NAME}/healthy:1"])
+    wait(node, f"{NAME}/healthy:1")
+    assert [reasons(node, url) for url in urls] == [""] * 3, "they have timed out first"
+
+
+def test_only_content_that_upstream_still_has_yields_to_the_reserve(
+    tmp_path: Path, images: GatedRegistry, hub: Hub, origin: Origin
+) -> None:
+    built, deleted = pushed(images, "yielding", 8 * MIB), pushed(images, "deleted", 8 * MIB)
+    hub.repository("org/yielding").push({"model.bin": content("yielding", 8 * MIB)})
+    origin.at("/yielding", file(bytes(8 * MIB), ETag='"1"'))
+    names = [f"{NAME}/yielding:1", "hf://org/yielding@main", f"{origin.url}/yielding"]
     (tmp_path / "disk").mkdir()
     with memory_disk(tmp_path / "disk", 100 * MIB) as disk:
-        options = ("--cache-dir", f"{disk}/cache", "--cache-min-free", "16%", *QUICK)
-        registry = ("--registry", f"{NAME}=http://127.0.0.1:{images.port}")
-        with running_alone(tmp_path, *write_list(tmp_path / "peerd.yaml", [name]), *options, *registry) as node:
-            wait(node, name)
-            (disk / "other").write_bytes(bytes(72 * MIB))
+        options = ["--cache-dir", f"{disk}/cache", "--cache-min-free", "16%", "--hub", f"hf={hub.url}", *STORAGE_OF_HUB]
+        options += ["--registry", f"{NAME}=http://127.0.0.1:{images.port}", "--keep-interval", "1h"]
+        with running_alone(
+            tmp_path, *write_list(tmp_path / "peerd.yaml", [*names, f"{NAME}/deleted:1"]), *options
+        ) as node:
+            wait(node, *names, f"{NAME}/deleted:1")
+            images.delete("deleted")  # The next check is an hour away.
+            (disk / "other").write_bytes(bytes(62 * MIB))
+            node.program.wait_until(lambda: shutil.disk_usage(disk).free >= 15 * MIB, "above the kubelet's threshold")
+            (disk / "more").write_bytes(bytes(10 * MIB))
+            node.program.wait_until(lambda: shutil.disk_usage(disk).free >= 15 * MIB, "above it again")
+            (disk / "yet more").write_bytes(bytes(10 * MIB))
 
-            node.program.wait_until(lambda: "free space on its disk" in reasons(node, name), "out of room")
+            node.program.wait_until(
+                lambda: all("free space on its disk" in reasons(node, one) for one in names), "out of room"
+            )
 
-            free = os.statvfs(disk)
-            assert free.f_bavail / free.f_blocks >= 0.15, "the kubelet's threshold"
-            assert images.copies_of(built) == 1
+            assert node.metric("peerd_kept_bytes") == deleted.size
+            assert node.metric("peerd_kept_excess_bytes") > 0
+            read_layer(node, "deleted", deleted)
+            assert images.copies_of(built) == images.copies_of(deleted) == 1
             (disk / "other").unlink()
-            wait(node, name)
+            wait(node, *names)
+            assert node.metric("peerd_kept_excess_bytes") == 0

@@ -1,30 +1,43 @@
-"""The real lists, placement and keepers of a whole cluster on virtual time. Only gossip and downloads are simulated."""
+"""The real lists, placement, keepers and releases of a whole cluster on virtual time. The rest is simulated."""
 
 import asyncio
 import random
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Container, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from app.concurrency.tasks import Tasks
 from app.errors import ContentError
-from app.keeping.entries import parse_list
+from app.keeping.entries import Entry, parse_list
 from app.keeping.facts import SETTLE_SECONDS
-from app.keeping.goal import Progress
+from app.keeping.goal import Goal, Progress
+from app.keeping.holdings import Holding
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
 from app.keeping.placement import FAILING_MAX
+from app.keeping.releases import Releases
+from app.keeping.reports import Question
+from app.keeping.versions import KeptVersions
 from tests.support.seeds import SEED
 from tests.support.virtual_time import in_virtual_time
 
 GOSSIP_SECONDS, DOWNLOAD_SECONDS, GRACE_SECONDS, INTERVAL_SECONDS = 1.0, 2.0, 8.0, 10.0
+HELD = Holding("1", 0.0, {})
+
+
+def listed(*entries: str) -> Sequence[Entry]:
+    return parse_list(f"keep: [{', '.join(entries)}]".encode())[0]
 
 
 class Node:
     """One incarnation. It is its own `Facts` and `Holdings`; `disk` has the IDs of its goals, and survives it."""
+
+    excess_bytes = 0
+    versions: KeptVersions
 
     def __init__(self, cluster: "Cluster", me: str, disk: set[str]) -> None:
         self.me, self.disk, self.cluster = me, disk, cluster
@@ -46,12 +59,27 @@ class Node:
         return iter(self.disk)
 
     def whole(self, goal_id: str) -> object:
-        return goal_id if goal_id in self.disk else None
+        return HELD if goal_id in self.disk else None
 
     get = whole
 
-    def keep_only(self, goal_ids: Container[str]) -> None:
-        self.disk -= {one for one in self.disk if one not in goal_ids}
+    def give_up(self, goal_ids: set[str]) -> None:
+        self.disk -= goal_ids
+
+    def drop_downloads(self) -> None:
+        pass
+
+    async def goals(self, name: str, question: Question) -> object:
+        self.cluster.counts["questions"] += 1
+        await asyncio.sleep(0.01)
+        other = self.cluster.nodes.get(name, (None,))[0]
+        stays = (
+            other
+            and question.goal in other.disk
+            and other.versions.stays(cast("Goal", SimpleNamespace(id=question.goal)))
+        )
+        await asyncio.sleep(0.01)
+        return SimpleNamespace(goals=[SimpleNamespace(stays=stays, version=HELD.version)])
 
     async def fetch(self, progress: Progress) -> None:
         self.cluster.counts["checks"] += 1
@@ -61,13 +89,14 @@ class Node:
             self.cluster.counts["downloads"] += 1
             await asyncio.sleep(DOWNLOAD_SECONDS)
             self.disk.add(progress.goal.id)
+        progress.is_checked = True
 
 
 class Cluster:
     """Nodes whose number ends with 0 or 1 have the label of seeds. Those in `full` fail."""
 
     def __init__(self, entries: Sequence[str], tasks: Tasks) -> None:
-        self.entries = parse_list(f"keep: [{', '.join(entries)}]".encode())
+        self.entries = listed(*entries)
         self.facts: dict[str, frozenset[str]] = defaultdict(frozenset)
         self.counts: Counter[str] = Counter()
         self.full: set[str] = set()
@@ -92,7 +121,13 @@ class Cluster:
         kept.set_entries(self.entries)
         self.lists.append(kept)
         keeper = Keeper([kept], node.fetch, node, node, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
-        self.nodes[name] = node, keeper, self._tasks.create_task(keeper.run(), name=name)
+        node.versions = KeptVersions(kept, node, None)
+        releases = Releases(node.versions, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
+
+        async def run() -> None:
+            await asyncio.gather(keeper.run(), releases.run())
+
+        self.nodes[name] = node, keeper, self._tasks.create_task(run(), name=name)
 
     def stop(self, name: str) -> set[str]:
         """Returns the node's disk."""
@@ -176,10 +211,20 @@ async def test_joining_node_takes_its_part_before_others_give_it_up() -> None:
 
 
 @in_virtual_time
+async def test_one_copy_remains_if_all_holders_stop_matching_at_once() -> None:
+    async with running(20, "app") as cluster:
+        for kept in cluster.lists:
+            kept.set_entries(listed("{image: app, node-selector: {seed: none}}"))
+        await asyncio.sleep(60)
+        assert list(map(len, cluster.holders())) == [1]
+        assert "questions" not in await cluster.counted(60)
+
+
+@in_virtual_time
 async def test_new_entry_is_fetched_only_by_its_holders() -> None:
     async with running(50, "old") as cluster:
         for kept in cluster.lists:
-            kept.set_entries(parse_list(b"keep: [old, {image: new, copies: 2}]"))
+            kept.set_entries(listed("old", "{image: new, copies: 2}"))
         assert (await cluster.counted(10))["downloads"] == 2
 
 
@@ -197,7 +242,7 @@ async def test_labels_are_read_only_for_a_while_and_only_for_selectors() -> None
         [kept] = cluster.lists
         tasks.create_task(kept.follow_labels(read), name="labels")
         assert "labels" not in await cluster.counted(60)
-        cluster.entries = parse_list(b"keep: [{image: late, node-selector: {gpu: yes}}]")
+        cluster.entries = listed("{image: late, node-selector: {gpu: yes}}")
         kept.set_entries(cluster.entries)
         await asyncio.sleep(5)
         assert (list(kept.faults), kept.undecided([])) == (["labels"], {"node-0"})

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from app.content.reference import ImageReference
 from app.errors import SourceUnavailable
-from app.keeping.reports import Reports
+from app.keeping.reports import Question, Reports
 from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
 from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
 from app.swarm import protocol
@@ -69,9 +69,11 @@ class RemoteNodes:
         except Declined:
             return None
 
-    async def goals(self, name: str) -> Reports:
+    async def goals(self, name: str, question: Question) -> Reports:
         """Return what a node keeps or prepares."""
-        return await self._call(name, protocol.GOALS_PATH, Reports.model_validate_json, b"{}")
+        return await self._call(
+            name, protocol.GOALS_PATH, Reports.model_validate_json, question.model_dump_json().encode()
+        )
 
     async def pulled(self, name: str, image: ImageReference) -> None:
         """Tell a node that this one's containerd has pulled an image."""

@@ -1,12 +1,12 @@
 """The answering side of instructions, on the peer listener: operations that other nodes request. See `protocol`."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from app.keeping.reports import Reports
+from app.keeping.reports import Question, Reports
 from app.operations.documents import Load, PullInstruction, PurgeInstruction
 from app.operations.items import Items
 from app.operations.jobs import TooManyJobs
@@ -18,7 +18,11 @@ from app.swarm.routes import route
 
 
 def instruction_routes(
-    purger: Purger, preheats: Preheats, load: Callable[[], Load], items: Items, goals: Callable[[], Reports]
+    purger: Purger,
+    preheats: Preheats,
+    load: Callable[[], Load],
+    items: Items,
+    goals: Callable[[Question], Awaitable[Reports]],
 ) -> list[Route]:
     """Routes for the peer listener."""
 
@@ -46,8 +50,8 @@ def instruction_routes(
     async def list_items(_request: Request, body: bytes) -> str:
         return (await items.for_other_node(ItemsRequest.model_validate_json(body))).model_dump_json()
 
-    async def list_goals(_request: Request, _body: bytes) -> str:
-        return goals().model_dump_json()
+    async def list_goals(_request: Request, body: bytes) -> str:
+        return (await goals(Question.model_validate_json(body))).model_dump_json()
 
     return [
         route("POST", protocol.PURGE_PATH, purge, protocol.INSTRUCTION_SIZE_MAX),

@@ -37,7 +37,7 @@ _MARGIN_SECONDS_MAX = 10.0
 # Maximum time to use a token, even if it is valid for a year, so that revoked permissions take effect.
 _EXPIRES_SECONDS_MAX = 3600.0
 _BASIC_SECONDS = 300.0
-_THIS_PROCESS = secrets.token_hex()
+THIS_PROCESS = secrets.token_hex()
 # Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter
 # than that of a layer.
 _CLIENT_TOKEN_SECONDS_MAX = 60.0
@@ -187,7 +187,7 @@ class Tokens:
         """
         if self._credentials.is_absent:
             return None
-        return " ".join(one.identity_token or one.basic for one in await self._of_node(scope)) or _THIS_PROCESS
+        return " ".join(one.identity_token or one.basic for one in await self._of_node(scope)) or THIS_PROCESS
 
     async def _of_node(self, scope: LoginScope) -> Sequence[Credential]:
         if self._credentials.is_absent:

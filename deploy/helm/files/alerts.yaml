@@ -228,6 +228,15 @@ groups:
           description: It exists only in the cluster, and is lost with its last copy. `peerd ls` names it.
           runbook_url: docs/operations.md#peerdkeptonlyincluster
 
+      - alert: PeerdKeptPressesOnDisk
+        expr: peerd_kept_excess_bytes > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Kept content on {{ $labels.instance }} takes more room than the cache may use"
+          description: Upstream does not provide it, so it stays, even if the kubelet evicts pods. `peerd ls` names it.
+          runbook_url: docs/operations.md#peerdkeptpressesondisk
+
       - alert: PeerdKeepListUnusable
         expr: max by (job) (peerd_keep_faults) > 0
         for: 5m

@@ -1,0 +1,71 @@
+"""What release 0.3.0 has kept, with its own code from this clone's history."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from app.demo.registry import serving
+from tests.keeping.lists import QUICK, goals, wait, write_list
+from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.support.hub import running_hub
+from tests.support.made import content
+from tests.support.needs import installed
+from tests.support.nodes import running_alone
+from tests.support.origin import Origin, always, file
+from tests.upstream.conversation import response
+
+pytestmark = [pytest.mark.system]
+
+RELEASE = "13c56dbf"
+
+
+@pytest.fixture
+def as_released(tmp_path: Path) -> list[str]:
+    """Put before a node's command, this runs the release instead."""
+    git = [
+        installed("git", "git"),
+        "-C",
+        Path(__file__).parents[2],
+        "archive",
+        RELEASE,
+        "app",
+        "peerd_gossip",
+        "peerd.py",
+    ]
+    if (archive := subprocess.run(git, capture_output=True, check=False)).returncode:
+        pytest.skip(f"This clone's history does not reach back to {RELEASE}: git fetch --unshallow")
+    (folder := tmp_path / "release").mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    (folder / "run.py").write_text("import sys, peerd; del sys.argv[1]; peerd.main()")
+    return [sys.executable, str(folder / "run.py")]
+
+
+def test_kept_content_is_ready_after_the_upgrade_without_upstream(
+    tmp_path: Path, as_released: list[str], origin: Origin
+) -> None:
+    built, weights, data = image("old", [layer("old", 3 * MIB)]), content("weights", MIB), content("file", MIB)
+    registry, names = GatedRegistry(), [f"{NAME}/old:1", "hf://org/old", f"{origin.url}/old"]
+    registry.push("old", "1", built)
+    origin.at("/old", file(data, ETag='"1"'))
+    with serving(registry), running_hub() as hub:
+        hub.repository("org/old").push({"model.bin": weights})
+        options = [*write_list(tmp_path / "peerd.yaml", names), *QUICK, "--upstream-allow", "localhost:*"]
+        options += ["--registry", f"{NAME}=http://127.0.0.1:{registry.port}", "--hub", f"hf={hub.url}"]
+        with running_alone(tmp_path, *options, around=as_released) as node:
+            wait(node, *names)
+            assert b"peerd_kept_excess_bytes" not in node.ask("/metrics/prometheus").body, "not the release"
+            kept_bytes, versions = node.metric("peerd_kept_bytes"), [one["version"] for one in goals(node).values()]
+        registry.delete("old")
+        hub.failing = 500
+        origin.at("/old", always(response(500)))
+
+        with running_alone(tmp_path, *options) as node:
+            wait(node, *names)
+            assert (node.metric("peerd_kept_bytes"), node.metric("peerd_kept_only_in_cluster")) == (kept_bytes, 1)
+            assert [one["version"] for one in goals(node).values()] == versions
+            assert node.ask(f"/v2/old/manifests/1?ns={NAME}").body == built.index.data
+            assert node.ask(f"/v2/old/blobs/{built.blobs[1].digest}?ns={NAME}").body == built.blobs[1].data
+            assert node.ask("/hf/org/old/resolve/main/model.bin").body == weights
+            assert node.ask(f"/blobs/{origin.url}/old").body == data
