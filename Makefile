@@ -11,6 +11,7 @@ BIN := $(VENV)/bin
 DEMO ?=
 TESTS ?= tests
 BENCH ?=
+HISTORIES ?= --count 5000
 SOAK ?= tests/compare tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
 	tests/consent/test_properties.py tests/content/test_events_during_reads.py tests/gossip/properties tests/gossip/simulation
@@ -26,10 +27,10 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV := $(BIN)/uv
 UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --python $(BIN)/python
 
-.PHONY: help venv demo check test test-packages test-go test-conda test-collection soak bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
+.PHONY: help venv demo check test test-packages test-go test-conda test-collection soak histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
 
 help:  ## List the targets
-	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 venv: $(VENV)/.installed-dev  ## Create .venv with all development tools
 
@@ -82,6 +83,12 @@ soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
 soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
 	scripts/test_requirements.sh python3-torch
 	$(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
+
+histories: $(VENV)/.installed-dev  ## Check the rules for consent and kept content in new generated histories
+	$(BIN)/python -m tests.histories $(HISTORIES)
+
+histories-with-faults: $(VENV)/.installed-dev  ## Fail unless histories find each old fault that is put back
+	$(BIN)/python -m tests.histories --seed 1 --count 1000 --each-fault
 
 bench: $(VENV)/.installed-dev  ## Run the benchmarks and update docs/benchmarks.md
 	$(BIN)/python -m bench $(BENCH)

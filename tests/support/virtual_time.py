@@ -24,7 +24,7 @@ class _Jumping(selectors.DefaultSelector):
         return super().select(0)
 
 
-class _Loop(asyncio.SelectorEventLoop):
+class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         self._jumping = _Jumping()
         super().__init__(self._jumping)
@@ -32,13 +32,17 @@ class _Loop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._jumping.now
 
+    def skip(self, seconds: float) -> None:
+        """Advance the clock without running anything, as if the machine were suspended."""
+        self._jumping.now += seconds
+
 
 def in_virtual_time(test: Callable[..., Coroutine[None, None, None]]) -> Callable[..., None]:
     """Run the test in a new event loop with a virtual clock. The clock, `time()` of the loop, starts at 0."""
 
     @functools.wraps(test)
     def run(*args, **kwargs) -> None:
-        with asyncio.Runner(loop_factory=_Loop) as runner:
+        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
             runner.run(test(*args, **kwargs))
 
     return run

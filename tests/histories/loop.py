@@ -1,0 +1,74 @@
+"""One event loop for all nodes of a history, with virtual clocks and without threads."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from typing import Any
+
+from tests.support.virtual_time import VirtualLoop
+
+PROCESS: ContextVar[Any] = ContextVar("process", default=None)
+"""The process of the node whose code is running."""
+
+_RESULTS: ContextVar[list[asyncio.Future[Any]]] = ContextVar("results")
+
+
+def replace_clocks() -> None:
+    """Let the module `time` follow a running loop. Call it before importing code that stores its functions."""
+
+    def following(real: Callable[[], float], start: float) -> Callable[[], float]:
+        return lambda: real() if (loop := asyncio._get_running_loop()) is None else start + loop.time()
+
+    time.time = following(time.time, 4e9)
+    time.monotonic = following(time.monotonic, 1000.0)
+    time.perf_counter = following(time.perf_counter, 1000.0)
+
+
+class _Blocked(BaseException):
+    def __init__(self, wait: Callable[[], Awaitable[Any]]) -> None:
+        self.wait = wait
+
+
+def blocking(wait: Callable[[], Awaitable[Any]]) -> Any:
+    """The result of `wait`, for a function that was meant for a thread.
+
+    The function is aborted here, and called again when the result is there.
+    """
+    if not (results := _RESULTS.get()):
+        raise _Blocked(wait)
+    return results.pop(0).result()
+
+
+class Loop(VirtualLoop):
+    """Runs the functions of threads itself, and tells each process about its tasks, so that they can be killed."""
+
+    def create_task(self, coro, *, name=None, context=None) -> asyncio.Task[Any]:
+        task = super().create_task(coro, name=name, context=context)
+        if (process := PROCESS.get() if context is None else context.get(PROCESS)) is not None:
+            process.tasks[task] = None
+            task.add_done_callback(process.tasks.pop)
+        return task
+
+    def run_in_executor(self, executor, func, *args) -> asyncio.Future[Any]:
+        outcome, results = self.create_future(), []
+
+        def call(*waited: asyncio.Future[Any]) -> None:
+            results.extend(waited)
+            if outcome.done() or any(one.cancelled() for one in waited):
+                [one.cancelled() or one.exception() for one in waited]
+                outcome.cancel()
+                return
+            _RESULTS.set(results.copy())
+            try:
+                outcome.set_result(func(*args))
+            except _Blocked as blocked:
+                self.create_task(blocked.wait()).add_done_callback(call)
+            except Exception as error:
+                outcome.set_exception(error)
+
+        self.call_soon(call)
+        return outcome
+
+    def call_soon_threadsafe(self, callback, *args, context=None) -> asyncio.Handle:
+        return self.call_soon(callback, *args, context=context)
