@@ -1267,7 +1267,7 @@ paths:
       summary: Pre-pull images and files onto nodes
       description: |
         Only one node downloads from upstream. The others start when it has finished, and download from other nodes. Of an image, each node
-        gets what it needs to run it: the index, the manifest for its own platform, and that manifest's blobs.
+        gets what it needs to run it: the index, the manifests for its own platform, and their blobs.
       parameters:
         - name: X-Hub-Authorization
           in: header
