@@ -7,6 +7,7 @@ used) and `eviction` (what is evicted first).
 
 import asyncio
 import contextlib
+import errno
 import gc
 import heapq
 import logging
@@ -34,7 +35,7 @@ from app.cache.eviction import (
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
 from app.cache.open_file import OpenFile
-from app.cache.ownership import RECENT_SECONDS, Ownership, owned
+from app.cache.ownership import RECENT_SECONDS, CacheRefused, Ownership, owned
 from app.cache.room import CHUNKS_MIN, NO_RESERVE, WATCH_SECONDS_MAX, Disk, room_on, surplus_entries
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
@@ -48,6 +49,9 @@ log = logging.getLogger(__name__)
 TRUST_SECONDS = 600.0
 """How long a chunk is served without being hashed again. The first read after that detects corruption on disk."""
 
+UNREADABLE_SECONDS = 60.0
+"""How long a kept chunk must have been unreadable before it is dropped. The error may pass."""
+
 WARN_SECONDS = 3600.0
 """How often a disk with less than `--cache-min-free` is logged."""
 
@@ -56,6 +60,9 @@ UNUSED_SECONDS = 15.0
 
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
+
+_LASTING = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENOTEMPTY, errno.EEXIST)
+"""Errors which show that an entry is damaged, or a second copy. Others may pass."""
 
 
 class ChunkCache:
@@ -102,6 +109,7 @@ class ChunkCache:
         self._collected_at = clock()
         self._deleting = 0
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
+        self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
         self._tasks = Tasks()
         self._is_handed_over = False
 
@@ -124,7 +132,8 @@ class ChunkCache:
         """Open the cache in `root`, with everything that earlier runs left there. `kept` is as in `keep`.
 
         Raises:
-            CacheRefused: another node uses the folder, or it cannot be created or written.
+            CacheRefused: another node uses the folder, it cannot be created or written, or its kept content has
+                another chunk size.
             OSError: the cached content cannot be read.
         """
         layout = Layout(root)
@@ -155,27 +164,39 @@ class ChunkCache:
     def _load(self) -> None:
         """Load the entries that earlier runs left, and delete damaged ones. Blocks, so it runs in a thread."""
         self.layout.prepare()
-        is_shared = self._ownership.is_shared
+        is_shared, dropped = self._ownership.is_shared, []
         for folder in list(self.layout.contents()):
+            may_be_kept = bool(self._kept)
             try:
-                entry = self._recover(folder)
+                entry = Entry.load(folder)
+                may_be_kept = self.is_kept(entry)
+                self._recover(entry, folder)
                 if entry.present:
                     age = time.time() - (entry.folder or folder).joinpath("data").stat().st_mtime
                     entry.last_read = self.clock() - max(0.0, age)  # The system clock may have been set back.
                 entry.is_shared = is_shared
                 entry.protect_sent()
             except (ValueError, OSError) as error:
-                log.warning("dropped %s from the cache: %s", folder.name[:12], error)
-                shutil.rmtree(folder, ignore_errors=True)
-                continue
-            self._add(entry)
+                if may_be_kept and isinstance(error, OSError) and error.errno not in _LASTING:
+                    log.warning("%s may be kept content, and is left for the next start: %s", folder.name[:12], error)
+                else:
+                    log.warning("dropped %s from the cache: %s", folder.name[:12], error)
+                    dropped.append(folder)
+            else:
+                self._add(entry)
+        for folder in dropped:  # Not earlier, so that a refused start deletes nothing.
+            shutil.rmtree(folder, ignore_errors=True)
         self._set_room(self.layout.disk(), self.used_bytes)
 
-    def _recover(self, folder: Path) -> Entry:
-        """Load one entry, and complete a change that the end of a process interrupted. Raises ValueError or OSError."""
-        entry = Entry.load(folder)
+    def _recover(self, entry: Entry, folder: Path) -> None:
+        """Complete a change that the end of a process interrupted. Raises ValueError, OSError or CacheRefused."""
         meta = entry.meta
         if meta.chunk_size != self.chunk_size:
+            if self.is_kept(entry):
+                raise CacheRefused(
+                    f"--chunk-size {self.chunk_size} would delete kept content, which may be the only copy; "
+                    f"start with --chunk-size {meta.chunk_size}, or delete {self.layout.kept} to give it up"
+                )
             raise ValueError(f"its chunks have {meta.chunk_size} bytes, but --chunk-size is {self.chunk_size}")
         if entry.verified and entry.proof() != meta.proof:
             # The entry counts as unverified again. After a power loss, the disk may have returned older records,
@@ -189,7 +210,6 @@ class ChunkCache:
             if not entry.verified:
                 raise ValueError("its folder belongs to other content")
             entry.move(self.layout.content(meta.key))  # `promote` was interrupted.
-        return entry
 
     async def _watch_disk(self) -> None:
         while True:
@@ -307,6 +327,7 @@ class ChunkCache:
         self.used_bytes += more
         if is_kept := self.is_kept(entry):
             self.kept_bytes += more
+            entry.may_grow = True  # It needs no holes (`clear_place`), and would otherwise be deleted if incomplete.
         if is_kept or entry.present:
             self._empty.pop(entry, None)
         else:
@@ -530,7 +551,8 @@ class ChunkCache:
     async def check(self, entry: Entry, index: int) -> bool:
         """Whether chunk `index` is cached and correct. Hashes it unless that was done recently.
 
-        Drops a corrupt chunk. Raises OSError if no file can be opened now; the chunk may still be correct.
+        Drops a corrupt chunk. Raises OSError if no file can be opened now, or a kept chunk has been unreadable only for
+        a short time; the chunk may still be correct.
         """
         if not self._has(entry, index):
             return False
@@ -562,8 +584,12 @@ class ChunkCache:
                 # The thread refers to the file object, because a bare descriptor could be closed and its number reused.
                 found = await self._threads.disk(lambda: hash_of(file.fileno(), span))
             except OSError as error:
-                log.warning("chunk %d of %s cannot be read: %s; it is fetched again", index, entry.meta.key, error)
+                log.warning("chunk %d of %s cannot be read: %s", index, entry.meta.key, error)
+                since = self._unreadable_since.setdefault((entry.meta.key, index), now)
+                if self.is_kept(entry) and now - since < UNREADABLE_SECONDS:
+                    raise
                 found = None
+        self._unreadable_since.pop((entry.meta.key, index), None)
         if not entry.has(index):
             return False
         if found == entry.checksum(index):

@@ -188,12 +188,12 @@ class Entry:
     def is_deleted(self) -> bool:
         """Whether the data file was deleted while the node runs, and it is not open here."""
         is_open = self._file is not None and self._file() is not None
-        return (
-            not is_open
-            and (self.present > 0 or len(self.begun) > 0)
-            and self.folder is not None
-            and not os.access(f"{self.folder}/data", os.F_OK)
-        )
+        if not is_open and (self.present or self.begun) and self.folder is not None:
+            try:
+                os.stat(f"{self.folder}/data")  # noqa: PTH116 -- a Path takes longer than the system call
+            except OSError as error:
+                return isinstance(error, FileNotFoundError | NotADirectoryError)
+        return False
 
     def file(self) -> OpenFile:
         """The open data file. Raises OSError."""
@@ -354,7 +354,6 @@ class Entry:
         """
         if not self.is_shared and not self.is_pinned(index):
             self._was_sent.discard(index)
-            self.may_grow = True
 
     def leave(self, index: int, position: int, so_far: ChunkHash | None, now: float) -> None:
         """A fetch ended early, after clients were sent chunk `index` up to `position`.

@@ -1,15 +1,21 @@
 """The cache never gives up kept content by itself (`ChunkCache.keep`)."""
 
+import errno
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from app.cache.chunk_cache import TRUST_SECONDS
+from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
 from app.cache.entry import Entry
 from app.cache.eviction import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
+from app.cache.ownership import CacheRefused
 from app.cache.room import CHUNKS_MIN, Disk
 from app.cache.small import store
+from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.settings.values import Reserve
@@ -96,3 +102,84 @@ async def test_kept_bytes_follow_the_set_and_a_purge(tmp_path: Path) -> None:
         core.cache.forget(entry)
         core.cache.keep(frozenset())
         assert core.cache.kept_bytes == core.cache.used_bytes == 0
+
+
+@asynccontextmanager
+async def restarted(root: Path, chunk_size: int = CHUNK, kept: frozenset[str] = KEPT) -> AsyncIterator[ChunkCache]:
+    async with (
+        Threads() as threads,
+        ChunkCache.open(root, quota=1 << 20, chunk_size=chunk_size, threads=threads, kept=kept) as cache,
+    ):
+        yield cache
+
+
+def fail(*_: object, **__: object) -> None:
+    raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+
+async def test_other_chunk_size_is_refused_while_content_is_kept(tmp_path: Path) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
+        await fetch_kept(core)
+        store(core.cache, Meta(ContentKey("url:other"), 1, CHUNK), b"x")
+    with pytest.raises(CacheRefused, match=f"start with --chunk-size {CHUNK}"):
+        async with restarted(tmp_path, 2 * CHUNK):
+            pass
+    async with restarted(tmp_path) as cache:
+        assert cache.used_bytes == len(DATA) + 1
+    async with restarted(tmp_path, 2 * CHUNK, frozenset()) as cache:
+        assert len(cache) == 0
+
+
+@pytest.mark.parametrize("failing", ["read_whole", "read_records", "Entry.move"])
+async def test_error_during_a_start_deletes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
+        entry = await fetch_kept(core)
+        entry.move(core.cache.layout.content(ContentKey("url:before promotion")))
+    with monkeypatch.context() as patch:
+        patch.setattr(f"app.cache.entry.{failing}", fail)
+        async with restarted(tmp_path):
+            pass
+    async with restarted(tmp_path) as cache:
+        assert cache.kept_bytes == len(DATA)
+
+
+async def test_unreadable_chunk_is_dropped_only_if_the_error_lasts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
+        entry = await fetch_kept(core)
+        for lasts in (False, True):
+            core.clock.now += TRUST_SECONDS
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "preadv", fail)
+                with pytest.raises(OSError, match="Input/output"):
+                    await core.cache.check(entry, 0)
+                if not lasts:
+                    patch.undo()
+                core.clock.now += UNREADABLE_SECONDS
+                assert await core.cache.check(entry, 0) is not lasts
+        assert entry.present == 39
+
+
+async def test_file_that_cannot_be_looked_up_is_not_deleted(tmp_path: Path) -> None:
+    async with running_core(tmp_path, []) as core:
+        entry = store(core.cache, Meta(ContentKey("url:kept"), 1, CHUNK), b"x")
+        data = Path(f"{entry.folder}/data")
+        data.unlink()
+        assert entry.is_deleted()
+        data.symlink_to(data)  # ELOOP stands for any other error.
+        assert not entry.is_deleted()
+
+
+@pytest.mark.usefixtures("small_folios", "no_holes")
+async def test_damaged_chunk_does_not_delete_the_rest_without_holes(tmp_path: Path) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
+        content, _ = core.content(DATA, digest=DIGEST)
+        entry = await fetch_kept(core)
+        entry.file().write(bytes(8 * CHUNK), 0)
+        core.clock.now += TRUST_SECONDS
+        with core.reader.reading(content, entry):
+            assert not any([await core.cache.check(entry, index) for index in range(8)])
+        assert core.cache.kept_bytes == 32 * CHUNK
