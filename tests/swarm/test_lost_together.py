@@ -5,16 +5,19 @@ import random
 import time
 from collections.abc import Callable
 
+import pytest
+
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm.client.peers import ASKED_MAX, Peers
-from app.swarm.policy import Delays
+from app.swarm.policy import Answer, Ask, Delays, Reply
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
-from app.swarm.policy.watch import ANSWER_SECONDS
+from app.swarm.policy.watch import ANSWER_SECONDS, Verdict, Watch
 from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.swarm.members import Clock, Gossip, members
+from tests.swarm.test_source_selection import FakeView, seen_from, selector
 
 
 def test_consecutive_silent_nodes_get_shorter_time_outs() -> None:
@@ -26,6 +29,27 @@ def test_consecutive_silent_nodes_get_shorter_time_outs() -> None:
     assert waited < 2 * ANSWER_SECONDS
     ranking.served(members(7)[6])
     assert ranking.answer_seconds() == ANSWER_SECONDS
+
+
+@pytest.mark.parametrize("usual", [None, 0.01])
+@pytest.mark.parametrize(("count", "seconds"), [(1, 2.05), (3, 2.65)])
+def test_frozen_holders_share_one_time_out(count: int, seconds: float, usual: float | None) -> None:
+    me, *frozen = nodes = members(1 + count)
+    by_name, clock = {one.name: one for one in frozen}, Clock()
+    ranking, began = Ranking(clock, random.Random(1)), clock.now
+    asking = selector(FakeView(seen_from(me, nodes), known=list(by_name)))
+    while isinstance(step := asking.next(), Ask):
+        watch = Watch(1 << 20, usual, clock.now, ranking.answer_seconds(asking.silent_seconds(step.member)))
+        reply = None
+        while reply is None:
+            clock.now += watch.interval
+            if (verdict := watch.check(None, clock.now)) is Verdict.STALLED:
+                ranking.silent(by_name[step.member])
+                reply = Reply()
+            elif verdict is Verdict.SLOW and (other := asking.instead_of(step.member)):
+                reply = Reply(Answer.BUSY, [other], silent_seconds=watch.waited)
+        asking.answered(step.member, reply)
+        assert clock.now - began <= seconds
 
 
 def test_parallel_requests_to_one_silent_node_count_once() -> None:

@@ -300,6 +300,8 @@ def test_a_slow_node_is_left_once_for_another_holder() -> None:
     assert asking.next() == Ask(other, Role.HOLDER)
     assert asking.instead_of(other) is None, "the only other holder was slow too"
     assert asking.instead_of(slow.member) is None
+    assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0.5)
+    asking.answered(other, Reply(Answer.COMING))
     assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0)
 
 

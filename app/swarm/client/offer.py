@@ -54,7 +54,7 @@ class PeerOffer:
         lane = Lane(sink)
         try:
             async with asyncio.timeout(None) as limit:
-                self._check_after(first_check_seconds(self._usual_seconds()), lane, limit)
+                self._check_after(first_check_seconds(self._usual_seconds(), self.request.answer_seconds), lane, limit)
                 await self.peers.ask(self.request, span, lane)
         except Declined as declined:
             self.reply = declined.reply

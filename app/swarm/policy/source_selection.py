@@ -225,6 +225,7 @@ class SourceSelector:
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
     _left: dict[str, float] = field(default_factory=dict)
+    _silence: float = 0.0
     _rounds: int = 0
     _paused: float = 0.0
     _progressed_at: float = 0.0
@@ -274,16 +275,18 @@ class SourceSelector:
         return None
 
     def silent_seconds(self, member: str) -> float:
-        """How much of its time-out a node had used up when it was left."""
-        return self._left.get(member, 0.0)
+        """How much of a node's time-out is used up: by itself, or by silent nodes that were left since the last answer.
+
+        Nodes that freeze together so share one time-out.
+        """
+        return max(self._left.get(member, 0.0), self._silence)
 
     def answered(self, member: str, reply: Reply) -> None:
         """Process the reply of a node that did not send the chunk."""
         alternates, received = reply.alternates, reply.received
         if reply.held_seconds >= ROUND_SECONDS:
             self._paused, self._rounds = self._paused + reply.held_seconds, 0
-        if reply.silent_seconds:
-            self._left[member] = reply.silent_seconds
+        self._note_silence(member, reply)
         match reply.answer:
             case Answer.LEASE:
                 self._leases_of.add(member)
@@ -308,6 +311,13 @@ class SourceSelector:
                 pass  # It may have it by the next round.
             case Answer.LACKS | Answer.FAILED:
                 self.failed(member)
+
+    def _note_silence(self, member: str, reply: Reply) -> None:
+        if reply.silent_seconds:
+            self._left[member] = reply.silent_seconds
+            self._silence += reply.silent_seconds
+        elif reply.answer is not Answer.FAILED:
+            self._silence = 0.0
 
     def _note_progress(self, received: int) -> None:
         if received > self._most_received:

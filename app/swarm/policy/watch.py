@@ -61,12 +61,12 @@ class Verdict(Enum):
     STALLED = "stalled"
 
 
-def first_check_seconds(usual: float | None) -> float:
+def first_check_seconds(usual: float | None, answer_seconds: float = ANSWER_SECONDS) -> float:
     """Return when to check a request for the first time.
 
-    `usual` is the usual duration for its size, or None if it is unknown.
+    The arguments are as in `Watch`.
     """
-    return min(_slow_after(usual), CHECK_SECONDS_MAX)
+    return min(_slow_after(usual), CHECK_SECONDS_MAX, answer_seconds)
 
 
 def _slow_after(usual: float | None) -> float:
@@ -92,7 +92,7 @@ class Watch:
     _received: int | None = None
 
     def __post_init__(self) -> None:
-        self.interval = first_check_seconds(self.usual)
+        self.interval = first_check_seconds(self.usual, self.answer_seconds)
 
     def check(self, received: int | None, now: float, timeout_min: float = 0.0, held: float = 0.0) -> Verdict:
         """Check the request; must be called again after `interval`.
