@@ -15,7 +15,7 @@ import math
 import shutil
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -27,6 +27,7 @@ from app.cache.eviction import (
     EVICT_AHEAD,
     IDLE_SECONDS,
     MEASURE_SECONDS,
+    OLDEST_COUNT,
     STEP_BYTES,
     STEP_ENTRIES,
     excess_of_removed,
@@ -36,7 +37,17 @@ from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
 from app.cache.open_file import OpenFile
 from app.cache.ownership import RECENT_SECONDS, CacheRefused, Ownership, owned
-from app.cache.room import CHUNKS_MIN, NO_RESERVE, WATCH_SECONDS_MAX, Disk, room_on, surplus_entries
+from app.cache.room import (
+    CHUNKS_MIN,
+    ENTRIES_MAX,
+    ENTRIES_UNCOUNTED,
+    NO_RESERVE,
+    WATCH_SECONDS_MAX,
+    Disk,
+    overhead_of,
+    room_on,
+    surplus_entries,
+)
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
@@ -61,6 +72,12 @@ UNUSED_SECONDS = 15.0
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
 
+_ENTRIES_PER_TURN = 500
+
+_FREEZE_ENTRIES = 10_000
+"""This many loaded entries are hidden from the garbage collector, which stops the event loop while it scans them. They
+are in no cycles. Later, objects of requests would be hidden too, and never be freed."""
+
 _LASTING = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENOTEMPTY, errno.EEXIST)
 """Errors which show that an entry is damaged, or a second copy. Others may pass."""
 
@@ -68,8 +85,8 @@ _LASTING = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENOTEMPTY, errno.EE
 class ChunkCache:
     """Entries by key, each with its cached chunks.
 
-    `quota` is the configured limit in bytes, and `limit` the current one. `kept_bytes` is the part of `used_bytes` that
-    is never evicted (`keep`).
+    `quota` is the configured limit for `disk_bytes`, and `limit` the current one. `used_bytes` are those of all chunks,
+    and `kept_bytes` the part of them that is never evicted (`keep`).
     """
 
     def __init__(
@@ -101,13 +118,16 @@ class ChunkCache:
         self._corrupt = corrupt
         self._entries: dict[ContentKey, Entry] = {}
         self._by_content: dict[str, list[Entry]] = {}
+        self._owned_count = 0
+        self._evictable: dict[Entry, None] = {}
+        self._oldest: dict[Entry, float] = {}
         self._empty: OrderedDict[Entry, None] = OrderedDict()
         self._kept = kept
         self._reserved_bytes = 0
         self._measured_at = 0.0
         self._needed_at = self._warned_at = -math.inf
         self._collected_at = clock()
-        self._deleting = 0
+        self._deleting: set[asyncio.Task[None]] = set()
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
         self._tasks = Tasks()
@@ -152,6 +172,8 @@ class ChunkCache:
                 kept=kept,
             )
             await threads.disk(cache._load)
+            if len(cache) >= _FREEZE_ENTRIES:
+                gc.freeze()
             cache.make_room(0)
             listener.held(cache.advertised())
             async with cache._tasks:
@@ -186,7 +208,7 @@ class ChunkCache:
                 self._add(entry)
         for folder in dropped:  # Not earlier, so that a refused start deletes nothing.
             shutil.rmtree(folder, ignore_errors=True)
-        self._set_room(self.layout.disk(), self.used_bytes)
+        self._set_room(self.layout.disk(), self.disk_bytes)
 
     def _recover(self, entry: Entry, folder: Path) -> None:
         """Complete a change that the end of a process interrupted. Raises ValueError, OSError or CacheRefused."""
@@ -229,11 +251,11 @@ class ChunkCache:
 
     async def restore_reserve(self) -> None:
         """Measure the disk, and free the bytes and inodes that other programs have taken from its reserve."""
-        used, was_deleting = self.used_bytes, self._deleting
+        used, was_deleting = self.disk_bytes, bool(self._deleting)
         disk = await asyncio.to_thread(self.layout.disk)
         if self._is_handed_over:
             return
-        self._set_room(disk, max(used, self.used_bytes))  # It may have changed before or after the measurement.
+        self._set_room(disk, max(used, self.disk_bytes))  # It may have changed before or after the measurement.
         if self.room.spare < 0 and self.clock() - self._warned_at >= WARN_SECONDS:
             self._warned_at = self.clock()
             log.warning(
@@ -242,24 +264,36 @@ class ChunkCache:
                 self._min_free,
                 self.layout.root,
             )
-        if not was_deleting and (surplus := surplus_entries(disk, self._min_free, len(self._entries))):
-            idle = (entry for entry in self._evictable() if not entry.is_in_use)
-            for entry in heapq.nsmallest(min(surplus, STEP_ENTRIES), idle, key=lambda entry: entry.last_read):
-                self._evicted(self.forget(entry))
-        while not self._is_handed_over and self._evict(0, self._limit_now()):  # noqa: ASYNC110 -- lets requests run
-            await asyncio.sleep(0)
+        surplus = 0 if was_deleting else surplus_entries(disk, self._min_free, len(self._entries))
+        entries_max = min(ENTRIES_MAX, len(self._evictable) - surplus) if surplus else ENTRIES_MAX
+        while not self._is_handed_over:
+            if len(self._deleting) >= STEP_ENTRIES:
+                await asyncio.wait(self._deleting)
+            elif self._evict(0, self._limit_now(), entries_max):
+                await asyncio.sleep(0)  # Lets requests run.
+            else:
+                return
+
+    @property
+    def disk_bytes(self) -> int:
+        """What the chunks and the files and folders of their entries take on disk."""
+        return self.used_bytes + overhead_of(self._owned_count)
+
+    @property
+    def _kept_disk_bytes(self) -> int:
+        return self.kept_bytes + overhead_of(self._owned_count - len(self._evictable))
 
     @property
     def limit(self) -> int:
         """The quota, or less if the disk has less `room`. Transfers always have some room on top of kept content."""
-        least = self.kept_bytes + min(self.quota, CHUNKS_MIN * self.chunk_size)
+        least = self._kept_disk_bytes + min(self.quota, CHUNKS_MIN * self.chunk_size)
         return max(least, min(self.quota, self.room.spare))
 
     def _limit_now(self) -> int:
         """Return `limit` during transfers, and otherwise no more than the disk can spare."""
         if self.limit <= self.room.spare:
             return self.limit
-        if any(entry.is_in_use for entry in self._entries.values() if entry.owned):
+        if any(entry.is_in_use for entry in self._evictable):
             self._needed_at = self.clock()
             return self.limit
         # containerd needs the most space just after a download, when it unpacks the last layer.
@@ -288,6 +322,17 @@ class ChunkCache:
 
     def __iter__(self) -> Iterator[Entry]:
         return iter(list(self._entries.values()))
+
+    async def __aiter__(self) -> AsyncIterator[Entry]:
+        """Like `__iter__`, but lets requests run in between."""
+        for number, entry in enumerate(self, 1):
+            yield entry
+            if number % _ENTRIES_PER_TURN == 0:
+                await asyncio.sleep(0)
+
+    def content_ids(self) -> Iterable[str]:
+        """The `Meta.content_id` of all entries."""
+        return self._by_content.keys()
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -318,6 +363,7 @@ class ChunkCache:
     def _add(self, entry: Entry) -> None:
         self._entries[entry.meta.key] = entry
         self._by_content.setdefault(entry.meta.content_id, []).append(entry)
+        self._owned_count += entry.owned
         self._count(entry, entry.held_bytes)
 
     def _count(self, entry: Entry, more: int) -> None:
@@ -328,6 +374,9 @@ class ChunkCache:
         if is_kept := self.is_kept(entry):
             self.kept_bytes += more
             entry.may_grow = True  # It needs no holes (`clear_place`), and would otherwise be deleted if incomplete.
+            self._evictable.pop(entry, None)
+        else:
+            self._evictable[entry] = None
         if is_kept or entry.present:
             self._empty.pop(entry, None)
         else:
@@ -402,38 +451,58 @@ class ChunkCache:
 
     def chunks_ahead(self, most: int) -> int:
         """How many chunks to fetch ahead of a client: `most`, or a quarter of the room that kept content leaves."""
-        return max(1, min(most, (self.limit - self.kept_bytes) // (4 * self.chunk_size)))
+        return max(1, min(most, (self.limit - self._kept_disk_bytes) // (4 * self.chunk_size)))
 
     def make_room(self, count: int) -> None:
         """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
 
-        If the limit has fallen far, `restore_reserve` does most of that.
+        If the limit has fallen far, or many small files must go, `restore_reserve` does most of that.
         """
         # Reads of cached chunks pass 0, and must not wait for the disk.
         if count:
             self._needed_at = self.clock()
             if self.room.spare < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS:
-                self._set_room(self.layout.disk(), self.used_bytes)
+                self._set_room(self.layout.disk(), self.disk_bytes)
         self._evict(count, self.limit)
 
-    def _evict(self, count: int, limit: int) -> int:
-        """Evict one step towards room for `count` more bytes within `limit`. Returns the number of evicted bytes."""
-        used, wanted = self.used_bytes, count + self._reserved_bytes
-        if used + wanted <= limit or used == self.kept_bytes:
-            return 0
-        goal = max(limit - wanted - int(max(0, limit - self.kept_bytes) * EVICT_AHEAD), used - wanted - STEP_BYTES)
-        for entry, group in victims(self._evictable()):
-            if self.used_bytes <= goal:
+    def _evict(self, count: int, limit: int, entries_max: float = math.inf) -> bool:
+        """Evict one step towards room for `count` more bytes within `limit`. Returns whether anything was evicted.
+
+        No step begins while the entries of the last one are being deleted.
+        """
+        used, wanted, entries = self.disk_bytes, count + self._reserved_bytes, len(self._evictable)
+        if (used + wanted <= limit and entries <= entries_max) or len(self._deleting) >= STEP_ENTRIES:
+            return False
+        ahead = int(max(0, limit - self._kept_disk_bytes) * EVICT_AHEAD)
+        goal = max(limit - wanted - ahead, used - wanted - STEP_BYTES) if used + wanted > limit else used
+        for entry, group in victims(self._candidates()):
+            is_surplus = len(self._evictable) > entries_max and not entry.is_in_use
+            if (self.disk_bytes <= goal and not is_surplus) or entries - len(self._evictable) >= STEP_ENTRIES:
                 break
             before = entry.held_bytes
-            self._drop(entry, group)
-            self._evicted(before - entry.held_bytes)
-            if not entry.present and not entry.readers:
+            if group:
+                self._drop(entry, group, is_last=len(group) == entry.meta.chunks)
+                self._evicted(before - entry.held_bytes)
+            if entry.present or entry.readers:
+                continue
+            # The latest entries that never had a chunk stay, because their clients are about to read them.
+            if before or is_surplus or (len(self._empty) > ENTRIES_UNCOUNTED and not entry.is_in_use):
                 self._remove(entry)
-        return used - self.used_bytes
+        return self.disk_bytes < used or len(self._evictable) < entries
 
-    def _evictable(self) -> list[Entry]:
-        return [entry for entry in self._entries.values() if entry.owned and not self.is_kept(entry)]
+    def _candidates(self) -> Iterable[Entry]:
+        """The entries among which one step finds its victims. Of very many, the oldest are looked up only rarely."""
+        oldest = [
+            entry
+            for entry, last_read in self._oldest.items()
+            if entry.last_read == last_read and entry.present and entry in self._evictable and not entry.is_in_use
+        ]
+        if len(oldest) >= STEP_ENTRIES:
+            return oldest
+        count = OLDEST_COUNT if len(self._evictable) > OLDEST_COUNT else 0
+        oldest = heapq.nsmallest(count, self._evictable, key=lambda entry: entry.last_read)
+        self._oldest = {entry: entry.last_read for entry in oldest}
+        return self._evictable
 
     def _set_room(self, disk: Disk, used: int) -> None:
         self._measured_at = self.clock()
@@ -454,11 +523,13 @@ class ChunkCache:
         elif entry.is_separate(group := entry.group(index)):
             self._drop(entry, group)
 
-    def _drop(self, entry: Entry, chunks: range) -> None:
+    def _drop(self, entry: Entry, chunks: range, *, is_last: bool = False) -> None:
+        """`is_last`: these are all chunks, and an idle entry is removed next, so it needs no hole."""
         known = self._entries.get(entry.meta.key) is entry
         before, offered_whole = entry.held_bytes, advertised.is_whole(entry)
         starts = [entry.span(index).start for index in chunks if entry.has(index)]
-        entry.drop(chunks)
+        if not (is_last and entry.abandon()):
+            entry.drop(chunks)
         if not known:
             return
         self._count(entry, entry.held_bytes - before)
@@ -526,22 +597,20 @@ class ChunkCache:
         self._by_content[content_id := entry.meta.content_id].remove(entry)
         if not self._by_content[content_id]:
             del self._by_content[content_id]
+        self._owned_count -= entry.owned
         self._count(entry, -entry.held_bytes)
+        self._evictable.pop(entry, None)
+        self._oldest.pop(entry, None)
         self._empty.pop(entry, None)
-        entry.scratch_in = self.layout.scratch  # For its readers, if its file was deleted.
+        entry.scratch_in = self.layout.trash  # For its readers, if its file was deleted.
         folder = entry.detach()
         if folder is not None:
             # If the disk refuses the rename, the folder stays, and the next start loads it again.
             with contextlib.suppress(OSError):
                 trash = self.layout.discard(folder)
-                self._deleting += 1
-                self._tasks.create_task(self._delete(trash), name=f"delete {trash.name}")
-
-    async def _delete(self, trash: Path) -> None:
-        try:
-            await self._threads.disk(shutil.rmtree, trash, True)
-        finally:
-            self._deleting -= 1
+                task = self._tasks.create_task(self._threads.disk(shutil.rmtree, trash, True), name=f"delete {trash}")
+                self._deleting.add(task)
+                task.add_done_callback(self._deleting.discard)
 
     def is_fresh(self, entry: Entry, index: int) -> bool:
         """Whether chunk `index` was hashed recently and was correct."""

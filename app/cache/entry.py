@@ -185,10 +185,13 @@ class Entry:
         Raises SourceError if the data is wrong.
         """
 
+    @property
+    def _is_open(self) -> bool:
+        return self._file is not None and self._file() is not None
+
     def is_deleted(self) -> bool:
         """Whether the data file was deleted while the node runs, and it is not open here."""
-        is_open = self._file is not None and self._file() is not None
-        if not is_open and (self.present or self.begun) and self.folder is not None:
+        if not self._is_open and (self.present or self.begun) and self.folder is not None:
             try:
                 os.stat(f"{self.folder}/data")  # noqa: PTH116 -- a Path takes longer than the system call
             except OSError as error:
@@ -215,13 +218,21 @@ class Entry:
         """Remember an open file while it is in use."""
         self._file = weakref.ref(file)
 
+    def abandon(self) -> bool:
+        """Drop all chunks without touching the disk, before `detach`. Returns False instead if the file is in use."""
+        if self._is_open or self.is_in_use:
+            return False
+        self.dropped_bytes += self.held_bytes
+        self._lose_all()
+        return True
+
     def detach(self) -> Path | None:
         """Give up the folder, which will be deleted.
 
         Clients that read this entry can finish, because the file stays open. If it is missing, it is fetched again.
         """
         folder = self.folder
-        if folder is not None:
+        if folder is not None and (self.present or self.begun or self._is_open):
             try:
                 self._kept_open = self.file()
             except OSError as error:
@@ -251,8 +262,7 @@ class Entry:
 
         An open file keeps its disk space, even after the other process has deleted it.
         """
-        is_open = self._file is not None and self._file() is not None
-        if is_open or (is_needed and self.present):
+        if self._is_open or (is_needed and self.present):
             self.detach()
         else:
             self._lose_all()

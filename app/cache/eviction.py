@@ -15,6 +15,7 @@ stays complete for processes that have it open.
 """
 
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 
 from app.cache.entry import Entry
 from app.cache.folios import is_even
@@ -26,24 +27,29 @@ MEASURE_SECONDS = 0.1
 IDLE_SECONDS = 1.0
 """How long a disk that is below the kubelet's threshold anyway keeps the chunks of transfers, for slower nodes."""
 
-STEP_BYTES, STEP_ENTRIES = 64 << 20, 256
-"""How much more than a fetch needs is evicted at once, because it blocks the event loop."""
+STEP_BYTES, STEP_ENTRIES = 64 << 20, 64
+"""The bytes beyond what a fetch needs, and the entries, that are evicted at once, because it blocks the event loop."""
+
+OLDEST_COUNT = 32 * STEP_ENTRIES
+"""How many of the oldest entries are remembered, so that not every step has to sort all of them."""
 
 EVICT_AHEAD = 0.01
 """Share of the quota that is freed in addition, so that not every new chunk has to search for chunks to evict."""
 
 
 def victims(entries: Iterable[Entry]) -> Iterator[tuple[Entry, range]]:
-    """Groups of chunks that may be evicted, in order. Never a group with a pinned chunk."""
-    idle: list[Entry] = []
+    """Groups of chunks that may be evicted, in order. Never a group with a pinned chunk.
+
+    An idle entry without chunks has one empty group.
+    """
     in_use: list[Entry] = []
-    for entry in entries:
-        if not entry.readers:
-            idle.append(entry)
-        elif not entry.is_shared:
-            in_use.append(entry)
-    idle.sort(key=lambda entry: entry.last_read)
-    for entry in idle:
+    for entry in sorted(entries, key=attrgetter("last_read")):
+        if entry.readers:
+            if not entry.is_shared:
+                in_use.append(entry)
+            continue
+        if not entry.present:
+            yield entry, range(0)
         goes_in_groups = is_even(entry.meta.chunk_size) and entry.may_grow and not entry.is_shared
         for group in _groups(entry) if goes_in_groups else [range(entry.meta.chunks)]:
             if may_go(entry, group):

@@ -33,6 +33,7 @@ import contextlib
 import hashlib
 import json
 import os
+import random
 import shutil
 import sys
 import zlib
@@ -112,6 +113,7 @@ class Layout:
     def __init__(self, root: Path) -> None:
         self.root = root
         self._base = root / "v2"
+        self.trash = self._base / "trash"
 
     def prepare(self) -> None:
         """Create the folders. Delete what interrupted changes have left, and a cache in the former format `v1`."""
@@ -121,7 +123,7 @@ class Layout:
         with contextlib.suppress(OSError):
             if {path.name for path in former.iterdir()} == names:  # Otherwise, peerd did not create it.
                 self.discard(former)
-        for left_over in (self._base / "trash").iterdir():
+        for left_over in self.trash.iterdir():
             shutil.rmtree(left_over, ignore_errors=True)
         for left_over in self._base.glob(".*.json.*"):  # Of `write_whole`.
             with contextlib.suppress(OSError):
@@ -148,10 +150,9 @@ class Layout:
     @property
     def scratch(self) -> Path:
         """Folder for unnamed files and for deletion; it is created again if the cache folder was emptied."""
-        folder = self._base / "trash"
         with contextlib.suppress(OSError):
-            folder.mkdir(parents=True, exist_ok=True)
-        return folder
+            self.trash.mkdir(parents=True, exist_ok=True)
+        return self.trash
 
     @property
     def labels(self) -> Path:
@@ -166,7 +167,7 @@ class Layout:
     def content(self, key: ContentKey) -> Path:
         """The folder of one entry."""
         identity = hashlib.sha256(key.text.encode()).hexdigest()
-        return self._base / "contents" / identity[:2] / identity
+        return self._base / f"contents/{identity[:2]}/{identity}"
 
     def name(self, identity: str) -> Path:
         """The file of one name; `identity` is hexadecimal."""
@@ -200,9 +201,11 @@ class Layout:
 
     def discard(self, path: Path) -> Path:
         """Move a folder to the trash in one step. Returns its new path, which the caller must delete."""
-        target = self.scratch / f"{path.name}.{os.urandom(6).hex()}"
-        path.rename(target)
-        return target
+        name = f"{path.name}.{random.getrandbits(48):x}"
+        try:
+            return path.rename(self.trash / name)
+        except FileNotFoundError:  # One system call in the usual case, because eviction repeats this on the event loop.
+            return path.rename(self.scratch / name)
 
 
 def write_whole(path: Path, text: str) -> None:

@@ -25,6 +25,16 @@ WATCH_SECONDS_MIN, WATCH_SECONDS_MAX = 0.05, 1.0
 INODES_PER_ENTRY = 4
 """Its folder and three files."""
 
+ENTRY_BYTES = 16 << 10
+"""What an entry takes on disk besides its chunks: a block of 4 KiB each for its folder, `meta.json` and `chunks`, and
+about one for its inodes and the rest of its last block."""
+
+ENTRIES_UNCOUNTED = 64
+"""The first MiB of that is not counted, so that a small cache has room for transfers."""
+
+ENTRIES_MAX = 100_000
+"""Limit for the entries that may be evicted, because each takes memory, and time during a start."""
+
 ENTRIES_KEPT = 256
 """How many entries stay however few inodes are free, unless they would take more than a hundredth of all inodes."""
 
@@ -75,6 +85,11 @@ def room_on(disk: Disk, reserve: Reserve, *, used: int) -> Room:
     """
     min_free = reserve.bytes_of(disk.capacity)
     return Room(disk, min_free, disk.free + used - min_free)
+
+
+def overhead_of(entries: int) -> int:
+    """The bytes that this many entries count for, besides their chunks."""
+    return max(0, entries - ENTRIES_UNCOUNTED) * ENTRY_BYTES
 
 
 def surplus_entries(disk: Disk, reserve: Reserve, entries: int) -> int:

@@ -5,6 +5,7 @@ without its content. Content without a label is listed too: an image by the dige
 """
 
 import asyncio
+import heapq
 import logging
 import os
 from collections import Counter, defaultdict
@@ -101,6 +102,7 @@ class Items:
         self._threads = threads
         self._containerd_tags: dict[str, Digest] = {}
         self._manifests: dict[str, _Manifest] = {}
+        self._listing = asyncio.Lock()
 
     def changed(self, change: Change) -> None:
         """Apply a change of containerd's tags."""
@@ -108,17 +110,9 @@ class Items:
         for tag in change.tags_removed:
             self._containerd_tags.pop(tag, None)
 
-    def held(self) -> dict[str, _Held]:
-        """The content in the cache and in containerd's store, by ID, without the stored responses of model hubs."""
-        held: dict[str, _Held] = {}
-        for blob in self._store.blobs():
-            kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
-            held[str(blob.digest)] = _Held(kind, "containerd", blob.size, blob.size)
-        for entry in self._cache:
-            meta, content = entry.meta, entry.meta.content_id
-            is_best = content not in held or entry.held_bytes >= held[content].count
-            if is_best and meta.media_type not in (MEDIA_TYPE, LISTING_TYPE):
-                held[content] = _Held(meta.kind, meta.source, meta.size, entry.held_bytes, entry.last_read_wall)
+    def held(self) -> set[str]:
+        """The IDs of the content in the cache and in containerd's store."""
+        held = {*self._cache.content_ids(), *(str(blob.digest) for blob in self._store.blobs())}
         self._manifests = {digest: known for digest, known in self._manifests.items() if digest in held}
         return held
 
@@ -161,18 +155,23 @@ class Items:
         return label.scope is not None and self._records.get(Name(label.scope)).is_private
 
     async def _list(self, labels: Sequence[Label], limit: int) -> NodeItems:
-        held = {content: one for content, one in self.held().items() if one.count or not one.size}
-        manifests = await self._read_manifests(content for content, one in held.items() if one.kind == "manifest")
-        groups = list(_groups(labels, manifests))
-        grouped = {part for group in groups for part in group.parts}
-        for content, one in held.items():
-            if content not in grouped:
-                groups.append(_Group("file" if one.kind == "file" else "blob", None, content, {content: one.size}))
-        found = [(group, parts) for group in groups if (parts := [held[one] for one in group.parts if one in held])]
-        found.sort(key=lambda pair: -_last_read(pair[1]))
-        ends = {one[-PART_DIGITS:]: None for group, _ in found[:limit] for one in group.parts if one != group.id}
-        items = [_item(*pair) for pair in found[:limit]]
-        return NodeItems(items=items, total=len(found), nodes=1, missing=[], parts=list(ends)[: limit * PARTS_PER_ITEM])
+        async with self._listing:  # Many lists at once would leave requests no time.
+            held = await self._described()
+            manifests = await self._read_manifests(content for content, one in held.items() if one.kind == "manifest")
+            return await asyncio.to_thread(_listed, held, labels, manifests, limit)
+
+    async def _described(self) -> dict[str, _Held]:
+        """The content with bytes on this node, by ID, without the stored responses of model hubs."""
+        held: dict[str, _Held] = {}
+        for blob in self._store.blobs():
+            kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
+            held[str(blob.digest)] = _Held(kind, "containerd", blob.size, blob.size)
+        async for entry in self._cache:
+            meta, content, count = entry.meta, entry.meta.content_id, entry.held_bytes
+            is_best = content not in held or count >= held[content].count
+            if is_best and (count or not meta.size) and meta.media_type not in (MEDIA_TYPE, LISTING_TYPE):
+                held[content] = _Held(meta.kind, meta.source, meta.size, count, entry.last_read_wall)
+        return held
 
     async def _read_manifests(self, digests: Iterable[str]) -> dict[str, _Manifest]:
         """Those of these manifests that this node has, and those that they list. Each is parsed only once."""
@@ -204,6 +203,23 @@ class Items:
             [str(one.digest) for one in listed if one.is_document],
             {digest: len(data)} | {str(one.digest): one.size for one in listed if not one.is_document},
         )
+
+
+def _listed(
+    held: Mapping[str, _Held], labels: Sequence[Label], manifests: Mapping[str, _Manifest], limit: int
+) -> NodeItems:
+    groups = list(_groups(labels, manifests))
+    grouped = {part for group in groups for part in group.parts}
+    single = [content for content in held if content not in grouped]
+    for content in heapq.nlargest(limit, single, key=lambda content: held[content].last_read or 0.0):
+        kind: Kind = "file" if held[content].kind == "file" else "blob"
+        groups.append(_Group(kind, None, content, {content: held[content].size}))
+    found = [(group, parts) for group in groups if (parts := [held[one] for one in group.parts if one in held])]
+    found.sort(key=lambda pair: -_last_read(pair[1]))
+    ends = {one[-PART_DIGITS:]: None for group, _ in found[:limit] for one in group.parts if one != group.id}
+    items = [_item(*pair) for pair in found[:limit]]
+    total = len(found) + max(0, len(single) - limit)
+    return NodeItems(items=items, total=total, nodes=1, missing=[], parts=list(ends)[: limit * PARTS_PER_ITEM])
 
 
 def _groups(labels: Sequence[Label], manifests: Mapping[str, _Manifest]) -> Iterator[_Group]:

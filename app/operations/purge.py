@@ -8,7 +8,7 @@ it again.
 import asyncio
 import logging
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from app.cache.chunk_cache import ChunkCache
@@ -53,7 +53,7 @@ class Purger:
             case ContentKey():
                 found, name = list(self._entries_of(target)), None
             case FileReference():
-                found, name = list(self._versions_of(target)), Name.of_url(target.url)
+                found, name = [entry async for entry in self._versions_of(target)], Name.of_url(target.url)
             case ImageReference():
                 roots = self._roots(target) | instruction.roots
                 parts = needed_only_by(roots, await self._graph(), instruction.parts)
@@ -75,7 +75,7 @@ class Purger:
             if entry.meta.key == key or (entry.meta.digest is not None and str(entry.meta.digest) == key.text):
                 yield entry
 
-    def _versions_of(self, file: FileReference) -> Iterator[Entry]:
+    async def _versions_of(self, file: FileReference) -> AsyncIterator[Entry]:
         """Find all versions of a URL.
 
         The URL cannot be computed from a key, so this compares the keys that each version would have.
@@ -83,7 +83,7 @@ class Purger:
         digest = digest_in_url(file.url, registry_hosts=self._registry_hosts)
         known = self._resolver.remembered(Name.of_url(file.url))
         encodings = {*_ENCODINGS, known.encoding if known is not None else None}
-        for entry in self._cache:
+        async for entry in self._cache:
             validator = entry.meta.validator
             is_version = validator is not None and any(
                 entry.meta.key.impersonal == ContentKey.of_url(file.url, validator, encoding) for encoding in encodings
