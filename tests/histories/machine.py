@@ -199,10 +199,13 @@ class Machine:
             return False
 
     def kept_versions(self) -> set[str]:
+        """Those that a restart would find, unless the node has given them up and a full disk has not taken that."""
         try:
-            return {held["version"] for held in json.loads(read_whole(self.layout.kept)).values()}
+            saved = {held["version"] for held in json.loads(read_whole(self.layout.kept)).values()}
         except (OSError, ValueError):
             return set()
+        cache = self.process.node.cache if self.process and self.process.node else ()
+        return saved - {entry.meta.content_id for entry in cache if not cache.is_kept(entry)}
 
 
 @cache
