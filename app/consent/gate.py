@@ -150,7 +150,10 @@ class Gate:
         for identity in identities:
             if (version := self._remembered(subject, identity)) is not None:
                 with suppress(WrongSize):
-                    await _check_size(subject, authority, version)
+                    if identity == ANONYMOUS:
+                        await _check_size(subject, authority, version)
+                    else:  # The request that got this answer may have failed before it was recorded.
+                        await self._accept(subject, authority, identity, version)
                     self._metrics.consent("given", "memory")
                     return version
         return None

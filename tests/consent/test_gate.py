@@ -1,11 +1,13 @@
 """The gate's decisions about content with a digest."""
 
+from unittest.mock import patch
+
 import pytest
 
 from app.consent import ANONYMOUS, Identity, Mode
 from app.consent.gate import REFUSED_SECONDS
 from app.consent.strict import PUBLIC_SECONDS
-from app.errors import ContentUnknown, UpstreamUnavailable
+from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
 
 OWN_HOST = "own.test"
@@ -98,6 +100,15 @@ async def test_refusal_outweighs_the_grants_of_other_nodes_and_is_not_undone_by_
     second.restart()
     gates.begin_outage()
     assert [await second.admits(LAYER, one) for one in (ALICE, BOB)] == [True, False]
+
+
+async def test_consent_from_memory_is_recorded_if_the_first_request_failed(gates: Gates) -> None:
+    node, gates.registry.sizes = await gates.node(), {ALICE: SIZE}
+    with patch("tests.consent.gates._Blob.true_size", side_effect=Unobtainable("no source has it")):
+        assert not await node.admits(LAYER, ALICE)
+    assert await node.admits(LAYER, ALICE)
+    gates.begin_outage()
+    assert await node.admits(LAYER, ALICE)
 
 
 async def test_refused_grant_is_not_reported_to_other_nodes(gates: Gates) -> None:
