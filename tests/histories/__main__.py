@@ -5,6 +5,7 @@ import gc
 import logging
 import multiprocessing
 import os
+import re
 import secrets
 import subprocess
 import sys
@@ -56,11 +57,12 @@ def print_logs() -> None:
 
 
 def is_found(name: str) -> bool:
-    """Whether histories violate a rule if a fault is put back."""
-    command = [*(word for word in sys.orig_argv if word != "--each-fault"), "--fault", name]
-    report = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout
+    """Whether a history violates a rule if a fault is put back, and only then."""
+    command = [word for word in sys.orig_argv if word != "--each-fault"]
+    report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
     print(f"{name}, against rule {FAULTS[name].rule}:\n{report}", flush=True)
-    return report.startswith("rule ")
+    seed = re.search(r"^  seed (\d+):", report, re.MULTILINE)
+    return bool(seed) and subprocess.run([*command, "--seed", seed[1], "--count", "1"], check=False).returncode == 0
 
 
 def main() -> int:
