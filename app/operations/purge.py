@@ -16,7 +16,7 @@ from app.cache.entry import Entry
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.names import Name
+from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference
 from app.content.signatures import named_url
 from app.content.url_digest import digest_in_url
@@ -60,8 +60,8 @@ class Purger:
                 found = [entry for entry in self._cache if entry.meta.digest in parts]
                 name = target.name
         names = 0
-        if name is not None and self._resolver.remembered(name) is not None:
-            await self._resolver.forget(name)
+        for remembered in self._remembered(name):
+            await self._resolver.forget(remembered)
             names = 1
         found = [entry for entry in found if entry.owned]  # Others are containerd's files.
         freed = sum(self._cache.forget(entry) for entry in found)
@@ -95,8 +95,12 @@ class Purger:
         """Return the digests to which this node has resolved an image's name."""
         if image.digest is not None:
             return frozenset([image.digest])
-        known = self._resolver.remembered(image.name) if image.name is not None else None
-        return frozenset([known.digest] if known is not None and known.digest is not None else [])
+        return frozenset(known.digest for known in self._remembered(image.name).values() if known.digest is not None)
+
+    def _remembered(self, name: Name | None) -> dict[Name, Resolution]:
+        """What a name stands for, and what it stood for before upstream deleted it."""
+        names = () if name is None else (name, Name.of_deleted(name))
+        return {one: known for one in names if (known := self._resolver.remembered(one)) is not None}
 
     async def _graph(self) -> Graph:
         return {

@@ -117,6 +117,22 @@ def test_purged_image_returns(node: Node, config: Path, images: GatedRegistry) -
     assert images.copies_of(built) == 2
 
 
+def test_image_is_listed_after_its_deletion_and_purged_by_its_tag(
+    node: Node, config: Path, images: GatedRegistry
+) -> None:
+    built, name = pushed(images, "late", MIB), f"{NAME}/late:1"
+    assert peerd(node, "preheat", name).returncode == 0
+    images.delete("late")
+    node.program.wait_until(lambda: node.ask(f"/v2/late/manifests/1?ns={NAME}").status == 404, "noticing the deletion")
+
+    write_list(config, [name])
+
+    assert "exists only in the cluster" in wait(node, name)
+    assert node.ask(f"/v2/late/manifests/1?ns={NAME}").body == built.index.data
+    assert peerd(node, "purge", name).returncode == 0
+    assert node.metric("peerd_kept_bytes") == 0
+
+
 def test_gated_model_uses_the_token_of_the_node_only_to_keep_it(node: Node, config: Path, hub: Hub) -> None:
     weights = content("gated", MIB)
     hub.repository("org/gated", tokens=frozenset({"of-node"})).push({"model.bin": weights})
