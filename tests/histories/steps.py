@@ -89,7 +89,7 @@ class _Choices:
             (1, 1, [Step("pull_past", (self.client_node(), user, tag))]),
             (1, 1, [Step("remove_images", (self.some(),))]),
             (1, 3, [self.entry(self.where()), wait]),
-            (0, 2, [self.entry(one(self.nodes)), wait]),
+            (0, 2, [Step("list", (one(self.nodes), new := one(TAGS), None, None), 6), Step("wait", (ALL, new))]),
             (0, 2, [Step("list", (ALL, tag, None, None), 4), Step("delete", (tag,)), self.entry(ALL)]),
             (0, 1, [Step("unlist", (self.where(), tag))]),
             (0, 2, [Step("typo", (self.where(),))]),
