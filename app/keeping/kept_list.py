@@ -62,7 +62,7 @@ class KeptList:
         self._is_complete = False
         self._by_goal: dict[str, list[Entry]] = {}
         self._images: dict[Name, list[tuple[Goal, ImageReference]]] = {}
-        self._list_id, self._spread_at = "", 0.0
+        self._list_id, self._older_list_id, self._spread_at = "", "", 0.0
         self._lately_changed: set[str] = set()
         self._changed = asyncio.Event()
 
@@ -133,7 +133,7 @@ class KeptList:
         for identity in self._lately_changed if now < self._spread_at else ():
             yield from self._changes(identity)
         if entries:
-            yield Statement.APPLIED.about(self._list_id)
+            yield from map(Statement.APPLIED.about, (self._list_id, self._older_list_id))
         if not all(map(self._can_decide, entries)):
             yield Statement.UNDECIDED
         for entry in entries:
@@ -181,7 +181,9 @@ class KeptList:
                     self._images[name].append((goal, image))
         changed = {one for one, same in self._by_goal.items() if one in still_new or same != before.get(one)}
         self._lately_changed = changed if now < self._spread_at else set()
-        self._list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
+        self._list_id = hashlib.sha256(repr([self._changes(one) for one in self._by_goal]).encode()).hexdigest()
+        # Release 0.3.0 waits for this one, which lacks the numbers of copies.
+        self._older_list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
         self._placements = {
             one.id: self._placements.get(one.id)
             or Placement(self.facts.me, one.goal.id, grace_seconds=self._grace_seconds, now=now)

@@ -221,6 +221,21 @@ async def test_one_copy_remains_if_all_holders_stop_matching_at_once() -> None:
 
 
 @in_virtual_time
+async def test_nodes_know_that_a_changed_count_has_not_reached_all() -> None:
+    async with running(3, "{image: app, copies: 1}", "other") as cluster:
+        first, second, third = cluster.lists
+        changed, same = (entry.goal.id for entry in cluster.entries)
+        first.set_entries(listed("app", "other"))
+        await asyncio.sleep(5)
+        assert first.undecided(cluster.nodes) == {"node-1", "node-2"}
+        assert (second.is_outdated(changed), second.is_outdated(same)) == (True, False)
+        for kept in (second, third):
+            kept.set_entries(listed("app", "other"))
+        await asyncio.sleep(5)
+        assert (first.undecided(cluster.nodes), second.is_outdated(changed)) == (set(), False)
+
+
+@in_virtual_time
 async def test_new_entry_is_fetched_only_by_its_holders() -> None:
     async with running(50, "old") as cluster:
         for kept in cluster.lists:
