@@ -158,7 +158,8 @@ class Keeper:
         if self._progress:
             yield from (Statement.GOALS, Statement.VERSIONS)
         for identity in self._holdings:
-            if (held := self._holdings.whole(identity)) is not None:
+            is_whole = identity in self._progress and self._progress[identity].state == "ready"  # By `current`.
+            if (held := (self._holdings.get if is_whole else self._holdings.whole)(identity)) is not None:
                 yield from (Statement.HOLDS.about(identity), Statement.HOLDS.about(identity, held.version))
         for identity, progress in self._progress.items():
             if progress.goal.reason == "kept" and progress.failures:
