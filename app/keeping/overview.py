@@ -196,7 +196,7 @@ def _row(
     version = newest.version if newest else None
     ready = {node for node, report in by_node.items() if report.state == "ready" and report.version == version}
     required = {node for node, report in by_node.items() if report.is_required and report.state != "skipped"}
-    undecided = undecided.difference(by_node) if any(entry.copies is None for entry in entries) else frozenset()
+    undecided = undecided - ready - required if any(entry.copies is None for entry in entries) else frozenset()
     wanted = max([len(required | undecided), *(entry.copies or 0 for entry in entries)])
     if not entries:  # Of another node's list, so the number of copies is unknown.
         wanted = sum(report.state != "skipped" for report in by_node.values())
@@ -205,7 +205,7 @@ def _row(
     groups: defaultdict[tuple[State, str | None], list[str]] = defaultdict(list)
     for node, state, why in _remarks(by_node, ready, undecided):
         groups[state, why].append(node)
-    if len(by_node) + len(undecided) < max(1, wanted):
+    if len(undecided.union(by_node)) < max(1, wanted):
         groups["waiting", "too few live nodes have the entry and match its selector, or a holder is restarting"] = []
     partial = sum(report.done for report in by_node.values() if report.state in ("fetching", "unpacking"))
     return GoalStatus(
@@ -240,5 +240,5 @@ def _remarks(
             yield node, "waiting", "it has an older version"
         elif report.state != "ready" or report.why is not None:
             yield node, report.state, report.why
-    for node in undecided:
+    for node in undecided.difference(by_node):
         yield node, "waiting", _LATE
