@@ -3,6 +3,7 @@
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
+from difflib import get_close_matches
 from functools import cached_property
 from typing import Annotated, Final
 
@@ -70,6 +71,9 @@ def parse_list(text: bytes) -> tuple[tuple[Entry, ...], str | None]:
     except (yaml.YAMLError, RecursionError) as error:
         raise ValueError(file_fault(error)) from None
     written = document.get(KEEP_KEY, []) if isinstance(document, dict) else None
+    if isinstance(document, dict) and KEEP_KEY not in document:  # An empty list would give everything up.
+        for misspelt in get_close_matches(KEEP_KEY, [str(key).lower() for key in document], cutoff=0.75):
+            raise ValueError(f"expected the key {KEEP_KEY}, and found one like {misspelt!r}")
     if written in EMPTY_VALUES:
         return (), None
     if not isinstance(written, list) or len(written) > ENTRIES_MAX:

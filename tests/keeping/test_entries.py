@@ -7,7 +7,7 @@ import pytest
 from app.keeping.entries import parse_list
 
 
-@pytest.mark.parametrize("text", ["", "cache-size: 1GiB", "keep:", "keep: null", "keep: []"])
+@pytest.mark.parametrize("text", ["", "cache-size: 1GiB", "keep-grace: 1m", "keep:", "keep: null", "keep: []"])
 def test_empty_list(text: str) -> None:
     assert parse_list(text.encode()) == ((), None)
 
@@ -32,6 +32,8 @@ def test_selector_needs_all_labels_with_one_of_their_values() -> None:
     [
         ("keep: alpine", "expected the key keep with a list"),
         ("- alpine", "expected the key keep with a list"),
+        ("keeps: [alpine]", "expected the key keep, and found one like .keeps"),
+        ("Keep: [alpine]", "expected the key keep, and found"),
         ("keep: [", "line 1, column 8"),
     ],
 )
