@@ -114,11 +114,8 @@ class Gate:
         """Record whether content with a digest is public. Asks upstream if no node knows, and raises its errors."""
         version = await self._public_at_nodes(subject, self._delegate)
         key = subject.fixed.key if subject.fixed else None
-        if (
-            version is None
-            and key is not None
-            and await self.ledger.is_closed(key, subject.scope, subject.location.host)
-        ):
+        host = subject.location.host
+        if version is None and key is not None and await self.ledger.is_closed(key, subject.scope, host):
             self.ledger.record_private(subject.scope)
         else:
             version = version or await self._ask_upstream(subject, authority, ANONYMOUS)
@@ -294,16 +291,20 @@ class Gate:
             return
         if reach is Reach.SCOPE:
             await self.refuse(subject, identity)
+            return
         # It may have been granted before a restart, or under another name, such as that of a model's commit.
-        elif (version := subject.fixed or await authority.last_known(identity)) and version.key is not None:
-            await self.refuse(subject, identity, reach, version.key)
-            # Clients can make up any number of requests, so only those that had consent cost a holder's check.
-            if reach is Reach.CONTENT_UNLESS_DELETED and isinstance(subject.location, ManifestInRegistry):
-                is_there = await self.was_granted(subject, identity, version) and await self.kept.is_at_upstream(
-                    subject.location
-                )
-                if reach_of(answer, is_at_upstream=is_there) is Reach.SCOPE:
-                    await self.refuse(subject, identity)
+        if (version := subject.fixed or await authority.last_known(identity)) is None or version.key is None:
+            return
+        await self.refuse(subject, identity, reach, version.key)
+        # Clients can make up any number of requests, so only those that had consent cost a holder's check.
+        location, is_missing = subject.location, reach is Reach.CONTENT_UNLESS_DELETED
+        if (
+            is_missing
+            and isinstance(location, ManifestInRegistry)
+            and await self.was_granted(subject, identity, version)
+        ):
+            is_at_upstream = await self.kept.is_at_upstream(location)
+            await self.refuse(subject, identity, reach_of(answer, is_at_upstream=is_at_upstream), version.key)
 
     async def refuse(
         self, subject: Subject[T], identity: Identity, reach: Reach = Reach.SCOPE, key: ContentKey | None = None

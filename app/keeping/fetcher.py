@@ -104,7 +104,7 @@ class Fetcher:
         progress.is_checked = True
         if failure is not None and not is_lost:
             raise failure
-        if not holdings.is_saved(goal.id):
+        if holdings.get(goal.id) and not holdings.is_saved(goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
 
     async def _is_complete(self, goal: Goal, held: Holding, puller: Puller) -> bool:

@@ -85,9 +85,8 @@ class Releases:
         if held is None or not is_allowed(has_successor=True):
             return False
         with self._versions.leaving(goal):
-            has_successor = not is_allowed(has_successor=False) and await self._versions.has_successor(
-                goal, held.version
-            )
+            needs_successor = not is_allowed(has_successor=False)
+            has_successor = needs_successor and await self._versions.has_successor(goal, held.version)
             now = self._holdings.get(goal.id)
             if now is None or now.version != held.version or not is_allowed(has_successor=has_successor):
                 return False

@@ -98,9 +98,8 @@ class KeptVersions:
     async def has_successor(self, goal: Goal, version: str) -> bool:
         """Whether another node says now that it holds this version and stays."""
         for name in ranked(goal.id, self.list.holders(goal, version) - {self.list.facts.me})[:ASKED_MAX]:
-            if any(
-                one.stays and one.version == version for one in (await self._ask(name, Question(goal=goal.id))).goals
-            ):
+            reports = (await self._ask(name, Question(goal=goal.id))).goals
+            if any(one.stays and one.version == version for one in reports):
                 return True
         return False
 
