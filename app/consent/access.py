@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from app.consent.authorities import BlobAuthority, FileAuthority, ManifestAuthority, ResolvedFile, Sources
 from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
-from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, reach_of
+from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, copied_in, reach_of
 from app.consent.subject import Subject, Version
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -152,9 +152,12 @@ class Access:
         version: Version[ManifestStat | None] = Version(manifest.key, None)
         return await self.gate.was_granted(subject, ANONYMOUS, version)
 
-    def lacks_record(self, digest: Digest) -> bool:
-        """Whether content would be closed during an outage, as far as this node knows."""
-        return self.gate.mode is not Mode.CLUSTER and not self.gate.ledger.record(ContentKey.of_digest(digest)).grants
+    def is_readable(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> bool:
+        """Whether this node's records would let any client read each part of an image during an outage."""
+        records = map(self.gate.ledger.record, map(ContentKey.of_digest, digests))
+        return self.gate.mode is Mode.CLUSTER or all(
+            one.grants.keys() - {copied_in(scope_of(image))} for one in records
+        )
 
     async def inherit_grants(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
         """Record who may read the parts of an image, by what other nodes know."""

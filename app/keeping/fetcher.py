@@ -104,8 +104,19 @@ class Fetcher:
         progress.is_checked = True
         if failure is not None and not is_lost:
             raise failure
-        if holdings.get(goal.id) and not holdings.is_saved(goal.id):
+        if (held := holdings.get(goal.id)) is not None:
+            await self._check_usable(progress, held)
+
+    async def _check_usable(self, progress: Progress, held: Holding) -> None:
+        """Raise ContentError if a complete copy would be of no use to a pull, now or after a restart."""
+        if not self._holdings.is_saved(progress.goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
+        if progress.upstream != "available" and isinstance(image := progress.goal.reference, ImageReference):
+            parts = list(map(Digest.parse, held.parts))
+            if not self._access.is_readable(image.location, parts):
+                await self._access.inherit_grants(image.location, parts)
+            if not self._access.is_readable(image.location, parts):
+                raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
 
     async def _is_complete(self, goal: Goal, held: Holding, puller: Puller) -> bool:
         """The records of an image's parts may have been lost, and earlier releases kept fewer of its manifests."""
@@ -115,7 +126,7 @@ class Fetcher:
         await puller.plan(plan)
         # Foreign layers are left out if they are unavailable, so such an image is read again.
         is_same = plan.progress.error is None and plan.parts == held.parts
-        return is_same and not any(self._access.lacks_record(Digest.parse(part)) for part in held.parts)
+        return is_same and self._access.is_readable(image.location, map(Digest.parse, held.parts))
 
     async def _current(self, progress: Progress) -> Sighting | None:
         """The version that upstream has; None if only the download can tell."""

@@ -130,6 +130,7 @@ class Machine:
         self.layout = Layout(folder / "cache")
         self.containerd = Containerd(folder / "containerd")
         self.listed: dict[str, tuple[str | None, int | None]] = {}
+        self.list_changed_at: dict[str, float] = {}
         self.has_typo = False
         self.disk = "roomy"
         self.is_cut_off = False
@@ -139,7 +140,6 @@ class Machine:
         self.write_list()
 
     def write_list(self) -> None:
-        self.list_changed_at = time.monotonic()
         entries: list[object] = [
             {"image": f"{HOST}/{tag}"} | ({"nodeSelector": {"pool": pool}} if pool else {}) | ({"copies": copies} if copies else {})
             for tag, (pool, copies) in self.listed.items()

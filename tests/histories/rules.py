@@ -288,10 +288,10 @@ class Keeping:
             (matching, copies), upstream = agreed, self._registry.tags.get(tag)
             running = [one.containerd.stored[tag][0] for one in self._machines if tag in one.containerd.stored]
             # An older version may be all that is left, or the newest may be known but lost.
-            only = (
-                running[0] if len(self._registry.pushed[tag]) == 1 and running and self._was_seen(running[0]) else None
-            )
+            only = running[0] if len(self._registry.pushed[tag]) == 1 and running else None
             image = upstream or self._newest.get(tag) or only
+            if image is not None and upstream is None and not self._was_seen(image):
+                continue
             if image is None or sum(self._may_keep(one, image) for one in matching) < max(1, copies):
                 continue
             if upstream is None and any(one.number > image.number for one in self._copies(tag).values()):
@@ -305,11 +305,11 @@ class Keeping:
         return None
 
     def _was_seen(self, image: Image) -> bool:
-        """Whether a node has learned in time that an image is public."""
-        is_given = any(
-            (one.user, one.reference, one.status) == (None, image.digest, 200) for one in self._registry.answers
-        )
-        return is_given or image.repository == PRIVATE
+        """Whether a node has learned in time that an image is public, or who may read it."""
+        given = [one for one in self._registry.answers if one.status == 200]
+        if image.repository not in self._world.consent.once_private:
+            return any((one.user, one.reference) == (None, image.digest) for one in given)
+        return image.parts.keys() <= {one.reference for one in given if one.user not in self._world.consent.revoked_at}
 
     def _states(self) -> dict[str, list[tuple[str, str | None]]]:
         return {
@@ -326,7 +326,9 @@ class Keeping:
 
     def is_for(self, visit: Visit, image: Image) -> bool:
         """Whether a client has the right to a ready image without upstream."""
-        return self._is_open(image) or (self._may_keep(visit.machine, image) and image in self._registry.images)
+        return (self._is_open(image) and self._was_seen(image)) or (
+            self._may_keep(visit.machine, image) and image in self._registry.images
+        )
 
     def worth_trying(self, ready: dict[str, Image]) -> Iterator[Read]:
         """For each ready image, a node that does not hold it, if there is one."""
@@ -355,14 +357,11 @@ class Keeping:
         visit = Visit(self._world, machine, None)
         if not self._world.is_settled or await self._world.goal(machine, tag) is None or not visit.is_undisturbed:
             return
-        changed = [
-            one
-            for one in self._machines
-            if one.process and one.list_changed_at > max(one.process.started_at, time.monotonic() - 100)
-        ]
-        if not changed or any(one.has_typo for one in self._machines):
-            return
-        pool, copies = max(changed, key=lambda one: one.list_changed_at).listed.get(tag, ("none", None))
+        newest = max(self._machines, key=lambda one: one.list_changed_at.get(tag, 0))
+        began = max(newest.process.started_at if newest.process else math.inf, time.monotonic() - 100)
+        if newest.list_changed_at.get(tag, 0) <= began + 1 or (machine.process and machine.process.started_at > began):
+            return  # A node cannot tell that a list is new if it has started with it.
+        pool, copies = newest.listed[tag]
         matching = [one for one in self._machines if one.process and pool in (None, one.pool)]
         having = [one for one in self._machines if any(image.tag == tag for image in self._ready(one))]
         if len(having) < copies if copies else not set(matching) <= set(having):

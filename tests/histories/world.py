@@ -136,11 +136,14 @@ class World:
     # The list
 
     async def list(self, name: str, tag: str, pool: str | None, copies: int | None) -> None:
-        self.machines[name].listed[tag] = pool, copies
+        if self.machines[name].listed.get(tag) != (pool, copies):
+            self.machines[name].listed[tag] = pool, copies
+            self.machines[name].list_changed_at[tag] = time.monotonic()
         self._write_list(name)
 
     async def unlist(self, name: str, tag: str) -> None:
         self.machines[name].listed.pop(tag, None)
+        self.machines[name].list_changed_at.pop(tag, None)
         self._write_list(name)
 
     async def typo(self, name: str) -> None:
