@@ -78,6 +78,7 @@ class Answered:
     reference: str
     status: int
     is_allowed: bool
+    is_download: bool
 
 
 class Registry:
@@ -108,7 +109,9 @@ class Registry:
     def allows(self, user: str | None, repository: str) -> bool:
         return repository not in self.private or user in self.users
 
-    def answer(self, path: str, authorization: str | None, node: str | None = None) -> Reply:
+    def answer(
+        self, path: str, authorization: str | None, node: str | None = None, *, is_download: bool = False
+    ) -> Reply:
         """The response to a node, or to a client that asks it directly."""
         if self.outage is not None:
             return Reply(429 if self.outage == "429" else 502)
@@ -126,5 +129,5 @@ class Registry:
             media_type = MANIFEST if kind == "manifests" else "application/octet-stream"
             reply = Reply(200, {"Content-Type": media_type, "Docker-Content-Digest": digest}, data)
         if node is not None:
-            self.answers.append(Answered(node, user, repository, digest, reply.status, is_allowed))
+            self.answers.append(Answered(node, user, repository, digest, reply.status, is_allowed, is_download))
         return reply

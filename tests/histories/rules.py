@@ -108,11 +108,8 @@ class Consent:
         elif user and reply.status:
             names = [one.digest for one in self._registry.pushed.get(f"{repository}:{request.reference}", ())]
             for one in answers:
-                if (
-                    not one.is_allowed
-                    and one.repository == repository
-                    and one.reference in (request.reference, digest, *names)
-                ):
+                is_about_it = one.repository == repository and one.reference in (request.reference, digest, *names)
+                if is_about_it and not (one.is_allowed or one.is_download):
                     self._note_refusal(request, one, image, digest)
 
     def _requested(self, request: Request, reply: Reply) -> tuple[Image, str]:

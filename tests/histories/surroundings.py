@@ -203,7 +203,8 @@ class _RegistryClient(ControlClient):
             raise UpstreamDown("the registry cannot be reached")
         if on_connected is not None:
             on_connected()
-        reply = registry.answer(hop.url.target, hop.authorization, process.machine.name)
+        is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
+        reply = registry.answer(hop.url.target, hop.authorization, process.machine.name, is_download=is_download)
         if reply.status == 200 and "Range" in headers:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
             reply.headers["Content-Range"] = f"bytes {first}-{last}/{len(reply.body)}"
