@@ -23,7 +23,7 @@ from tests.keeping.lists import QUICK, write_list
 from tests.metrics.dashboard import DASHBOARD, queries
 from tests.metrics.liar import running_liar
 from tests.metrics.prometheus import FASTER, Prometheus, alerts, running_prometheus
-from tests.operations.images import NAME, GatedRegistry, image
+from tests.operations.images import NAME, GatedRegistry, image, layer
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.forked import forked_peerd
@@ -71,7 +71,7 @@ EXPOSED_LISTENER_ALERTS = {"PeerdNodeDoorExposed"}
 UNUSED_MIRROR_ALERTS = {"PeerdNotAsked"}
 ABSENT_ALERTS = {"PeerdAbsent", "PeerdNodeDown"}
 LIAR_ALERTS = {"PeerdFalsePositivesHigh"}
-KEEPING_ALERTS = {"PeerdKeepListUnusable", "PeerdKeptOnlyInCluster", "PeerdKeptShortfall"}
+KEEPING_ALERTS = {"PeerdKeepListUnusable", "PeerdKeptOnlyInCluster", "PeerdKeptPressesOnDisk", "PeerdKeptShortfall"}
 FREEZING_ALERTS = {"PeerdHedgedRequestsHigh"}
 
 
@@ -259,17 +259,18 @@ def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, 
 
 def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
     folder, images = new_folder(), GatedRegistry()
-    images.push("app", "1", image("app", []))
+    images.push("app", "1", image("app", [layer("app", 2 * MIB)]))
     config = write_list(folder / "peerd.yaml", [{"image": f"{NAME}/app:1", "copies": 2}])
-    with (
-        serving(images),
-        running_alone(folder, *config, *QUICK, "--registry", f"{NAME}=http://127.0.0.1:{images.port}") as node,
-    ):
-        prometheus.scrape("peerd-keeping", [node])
-        node.program.wait_until(lambda: node.metric("peerd_goals", state="ready") == 1, "keeping the image")
+    with serving(images):
+        options = (*config, *QUICK, "--registry", f"{NAME}=http://127.0.0.1:{images.port}")
+        with running_alone(folder, *options) as node:
+            node.program.wait_until(lambda: node.metric("peerd_goals", state="ready") == 1, "keeping the image")
         images.delete("app")
-        (folder / "peerd.yaml").write_text("keep: app")
-        wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
+        with running_alone(folder, *options, "--cache-size", "1MiB") as node:
+            prometheus.scrape("peerd-keeping", [node])
+            node.program.wait_until(lambda: node.metric("peerd_kept_only_in_cluster") == 1, "noticing the deletion")
+            (folder / "peerd.yaml").write_text("keep: app")
+            wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
 
 
 def test_alert_for_a_full_disk(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:

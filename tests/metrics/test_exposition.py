@@ -62,6 +62,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_kept_bytes": ("gauge", {}),
     "peerd_kept_missing_copies": ("gauge", {}),
     "peerd_kept_only_in_cluster": ("gauge", {}),
+    "peerd_kept_excess_bytes": ("gauge", {}),
     "peerd_keep_faults": ("gauge", {}),
     "peerd_tasks": ("gauge", {}),
     "peerd_node_door_exposed": ("gauge", {}),
