@@ -26,11 +26,12 @@ def parsed_arguments() -> argparse.Namespace:
     parser.add_argument("--violations", type=int, default=1, help="stop after this many")
     parser.add_argument("--fault", choices=FAULTS, help="put this fault of an earlier release back")
     parser.add_argument("--each-fault", action="store_true", help="put each back in turn, and expect a violation")
+    parser.add_argument("--no-shrinking", action="store_true", help="print a history with all its steps")
     parser.add_argument("--log", action="store_true", help="print the logs of the nodes for each shrunk history")
     return parser.parse_args()
 
 
-def outcome(folder: Path, seed: int, *, logs: bool) -> str | None:
+def outcome(folder: Path, seed: int, *, shrinks: bool, logs: bool) -> str | None:
     """A report of the seed's violation, if it has one."""
     from tests.histories.steps import generated, shrunk
     from tests.histories.world import played
@@ -38,7 +39,11 @@ def outcome(folder: Path, seed: int, *, logs: bool) -> str | None:
     play = partial(played, folder=folder / str(os.getpid()))
     if (found := play(history := generated(seed))) is None:
         return None
-    short = shrunk(history, lambda one: (again := play(one)) is not None and again.rule == found.rule)
+    short = (
+        shrunk(history, lambda one: (again := play(one)) is not None and again.rule == found.rule)
+        if shrinks
+        else history
+    )
     if logs:
         print_logs()
     return f"{play(short) or found}\n  {short}"
@@ -89,7 +94,9 @@ def main() -> int:
         multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
     ):
         seeds = range(arguments.seed, arguments.seed + arguments.count)
-        for count, report in enumerate(pool.imap(partial(outcome, Path(folder), logs=arguments.log), seeds), 1):  # noqa: B007
+        play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
+        for report in pool.imap(play, seeds):
+            count += 1
             if report is not None:
                 print(report, flush=True)
                 if (violations := violations + 1) == arguments.violations:

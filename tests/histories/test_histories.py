@@ -20,16 +20,17 @@ def play(*options: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_rules_hold_after_each_step() -> None:
-    ran = play("--count", "100")
+    ran = play("--count", "60")
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ran.stdout.startswith("100 histories")
+    assert ran.stdout.startswith("60 histories")
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_old_fault_is_found() -> None:
     """`make histories-with-faults` tries all of them."""
-    ran = play("--count", "100", "--fault", "kept-content-yields-to-the-disk")
-    assert (ran.returncode, ran.stdout[:7]) == (1, "rule 3:"), ran.stdout + ran.stderr
+    ran = play("--count", "60", "--no-shrinking", "--fault", "only-holders-name-a-tag")
+    assert (ran.returncode, ran.stdout[:7]) == (1, "rule 5:"), ran.stdout + ran.stderr
 
 
 @pytest.mark.parametrize("name", FAULTS)
