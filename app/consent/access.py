@@ -100,7 +100,9 @@ class Access:
         resolution, failure = await self._resolve(location, staleness)
         if resolution.digest is None:
             raise ContentUnknown(f"{location} was resolved without a digest")
-        found = await self._admitted_manifest(by_digest(location, resolution.digest))
+        pinned = by_digest(location, resolution.digest)
+        # A tag that upstream has just failed to resolve is not worth another request.
+        found = await self._admitted_manifest(pinned if failure is None else replace(pinned, tag=None))
         if failure is not None:
             self.gate.served_stale("tag", location, self._library.resolver.age_seconds(resolution), failure)
         return replace(found, seen_at=resolution.seen_at)

@@ -16,7 +16,7 @@ from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
 from app.content.signatures import is_signed
 from app.content.source import ManifestStat, NoDelegate, Stat
-from app.errors import ContentUnknown, SourceLied, UpstreamRefused
+from app.errors import ContentUnknown, SourceLied, UpstreamDown, UpstreamRefused
 from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests
 from app.upstream import UpstreamSource
@@ -89,7 +89,7 @@ class ManifestAuthority(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifes
         ask = partial(self._sources.upstream.manifest_stat, client_only=not identity.is_node)
         try:
             stat = await ask(location)
-        except (ContentUnknown, SourceLied, UpstreamRefused) as error:
+        except (ContentUnknown, SourceLied, UpstreamDown, UpstreamRefused) as error:
             if location.tag is None or (isinstance(error, UpstreamRefused) and error.status == 401):
                 raise
             stat = await ask(replace(location, reference=location.tag))  # See `ManifestInRegistry`.
