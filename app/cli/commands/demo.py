@@ -4,6 +4,7 @@ import os
 import random
 import signal
 import tempfile
+import time
 from pathlib import Path
 
 import click
@@ -68,7 +69,10 @@ def command(*, count: int, keep: bool, image_size: int) -> None:
                 cluster.add_node()
             problems = _run_steps(cluster, registry, image_size, platform, console)
             if keep:
-                _wait_for_interrupt(cluster.nodes, registry, Path(directory))
+                try:
+                    _wait_for_interrupt(cluster.nodes, registry, Path(directory))
+                except KeyboardInterrupt:
+                    click.echo("Stopping …")
     if problems:
         raise NodeFailed("\n".join(problems))
     console.print(
@@ -136,7 +140,5 @@ def _wait_for_interrupt(nodes: list[RunningNode], registry: Registry, directory:
         f"     peerd pull --node http://{nodes[0].http_address} {_REGISTRY}/{_REPOSITORY}:v1\n"
         f"Stop: Ctrl-C here, or kill {os.getpid()}"
     )
-    try:
-        signal.pause()
-    except KeyboardInterrupt:
-        click.echo("Stopping …")
+    while True:  # Not `signal.pause`, which goes on if another thread has received the signal.
+        time.sleep(0.5)
