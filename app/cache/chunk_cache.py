@@ -280,13 +280,14 @@ class ChunkCache:
         return self.used_bytes + overhead_of(self._owned_count)
 
     @property
-    def _kept_disk_bytes(self) -> int:
+    def kept_disk_bytes(self) -> int:
+        """The part of `disk_bytes` that is never evicted."""
         return self.kept_bytes + overhead_of(self._owned_count - len(self._evictable))
 
     @property
     def limit(self) -> int:
         """The quota, or less if the disk has less `room`. Transfers always have some room on top of kept content."""
-        least = self._kept_disk_bytes + min(self.quota, CHUNKS_MIN * self.chunk_size)
+        least = self.kept_disk_bytes + min(self.quota, CHUNKS_MIN * self.chunk_size)
         return max(least, min(self.quota, self.room.spare))
 
     def _limit_now(self) -> int:
@@ -451,7 +452,7 @@ class ChunkCache:
 
     def chunks_ahead(self, most: int) -> int:
         """How many chunks to fetch ahead of a client: `most`, or a quarter of the room that kept content leaves."""
-        return max(1, min(most, (self.limit - self._kept_disk_bytes) // (4 * self.chunk_size)))
+        return max(1, min(most, (self.limit - self.kept_disk_bytes) // (4 * self.chunk_size)))
 
     def make_room(self, count: int) -> None:
         """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
@@ -473,7 +474,7 @@ class ChunkCache:
         used, wanted, entries = self.disk_bytes, count + self._reserved_bytes, len(self._evictable)
         if (used + wanted <= limit and entries <= entries_max) or len(self._deleting) >= STEP_ENTRIES:
             return False
-        ahead = int(max(0, limit - self._kept_disk_bytes) * EVICT_AHEAD)
+        ahead = int(max(0, limit - self.kept_disk_bytes) * EVICT_AHEAD)
         goal = max(limit - wanted - ahead, used - wanted - STEP_BYTES) if used + wanted > limit else used
         for entry, group in victims(self._candidates()):
             is_surplus = len(self._evictable) > entries_max and not entry.is_in_use

@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 from pydantic import TypeAdapter
 
 from app.cache import advertised
-from app.cache.chunk_cache import ChunkCache
+from app.cache.chunk_cache import UNREADABLE_SECONDS, ChunkCache
 from app.cache.layout import Layout, read_whole, write_whole
+from app.cache.room import overhead_of
 from app.content.key import ContentKey
 from app.errors import ContentError
 
@@ -66,6 +67,10 @@ def parts_of(holdings: Iterable[Holding]) -> dict[str, int]:
     return {part: size for holding in holdings for part, size in holding.parts.items()}
 
 
+def _disk_bytes(parts: Mapping[str, int]) -> int:
+    return sum(parts.values()) + overhead_of(len(parts))
+
+
 class Holdings:
     """The holdings of this node, by goal ID."""
 
@@ -93,18 +98,24 @@ class Holdings:
     @property
     def excess_bytes(self) -> int:
         """By how much kept content exceeds what the cache may use."""
-        return max(0, self._cache.kept_bytes - self._room())
+        return max(0, self._cache.kept_disk_bytes - self._room())
 
     def _room(self) -> int:
         return max(0, min(self._cache.quota, self._cache.room.spare))
 
     async def hash_regularly(self) -> None:
         """Run until cancelled. The keeper notices what is missing afterwards."""
+        clock = asyncio.get_running_loop().time
+        round_at, due = clock() + HASH_SECONDS, set[str]()
         while True:
-            await asyncio.sleep(HASH_SECONDS)
-            for goal_id in list(self._held):
+            # The cache drops an unreadable chunk only if a later check fails too.
+            await asyncio.sleep(UNREADABLE_SECONDS if due else round_at - clock())
+            if not due or clock() >= round_at:
+                round_at, due = clock() + HASH_SECONDS, set(self._held)
+            for goal_id in sorted(due):
                 with suppress(OSError):
                     await self.hash(goal_id)
+                    due.remove(goal_id)
 
     async def hash(self, goal_id: str) -> None:
         """Hash the chunks of a goal slowly. The cache drops damaged ones. Raises OSError."""
@@ -129,13 +140,13 @@ class Holdings:
             )
             for more in self._downloading.values():
                 others.update(more)
-            if (needed := sum({**others, **parts}.values())) > (room := int(self._room() * SHARE_MAX)):
+            if (needed := _disk_bytes({**others, **parts})) > (room := int(self._room() * SHARE_MAX)):
                 is_small = self._cache.quota <= self._cache.room.spare
                 raise ContentError(
                     f"no room: kept content would take {needed} bytes, and may take {room}, {SHARE_MAX:.0%} of what "
                     f"the cache may use; {'raise --cache-size' if is_small else 'free space on its disk'}"
                 )
-            if old is not None and sum({**others, **old.parts, **parts}.values()) > room:
+            if old is not None and _disk_bytes({**others, **old.parts, **parts}) > room:
                 self.give_up({goal_id})
         self._downloading[goal_id] = parts
         self._protect()

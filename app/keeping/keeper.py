@@ -73,10 +73,6 @@ class Keeper:
                 progress.state, progress.due_at = "waiting", 0.0
         return found
 
-    def wake(self) -> None:
-        """Begin the next round now."""
-        self._woken.set()
-
     async def run(self) -> None:
         """Run until cancelled."""
         clock = asyncio.get_running_loop().time

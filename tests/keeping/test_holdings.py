@@ -1,0 +1,60 @@
+"""What kept content takes on disk, and the regular check of its bytes."""
+
+import asyncio
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
+from app.cache.layout import Meta
+from app.cache.room import ENTRY_BYTES, overhead_of
+from app.cache.small import store
+from app.concurrency.tasks import Tasks
+from app.content.key import ContentKey
+from app.errors import ContentError
+from app.keeping import holdings
+from app.keeping.holdings import Holding, Holdings
+from tests.content.core import CHUNK, running_core
+
+
+def keep_files(cache: ChunkCache, count: int) -> Holdings:
+    held, parts = Holdings(cache, {}), {f"url:{number}": 1 for number in range(count)}
+    with held.downloading("goal", parts, is_at_upstream=True):
+        for key in parts:
+            store(cache, Meta(ContentKey(key), 1, CHUNK), b"x")
+        held.put("goal", Holding("1", 0.0, parts))
+    return held
+
+
+async def test_small_files_count_with_their_folders(tmp_path: Path) -> None:
+    async with running_core(tmp_path, [], quota=100 * ENTRY_BYTES) as core:
+        with pytest.raises(ContentError, match="no room"):
+            keep_files(core.cache, 200)
+        held = keep_files(core.cache, 100)
+        assert held.excess_bytes == 0
+        core.cache.quota = 100
+        assert held.excess_bytes == overhead_of(100) > 0
+
+
+async def test_unreadable_chunk_ends_readiness_before_the_next_round(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        core.clock.now += UNREADABLE_SECONDS
+        raise OSError(errno.EIO, "Input/output error")
+
+    async with running_core(tmp_path, []) as core, Tasks() as tasks:
+        held = keep_files(core.cache, 1)
+        core.clock.now += TRUST_SECONDS
+        monkeypatch.setattr(os, "preadv", fail)
+        monkeypatch.setattr(holdings, "UNREADABLE_SECONDS", 0.0)
+        with monkeypatch.context() as only_the_first_round:
+            only_the_first_round.setattr(holdings, "HASH_SECONDS", 0.0)
+            tasks.create_task(held.hash_regularly(), name="hashing")
+            await asyncio.sleep(0)
+        async with asyncio.timeout(20):
+            while held.whole("goal"):
+                await asyncio.sleep(0.01)
+        assert core.cache.kept_bytes == 0
