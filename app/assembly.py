@@ -15,6 +15,9 @@ from app import __version__
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.cache.table import NameTable
+from app.calls.nodes import OtherNodes
+from app.calls.notices import ReplacedNotifier, replaced_route
+from app.calls.table import GOALS, ITEMS, LOAD, PROGRESS, PULL, PULLED, PURGE
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
@@ -25,6 +28,7 @@ from app.consent.pulled import PulledImages
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs, store_for
 from app.containerd.store.inventory import Change
+from app.content.reference import ImageReference
 from app.content.source import Asker, Catalogue, NoDelegate
 from app.doctor.watch import watched_mirroring
 from app.fetching.flights import Flights
@@ -57,7 +61,6 @@ from app.observability.transfers import Transfers
 from app.operations.items import ClusterItems, Items
 from app.operations.labelling import LabellingAccess
 from app.operations.loads import Loads, reported_load_of
-from app.operations.other_nodes import OtherNode
 from app.operations.preheat import Preheats
 from app.operations.puller import Puller
 from app.operations.purge import Purger, Purges
@@ -78,14 +81,13 @@ from app.server.restricted import hubs_only, operations_only
 from app.server.sockets import bound, listening
 from app.settings import Settings
 from app.swarm.advertiser import Advertiser
-from app.swarm.client import PeerClient, Peers, RemoteNodes
+from app.swarm.client import PeerClient, Peers
 from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.guides import find_guide
 from app.swarm.joining import joined
-from app.swarm.notices import ReplacedNotifier, notice_routes
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking
 from app.swarm.policy.ranking import FIRST_SHARE
-from app.swarm.server import MembersOnly, PeerListener, instruction_routes
+from app.swarm.server import MembersOnly, PeerListener
 from app.swarm.shared_schedule import SharedSchedule, schedule_route
 from app.swarm.swarm import Swarm
 from app.swarm.witnesses import NodeWitnesses, consent_route
@@ -159,11 +161,9 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         shared: SharedBlobs = SharedBlobs(cache, store, advertiser.holder(), tasks=tasks)
         client = stack.enter_context(closing(PeerClient(settings.node_name, certificates, threads.peers)))
         registry_hosts = RegistryNames(config).origins()
-        others = RemoteNodes(gossip, client)
+        others = OtherNodes(gossip, client)
         kept = _kept(settings, gossip, advertiser, Holdings(cache, held), others, upstream)
-        next_versions: NextVersions = NextVersions(
-            settings.prepare, store.images, kept.list.facts, others.pulled, tasks=tasks
-        )
+        next_versions: NextVersions = NextVersions(settings.prepare, store.images, kept.list.facts, others, tasks=tasks)
         core: _Core = _core(
             settings,
             cache,
@@ -216,7 +216,8 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             tasks=keeping,
         )
         preheats = Preheats(
-            OtherNode(settings.node_name, settings.zone or ""),
+            settings.node_name,
+            settings.zone or "",
             puller,
             others,
             tasks=await stack.enter_async_context(Tasks()),
@@ -259,9 +260,14 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             core,
             threads,
             shared,
-            instruction_routes(
-                purger, preheats, partial(reported_load_of, cache, metrics, copies), core.items, goals.answer
-            ),
+            [
+                PURGE.served_by(purger.purge),
+                PULL.served_by(preheats.accept),
+                PROGRESS.served_by(lambda job: preheats.progress(job.id)),
+                LOAD.served_by(lambda _: reported_load_of(cache, metrics, copies)),
+                ITEMS.served_by(core.items.for_other_node),
+                GOALS.served_by(goals.answer),
+            ],
             next_versions=next_versions,
         )
         drained = partial(serve_clients, drain_seconds=settings.drain_timeout)
@@ -335,7 +341,7 @@ def _core(
     *,
     advertiser: Advertiser,
     client: PeerClient,
-    others: RemoteNodes,
+    others: OtherNodes,
     threads: Threads,
     tasks: Tasks,
     metrics: Metrics,
@@ -480,7 +486,7 @@ def _kept(
     gossip: Gossip | None,
     advertiser: Advertiser,
     holdings: Holdings,
-    others: RemoteNodes,
+    others: OtherNodes,
     upstream: UpstreamSource,
 ) -> KeptVersions:
     facts = GossipFacts(settings.node_name, gossip, advertiser.holder())
@@ -495,7 +501,7 @@ def _keeping(
     puller: Puller,
     copier: Puller,
     upstream: UpstreamSource,
-    others: RemoteNodes,
+    others: OtherNodes,
     *,
     next_versions: NextVersions,
     unpacker: LeasingUnpacker,
@@ -569,7 +575,11 @@ def _peer_listener(
     names = []
     if isinstance(core.delegate, NameDelegate):
         names = NameRoutes(core.library, core.manifests, core.hubs.values(), core.own_access, core.delegate).routes
-        names += [*notice_routes(core.reader.replaced.add, next_versions.receive), consent_route(core.records)]
+        names += [
+            replaced_route(core.reader.replaced),
+            PULLED.served_by(lambda notice: next_versions.receive(ImageReference.parse(notice.image))),
+            consent_route(core.records),
+        ]
     listener = PeerListener(
         node.cache,
         core.flights,

@@ -161,6 +161,10 @@ class BadRequest(PeerdError):
         self.code = code
 
 
+class TooManyJobs(Exception):
+    """Too many jobs are running."""
+
+
 def anew(error: PeerdError) -> PeerdError:
     """Copy a stored error before raising it.
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from app.calls.documents import PullInstruction
 from app.consent import Access, Staleness
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
@@ -21,7 +22,6 @@ from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holding
 from app.keeping.rules import Sighting, version_to_keep
 from app.keeping.versions import KeptVersions
-from app.operations.documents import PullInstruction
 from app.operations.puller import Puller, PullJob
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile

@@ -6,12 +6,10 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal, Protocol
 
+from app.calls.documents import GoalReason, GoalState
 from app.content.reference import ALL_FILES, ImageReference, Reference, Selection, full_text
 from app.errors import PeerdError
 from app.operations.puller import PullJob
-
-Reason = Literal["kept", "prepared"]
-State = Literal["waiting", "fetching", "unpacking", "ready", "failed", "skipped"]
 
 
 @dataclass(frozen=True)
@@ -26,7 +24,7 @@ class Goal:
     """
 
     reference: Reference
-    reason: Reason
+    reason: GoalReason
     unpack: bool = False
     selection: Selection = ALL_FILES
 
@@ -53,7 +51,7 @@ class Progress:
     """
 
     goal: Goal
-    state: State = "waiting"
+    state: GoalState = "waiting"
     why: str | None = None
     upstream: Literal["available", "unavailable", "deleted"] = "available"
     job: PullJob | None = None

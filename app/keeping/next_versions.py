@@ -6,24 +6,23 @@ request for each node. Nodes without `--prepare`, older ones and those of anothe
 """
 
 import asyncio
-import logging
 import random
 import time
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
+from app.calls.documents import PulledImage
+from app.calls.nodes import OtherNodes
+from app.calls.table import PULLED
 from app.concurrency.tasks import Tasks
 from app.containerd.store.image import ImageName
 from app.containerd.store.inventory import Change, HeldImage
 from app.content.manifest_document import Platform
 from app.content.names import Name
 from app.content.reference import ImageReference
-from app.errors import SourceError
 from app.keeping.facts import Facts
 from app.keeping.goal import Goal
-
-log = logging.getLogger(__name__)
 
 PREPARED_MAX = 4
 """How many images wait for their pull on one node. A further one replaces the oldest."""
@@ -36,8 +35,6 @@ NEW_SECONDS = 60.0
 
 SEND_AFTER_SECONDS = (0.0, 5.0)
 """The second round is for a node that has just started and knew few others, and for notices that failed."""
-
-AT_ONCE = 4
 
 
 @dataclass(slots=True)
@@ -54,7 +51,7 @@ class NextVersions:
         patterns: `--prepare`.
         images: returns those that containerd has in each repository.
         facts: of this node and the others.
-        send: sends a notice to a node; raises SourceError.
+        others: get the notices.
         tasks: for sending.
         clock: returns the seconds since the epoch.
     """
@@ -64,7 +61,7 @@ class NextVersions:
         patterns: Sequence[str],
         images: Callable[[], Mapping[Name, Sequence[HeldImage]]],
         facts: Facts,
-        send: Callable[[str, ImageReference], Awaitable[None]],
+        others: OtherNodes,
         *,
         tasks: Tasks,
         clock: Callable[[], float] = time.time,
@@ -72,7 +69,7 @@ class NextVersions:
         self._patterns = patterns
         self._images = images
         self._facts = facts
-        self._send = send
+        self._others = others
         self._tasks = tasks
         self._clock = clock
         self._pulled: set[ImageReference] = set()
@@ -110,22 +107,14 @@ class NextVersions:
 
     async def _announce(self, image: ImageReference) -> None:
         notified: set[str] = set()
-
-        async def tell(names: list[str]) -> None:
-            while names:
-                # Other nodes may have pulled it at the same time, and be sending notices too.
-                if (name := names.pop()) not in self._facts.nodes(_knows(image)):
-                    try:
-                        await self._send(name, image)
-                        notified.add(name)
-                    except SourceError as error:
-                        log.debug("could not tell %s of a new version: %s", name, error)
-
         for seconds in SEND_AFTER_SECONDS:
             await asyncio.sleep(seconds)
             names = list(self._facts.nodes(_uses(image)) - self._facts.nodes(_knows(image)) - notified)
             random.shuffle(names)
-            await asyncio.gather(*(tell(names) for _ in range(AT_ONCE)))
+            # Other nodes may have pulled it at the same time, and be sending notices too.
+            unaware = (name for name in names if name not in self._facts.nodes(_knows(image)))
+            answers, _ = await self._others.ask_all(unaware, PULLED, PulledImage(str(image)))
+            notified.update(answers)
             if notified:
                 self._add(image)
 

@@ -1,31 +1,34 @@
 """Shows what is kept or prepared, on how many of the wanted nodes, and why not: for the API and for metrics."""
 
 import asyncio
-import logging
+import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from app.api.models import GoalList, GoalRemark, GoalStatus
+from app.calls.documents import (
+    GoalQuestion,
+    GoalReport,
+    GoalReports,
+    GoalState,
+)
+from app.calls.nodes import OtherNodes
+from app.calls.table import GOALS
 from app.concurrency.single_flight import SingleFlight
 from app.consent import Mode, Records
 from app.consent.rule import PUBLIC
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference
-from app.errors import SourceError
 from app.keeping.entries import Entry
 from app.keeping.facts import Statement
-from app.keeping.goal import Goal, Progress, State
+from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
-from app.keeping.reports import Question, Report, Reporters, Reports, alias
 from app.keeping.versions import KeptVersions
 from app.observability.metrics import KeepingMetrics
-from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX, NODES_AT_ONCE
+from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX
 from app.operations.loads import REQUESTS_PER_SECOND
-
-log = logging.getLogger(__name__)
 
 _LATE = "it has not applied this list yet"
 
@@ -34,7 +37,7 @@ class Overview:
     """The goals of this node and of the cluster."""
 
     def __init__(
-        self, keeper: Keeper, versions: KeptVersions, others: Reporters, records: Records, *, consent: Mode
+        self, keeper: Keeper, versions: KeptVersions, others: OtherNodes, records: Records, *, consent: Mode
     ) -> None:
         self._keeper = keeper
         self._versions = versions
@@ -44,22 +47,22 @@ class Overview:
         self._others = others
         self._consent = consent
         self._records = records
-        self._asking: SingleFlight[None, dict[str, Reports | None]] = SingleFlight()
-        self._answers: dict[str, Reports | None] = {}
+        self._asking: SingleFlight[None, dict[str, GoalReports | None]] = SingleFlight()
+        self._answers: dict[str, GoalReports | None] = {}
         self._fresh_until = 0.0
 
-    def own(self) -> Reports:
+    def own(self) -> GoalReports:
         """The goals of this node."""
         reports = list(map(self._report, self._keeper.current()))
-        return Reports(goals=reports, faults=list(self._kept.faults.values()))
+        return GoalReports(goals=reports, faults=list(self._kept.faults.values()))
 
-    async def answer(self, question: Question) -> Reports:
+    async def answer(self, question: GoalQuestion) -> GoalReports:
         """Answer another node."""
         if question.goal is None:
             return self.own()
         if question.checks:
             return await self._versions.check(question)
-        return Reports(goals=[self._report(one) for one in self._keeper.current(question.goal)])
+        return GoalReports(goals=[self._report(one) for one in self._keeper.current(question.goal)])
 
     def refresh(self, metrics: KeepingMetrics) -> None:
         """Set the gauges, without a request."""
@@ -77,7 +80,7 @@ class Overview:
     async def of_cluster(self, reference: Reference | None) -> GoalList:
         """The goals of all nodes, or those that a reference names."""
         answers = {self._facts.me: self.own()} | await self._asking.ask(None, self._ask_all)
-        reports: defaultdict[str, dict[str, Report]] = defaultdict(dict)
+        reports: defaultdict[str, dict[str, GoalReport]] = defaultdict(dict)
         reports.update({entry.goal.id: {} for entry in self._kept.entries or ()})
         faults: dict[str, str] = {}
         for node, answer in answers.items():
@@ -85,7 +88,7 @@ class Overview:
                 reports[report.id][node] = report
             for fault in answer.faults if answer else ():
                 faults.setdefault(fault, f"{node}: {fault}")
-        undecided = self._kept.undecided([other.name for other in self._others.live()])
+        undecided = self._kept.undecided(list(self._others.live()))
         rows, wanted = [], alias(reference) if reference else None
         for identity, by_node in reports.items():
             entries = self._kept.entries_of(identity)
@@ -100,30 +103,18 @@ class Overview:
         silent = sorted(node for node, answer in answers.items() if answer is None)
         return GoalList(goals=rows, unanswered=silent, faults=list(faults.values())[:MISSING_NAMES_MAX])
 
-    async def _ask_all(self) -> dict[str, Reports | None]:
+    async def _ask_all(self) -> dict[str, GoalReports | None]:
         """The reports of the nodes that have goals. A large cluster is asked less often, however many clients watch."""
         clock = asyncio.get_running_loop().time
         if clock() < self._fresh_until:
             return self._answers
-        asked = self._facts.nodes(Statement.GOALS) | self._facts.nodes(Statement.UNDECIDED)
-        answers: dict[str, Reports | None] = dict.fromkeys(asked - {self._facts.me})
-        pending = iter(list(answers))
+        asked = (self._facts.nodes(Statement.GOALS) | self._facts.nodes(Statement.UNDECIDED)) - {self._facts.me}
+        answers, _ = await self._others.ask_all(asked, GOALS, GoalQuestion(), CLUSTER_SECONDS)
+        self._answers = {name: answers.get(name) for name in asked}
+        self._fresh_until = clock() + len(asked) / REQUESTS_PER_SECOND
+        return self._answers
 
-        async def ask() -> None:
-            for name in pending:
-                try:
-                    answers[name] = await self._others.goals(name, Question())
-                except SourceError as error:
-                    log.debug("could not get the goals of %s: %s", name, error)
-
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CLUSTER_SECONDS), asyncio.TaskGroup() as tasks:
-                for _ in range(NODES_AT_ONCE):
-                    tasks.create_task(ask())
-        self._answers, self._fresh_until = answers, clock() + len(answers) / REQUESTS_PER_SECOND
-        return answers
-
-    def _report(self, progress: Progress) -> Report:
+    def _report(self, progress: Progress) -> GoalReport:
         goal, held, job = progress.goal, self._holdings.get(progress.goal.id), progress.job
         reference, version = goal.reference, held.version if held else None
         size = job.total if job else sum(held.parts.values()) if held else None
@@ -133,7 +124,7 @@ class Overview:
             version = str(digest) if digest else None
             names += [replace(reference, digest=digest), *([replace(reference, digest=None)] if reference.tag else [])]
         is_shown, why = self._is_shown(goal), progress.why
-        return Report(
+        return GoalReport(
             id=goal.id,
             reason=goal.reason,
             state=progress.state,
@@ -172,13 +163,20 @@ class Overview:
             return PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
         return not (isinstance(reference, FileReference) and "?" in reference.url)
 
-    def _name(self, entries: Sequence[Entry], by_node: Mapping[str, Report]) -> str | None:
+    def _name(self, entries: Sequence[Entry], by_node: Mapping[str, GoalReport]) -> str | None:
         if not entries:
             names = (report.name for report in by_node.values() if self._consent is not Mode.UPSTREAM)
             return next(filter(None, names), None)
         if self._is_shown(entries[0].goal) and not any(report.is_private for report in by_node.values()):
             return str(entries[0].goal.reference)
         return f"entry {(self._kept.entries or []).index(entries[0]) + 1} of the list"
+
+
+def alias(reference: Reference) -> str:
+    """A hash of a reference. The tag of an image does not count if it has a digest, nor does the query of a URL."""
+    if isinstance(reference, ImageReference) and reference.digest is not None:
+        reference = replace(reference, tag=None)
+    return hashlib.sha256(str(reference).removesuffix("?…").encode()).hexdigest()[:32]
 
 
 def _secret_part(reference: Reference) -> str:
@@ -189,7 +187,11 @@ def _secret_part(reference: Reference) -> str:
 
 
 def _row(
-    identity: str, name: str | None, entries: Sequence[Entry], by_node: Mapping[str, Report], undecided: frozenset[str]
+    identity: str,
+    name: str | None,
+    entries: Sequence[Entry],
+    by_node: Mapping[str, GoalReport],
+    undecided: frozenset[str],
 ) -> GoalStatus:
     """Combine the reports about one goal. A node is ready only with the newest version that any node has."""
     newest = max(by_node.values(), key=lambda report: (report.seen_at, report.version is not None), default=None)
@@ -202,7 +204,7 @@ def _row(
         wanted = sum(report.state != "skipped" for report in by_node.values())
     ready_count = min(len(ready), wanted - len((required | undecided) - ready))
     size = max(filter(None, (report.size for report in by_node.values())), default=None)
-    groups: defaultdict[tuple[State, str | None], list[str]] = defaultdict(list)
+    groups: defaultdict[tuple[GoalState, str | None], list[str]] = defaultdict(list)
     for node, state, why in _remarks(by_node, ready, undecided):
         groups[state, why].append(node)
     if len(undecided.union(by_node)) < max(1, wanted):
@@ -233,8 +235,8 @@ def _waiting_for(node: str, row: GoalStatus) -> GoalStatus:
 
 
 def _remarks(
-    by_node: Mapping[str, Report], ready: set[str], undecided: frozenset[str]
-) -> Iterator[tuple[str, State, str | None]]:
+    by_node: Mapping[str, GoalReport], ready: set[str], undecided: frozenset[str]
+) -> Iterator[tuple[str, GoalState, str | None]]:
     for node, report in by_node.items():
         if report.state == "ready" and node not in ready:
             yield node, "waiting", "it has an older version"

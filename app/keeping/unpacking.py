@@ -18,6 +18,7 @@ from pathlib import Path
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
+from app.calls.documents import PullInstruction
 from app.concurrency.tasks import Tasks
 from app.consent import Access
 from app.containerd.store.api import ContainerdUnavailable
@@ -32,7 +33,6 @@ from app.keeping.facts import Facts
 from app.keeping.goal import Goal, Unsuitable
 from app.keeping.layers import layers_of, needed_bytes, room_for_snapshots
 from app.keeping.turns import Turns
-from app.operations.documents import PullInstruction
 from app.operations.puller import Puller, PullJob
 from app.settings import Settings
 

@@ -12,6 +12,9 @@ from dataclasses import replace
 
 from cachetools import TTLCache
 
+from app.calls.documents import GoalQuestion, GoalReports
+from app.calls.nodes import OtherNodes
+from app.calls.table import GOALS
 from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -23,7 +26,6 @@ from app.keeping.facts import Statement
 from app.keeping.goal import Goal
 from app.keeping.kept_list import KeptList
 from app.keeping.placement import ranked
-from app.keeping.reports import Question, Reporters, Reports
 from app.keeping.rules import Sighting, version_to_keep
 from app.upstream import UpstreamSource
 
@@ -42,7 +44,7 @@ GOSSIP_SECONDS = 10.0
 class KeptVersions:
     """Only the entries of this node's own list count. `upstream` is None if the node does not ask registries."""
 
-    def __init__(self, kept: KeptList, others: Reporters, upstream: UpstreamSource | None) -> None:
+    def __init__(self, kept: KeptList, others: OtherNodes, upstream: UpstreamSource | None) -> None:
         self.list = kept
         self._others = others
         self._upstream = upstream
@@ -74,7 +76,7 @@ class KeptVersions:
             if not left:
                 break
             left -= {name := ranked(goal.id, left)[0]}
-            for report in (await self._ask(name, Question(goal=goal.id))).goals:
+            for report in (await self._ask(name, GoalQuestion(goal=goal.id))).goals:
                 with suppress(BadRequest):
                     if report.id == goal.id:  # Nodes before 0.4.0 report all their goals.
                         found.append(Sighting(str(Digest.parse(report.version or "")), report.seen_at))
@@ -98,7 +100,7 @@ class KeptVersions:
     async def has_successor(self, goal: Goal, version: str) -> bool:
         """Whether another node says now that it holds this version and stays."""
         for name in ranked(goal.id, self.list.holders(goal, version) - {self.list.facts.me})[:ASKED_MAX]:
-            reports = (await self._ask(name, Question(goal=goal.id))).goals
+            reports = (await self._ask(name, GoalQuestion(goal=goal.id))).goals
             if any(one.stays and one.version == version for one in reports):
                 return True
         return False
@@ -109,7 +111,7 @@ class KeptVersions:
         """See `Kept`."""
         me, scope = self.list.facts.me, scope_of(location)
         holders = [
-            (name, Question(goal=goal.id, checks=True))
+            (name, GoalQuestion(goal=goal.id, checks=True))
             for goal, _ in self.list.images_of(scope)
             for name in ranked(goal.id, self.list.holders(goal, str(location.reference)))
         ]
@@ -120,27 +122,27 @@ class KeptVersions:
                 return answer.is_at_upstream
         return False
 
-    async def check(self, question: Question) -> Reports:
+    async def check(self, question: GoalQuestion) -> GoalReports:
         """Ask upstream about an image that this node holds. Without a credential, it cannot tell."""
         entries, held = self.list.entries_of(question.goal or ""), self.list.holdings.get(question.goal or "")
         image = entries[0].goal.reference if entries else None
         if self._upstream is None or held is None or not isinstance(image, ImageReference):
-            return Reports()
+            return GoalReports()
         location = replace(image, digest=Digest.parse(held.version)).location
         try:
             if await self._upstream.has_credential(location):
                 await asyncio.wait_for(self._upstream.manifest_stat(location), CHECK_SECONDS)
-                return Reports(is_at_upstream=True)
+                return GoalReports(is_at_upstream=True)
         except ContentUnknown:
             self.list.holdings.update(entries[0].goal.id, is_deleted=True)
-            return Reports(deleted=list(held.parts))
+            return GoalReports(deleted=list(held.parts))
         except (PeerdError, TimeoutError) as error:
             log.debug("%s could not be checked: %s", location, error)
-        return Reports()
+        return GoalReports()
 
-    async def _ask(self, name: str, question: Question) -> Reports:
+    async def _ask(self, name: str, question: GoalQuestion) -> GoalReports:
         try:
-            return await asyncio.wait_for(self._others.goals(name, question), ASK_SECONDS + question.checks)
+            return await asyncio.wait_for(self._others.ask(name, GOALS, question), ASK_SECONDS + question.checks)
         except (SourceError, TimeoutError) as error:
             log.debug("%s did not answer about what it keeps: %s", name, error)
-            return Reports()
+            return GoalReports()

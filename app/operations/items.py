@@ -10,7 +10,6 @@ import logging
 import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -18,6 +17,9 @@ from typing import Literal
 
 from app.api.models import Item, ItemList, MissingNodes
 from app.cache.chunk_cache import ChunkCache
+from app.calls.documents import ItemsRequest, NodeItems
+from app.calls.nodes import OtherNodes, UnknownToNode
+from app.calls.table import ITEMS
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.threads import Threads
 from app.consent import Mode, Records
@@ -32,7 +34,6 @@ from app.errors import SourceError
 from app.hub.listing import LISTING_TYPE
 from app.hub.response import MEDIA_TYPE
 from app.observability.labels import Label, Labels
-from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNodes
 
 log = logging.getLogger(__name__)
 
@@ -44,9 +45,6 @@ CLUSTER_ITEMS_MAX = 100_000
 
 NODE_ITEMS_MAX = 3000
 """Limit for the items that a node sends to another, so that they fit into a response of 4 MiB."""
-
-NODES_AT_ONCE = 6
-"""Fewer than there are threads for instructions, so that a purge or a preheat need not wait."""
 
 PARTS_PER_ITEM = 5
 """A list names at most this many parts for each item that it may have, by the last PART_DIGITS of their IDs."""
@@ -219,7 +217,7 @@ def _listed(
     ends = {one[-PART_DIGITS:]: None for group, _ in found[:limit] for one in group.parts if one != group.id}
     items = [_item(*pair) for pair in found[:limit]]
     total = len(found) + max(0, len(single) - limit)
-    return NodeItems(items=items, total=total, nodes=1, missing=[], parts=list(ends)[: limit * PARTS_PER_ITEM])
+    return NodeItems(items=items, total=total, parts=list(ends)[: limit * PARTS_PER_ITEM])
 
 
 def _groups(labels: Sequence[Label], manifests: Mapping[str, _Manifest]) -> Iterator[_Group]:
@@ -295,34 +293,20 @@ class ClusterItems:
         return listed.model_copy(update={"items": listed.items[:limit]})
 
     async def _ask_all(self, expected: Sequence[str]) -> ItemList:
-        names = [other.name for other in self._others.live()]
+        names = self._others.live()
         request = ItemsRequest(consent=self._own.consent, limit=max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)))
         own = await self._own.for_client(CLUSTER_ITEMS_MAX)
         lists, parts = [own.items], set(own.parts)
         missing: dict[str, Reason] = dict.fromkeys([*expected, *names], "no_answer")
-        pending = iter(names)
-
-        async def ask() -> None:
-            for name in pending:
-                try:
-                    answer = await self._others.items(name, request)
-                except SourceError as error:
-                    log.debug("could not list the items of %s: %s", name, error)
-                    continue
-                if answer is None:
-                    missing[name] = "older_version"
-                    continue
-                lists.append(answer.items[: request.limit])
-                parts.update(answer.parts[: request.limit * PARTS_PER_ITEM])
-                if answer.total > len(lists[-1]):
-                    missing[name] = "truncated"
-                else:
-                    del missing[name]
-
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._seconds), asyncio.TaskGroup() as tasks:
-                for _ in range(NODES_AT_ONCE):
-                    tasks.create_task(ask())
+        answers, errors = await self._others.ask_all(names, ITEMS, request, self._seconds)
+        missing.update({name: "older_version" for name, error in errors.items() if isinstance(error, UnknownToNode)})
+        for name, answer in answers.items():
+            lists.append(answer.items[: request.limit])
+            parts.update(answer.parts[: request.limit * PARTS_PER_ITEM])
+            if answer.total > len(lists[-1]):
+                missing[name] = "truncated"
+            else:
+                del missing[name]
         items = await asyncio.to_thread(_merged, lists, parts)
         reasons = [
             MissingNodes(

@@ -5,6 +5,8 @@ from typing import Generic, Protocol, TypeVar
 
 from cachetools import TTLCache
 
+from app.errors import TooManyJobs
+
 RUNNING_MAX = 8
 ENDED_MAX = 100
 KEPT_SECONDS = 3600.0
@@ -17,10 +19,6 @@ class _Job(Protocol):
 
 
 Job = TypeVar("Job", bound=_Job)
-
-
-class TooManyJobs(Exception):
-    """Too many jobs are running."""
 
 
 class JobList(Generic[Job]):

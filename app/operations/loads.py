@@ -4,21 +4,18 @@ This is not part of gossip, because regular updates between a thousand nodes wou
 """
 
 import asyncio
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
 from app.cache.chunk_cache import ChunkCache
+from app.calls.documents import Document, Load
+from app.calls.nodes import OtherNodes
+from app.calls.table import LOAD
 from app.concurrency.tasks import Tasks
 from app.content.source import SourceKind
-from app.errors import SourceError
 from app.observability.copies import CONTENTS_REPORTED_MAX, Copies, Received, combined
 from app.observability.metrics import Metrics, value_of
-from app.operations.documents import Load
-from app.operations.other_nodes import OtherNodes
-
-log = logging.getLogger(__name__)
 
 POLL_SECONDS = 2.0
 REQUESTS_PER_SECOND = 50
@@ -48,7 +45,7 @@ def reported_load_of(cache: ChunkCache, metrics: Metrics, copies: Copies) -> Loa
 
 
 class Loads:
-    """The latest values of the other nodes."""
+    """The latest values of the other nodes: how many `answered` the last round, and what they got `from_upstream`."""
 
     def __init__(self, others: OtherNodes, *, tasks: Tasks) -> None:
         self._others = others
@@ -56,22 +53,12 @@ class Loads:
         self._watchers = 0
         self._is_polling = False
         self._loads: dict[str, Load] = {}
-        self._from_upstream: list[Received] = []
-        self._answered = 0
+        self.from_upstream: list[Received] = []
+        self.answered = 0
 
     def of(self, name: str) -> Load | None:
         """Return the latest values of a node, or None if it did not answer or was not asked."""
         return self._loads.get(name)
-
-    @property
-    def from_upstream(self) -> list[Received]:
-        """What upstream has sent to the other nodes that answered the last round."""
-        return self._from_upstream
-
-    @property
-    def answered(self) -> int:
-        """Number of nodes that answered the last round."""
-        return self._answered
 
     @contextmanager
     def watched(self) -> Iterator[None]:
@@ -88,22 +75,12 @@ class Loads:
     async def _poll(self) -> None:
         try:
             while self._watchers:
-                names = [other.name for other in self._others.live()]
-                self._loads = {name: load for name, load in self._loads.items() if name in names}
-                async with asyncio.TaskGroup() as tasks:
-                    for name in names:
-                        tasks.create_task(self._ask(name))
+                names = self._others.live()
+                self._loads, _ = await self._others.ask_all(names, LOAD, Document())
                 # Combine the records once per round, in a thread: for a thousand nodes this takes a while.
                 records = [one for load in self._loads.values() for one in load.from_upstream]
-                self._from_upstream, self._answered = await asyncio.to_thread(combined, records), len(self._loads)
+                self.from_upstream, self.answered = await asyncio.to_thread(combined, records), len(self._loads)
                 await asyncio.sleep(max(POLL_SECONDS, len(names) / REQUESTS_PER_SECOND))
         finally:
             self._is_polling = False
-            self._loads, self._from_upstream, self._answered = {}, [], 0
-
-    async def _ask(self, name: str) -> None:
-        try:
-            self._loads[name] = await self._others.load(name)
-        except SourceError as error:
-            log.debug("could not get the load of %s: %s", name, error)
-            self._loads.pop(name, None)
+            self._loads, self.from_upstream, self.answered = {}, [], 0

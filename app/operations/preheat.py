@@ -13,15 +13,16 @@ import logging
 import random
 import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from app.calls.documents import JobId, PullInstruction, PullProgress
+from app.calls.nodes import OtherNodes
+from app.calls.table import PROGRESS, PULL
 from app.concurrency.tasks import Tasks
 from app.content.reference import ALL_FILES, Selection, parse_reference
 from app.errors import SourceError
-from app.operations.documents import PullInstruction, PullProgress
 from app.operations.jobs import JobList
-from app.operations.other_nodes import OtherNode, OtherNodes
 from app.operations.puller import Puller, PullJob
 
 log = logging.getLogger(__name__)
@@ -83,15 +84,9 @@ class Preheats:
     """Preheats that this node has started, and instructions from nodes that have started one."""
 
     def __init__(
-        self,
-        me: OtherNode,
-        puller: Puller,
-        others: OtherNodes,
-        *,
-        tasks: Tasks,
-        rng: random.Random,
+        self, me: str, zone: str, puller: Puller, others: OtherNodes, *, tasks: Tasks, rng: random.Random
     ) -> None:
-        self._me = me
+        self._me, self._zone = me, zone
         self._puller = puller
         self._others = others
         self._tasks = tasks
@@ -118,7 +113,7 @@ class Preheats:
         """
         for text in references:
             parse_reference(text)
-        names = [self._me.name, *choose(self._me.zone, self._others.live(), count, self._rng)]
+        names = [self._me, *choose(self._zone, self._others.live(), count, self._rng)]
         nodes = [NodePreheat(name) for name in names]
         preheat = Preheat(secrets.token_hex(8), tuple(references), nodes, time.time())
         self._preheats.put(preheat.id, preheat)
@@ -180,13 +175,13 @@ class Preheats:
     ) -> None:
         """Execute an instruction on this or another node; returns when it has ended."""
         node.progress = PullProgress()
-        if node.name == self._me.name:
+        if node.name == self._me:
             node.job = PullJob(instruction, authorization)
             await self._puller.pull(node.job)
             node.progress = node.job.progress
             return
         try:
-            await self._others.pull(node.name, instruction)
+            await self._others.ask(node.name, PULL, instruction)
             await self._watch(node, instruction, poll_seconds)
         except SourceError as error:
             node.fail(str(error))
@@ -196,24 +191,23 @@ class Preheats:
         while not node.progress.ended:
             await asyncio.sleep(poll_seconds)
             try:
-                node.progress = await self._others.progress(node.name, instruction.id)
+                node.progress = await self._others.ask(node.name, PROGRESS, JobId(instruction.id))
                 unanswered = 0
             except SourceError:
                 unanswered += 1
-                if unanswered >= UNANSWERED_MAX or all(other.name != node.name for other in self._others.live()):
+                if unanswered >= UNANSWERED_MAX or node.name not in self._others.live():
                     raise
 
     # Requests of other nodes
 
-    def accept(self, instruction: PullInstruction) -> None:
+    def accept(self, instruction: PullInstruction) -> PullProgress:
         """Start an instruction of another node, unless it is already known. Raises BadRequest or TooManyJobs."""
         for text in instruction.references:
             parse_reference(text)
-        if self._instructions.get(instruction.id) is not None:
-            return
-        job = PullJob(instruction)
-        self._instructions.put(instruction.id, job)
-        self._tasks.create_task(self._puller.pull(job), name=f"pull {instruction.id}")
+        if (job := self._instructions.get(instruction.id)) is None:
+            self._instructions.put(instruction.id, job := PullJob(instruction))
+            self._tasks.create_task(self._puller.pull(job), name=f"pull {instruction.id}")
+        return job.progress
 
     def progress(self, identity: str) -> PullProgress | None:
         """Return the progress of another node's instruction, or None if it is unknown."""
@@ -221,14 +215,14 @@ class Preheats:
         return None if job is None else job.progress
 
 
-def choose(zone: str, others: Sequence[OtherNode], count: int | None, rng: random.Random) -> list[str]:
+def choose(zone: str, zones: Mapping[str, str], count: int | None, rng: random.Random) -> list[str]:
     """Choose `count` - 1 other nodes for a preheat that starts in `zone`, alternating between all zones.
 
     Other zones come first, so that two nodes are in different zones.
     """
     by_zone: dict[str, list[str]] = {}
-    for other in rng.sample(others, len(others)):
-        by_zone.setdefault(other.zone, []).append(other.name)
+    for name in rng.sample(list(zones), len(zones)):
+        by_zone.setdefault(zones[name], []).append(name)
     by_zone[zone] = by_zone.pop(zone, [])
     chosen: list[str] = []
     while any(by_zone.values()):

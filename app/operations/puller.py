@@ -14,6 +14,7 @@ from functools import partial
 
 from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
+from app.calls.documents import PullInstruction, PullProgress, PullState
 from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -29,7 +30,6 @@ from app.hub.files import HubFile, HubFiles
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import parse_target
-from app.operations.documents import PullInstruction, PullProgress, PullState
 from app.reading.library import Found, Readable
 
 log = logging.getLogger(__name__)

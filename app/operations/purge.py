@@ -5,7 +5,6 @@ its parts that no other image on the node needs, even if other tags refer to it;
 it again.
 """
 
-import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
@@ -13,6 +12,9 @@ from dataclasses import dataclass, replace
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
+from app.calls.documents import PurgeInstruction, PurgeResult
+from app.calls.nodes import OtherNodes
+from app.calls.table import PURGE
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -20,10 +22,7 @@ from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference
 from app.content.signatures import named_url
 from app.content.url_digest import digest_in_url
-from app.errors import BadRequest, SourceError
-from app.operations.documents import PurgeInstruction, PurgeResult
 from app.operations.held_images import Graph, listed_in, needed_only_by
-from app.operations.other_nodes import OtherNodes
 from app.operations.targets import parse_target
 from app.reading.resolver import Resolver
 
@@ -144,7 +143,7 @@ class Purges:
         target = parse_target(text)
         # Do not send URL signatures that are not part of the cached name to other nodes.
         text_for_others = named_url(target.url) if isinstance(target, FileReference) else text
-        nodes = [self._me, *(other.name for other in self._others.live())] if all_nodes else [self._me]
+        nodes = [self._me, *self._others.live()] if all_nodes else [self._me]
         instruction = PurgeInstruction(text_for_others)
         first = await self._ask_all(nodes, instruction)
         # Some nodes hold the manifest that lists the image's parts; others hold layers or chunks without it.
@@ -157,17 +156,13 @@ class Purges:
         return [_combined(one, later.get(one.node)) for one in first]
 
     async def _ask_all(self, nodes: Sequence[str], instruction: PurgeInstruction) -> list[NodePurge]:
-        async with asyncio.TaskGroup() as tasks:
-            requests = [tasks.create_task(self._ask(node, instruction)) for node in nodes]
-        return [task.result() for task in requests]
-
-    async def _ask(self, node: str, instruction: PurgeInstruction) -> NodePurge:
-        try:
-            if node == self._me:
-                return NodePurge(node, await self._purger.purge(instruction))
-            return NodePurge(node, await self._others.purge(node, instruction))
-        except (SourceError, BadRequest) as error:
-            return NodePurge(node, PurgeResult(), str(error))
+        own = {self._me: await self._purger.purge(instruction)} if self._me in nodes else {}
+        results, errors = await self._others.ask_all((one for one in nodes if one not in own), PURGE, instruction)
+        results |= own
+        return [
+            NodePurge(node, results[node]) if node in results else NodePurge(node, PurgeResult(), str(errors[node]))
+            for node in nodes
+        ]
 
 
 def _combined(first: NodePurge, later: NodePurge | None) -> NodePurge:

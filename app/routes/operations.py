@@ -23,7 +23,7 @@ from app.api.models import (
     TransferList,
 )
 from app.content.reference import Selection, parse_reference
-from app.operations.jobs import TooManyJobs
+from app.errors import TooManyJobs
 from app.operations.targets import parse_target
 from app.routes.error_responses import problem
 from app.routes.node import Node, node_of
@@ -102,7 +102,8 @@ async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemLi
     """The images, files and models of this node, or of all nodes."""
     node = node_of(request)
     if not all_nodes or node.gossip is None:
-        return await node.items.for_client(limit)
+        own = await node.items.for_client(limit)
+        return ItemList(items=own.items, total=own.total, nodes=1, missing=[])
     _, *others = node.gossip.members()
     expected = [member.name for member, state in others if state is not MemberState.LEFT]
     return await node.cluster_items.for_client(limit, expected)

@@ -29,10 +29,10 @@ from app.api.models import (
 from app.api.models import Image as ImageFacts
 from app.api.models import Node as NodeFacts
 from app.cache.entry import Entry
+from app.calls.documents import Load
 from app.content.source import SourceKind
 from app.observability.copies import combined, images_in
 from app.operations import preheat as preheats
-from app.operations.documents import Load
 from app.operations.loads import load_of
 from app.operations.purge import NodePurge
 from app.routes.node import Node

@@ -26,7 +26,7 @@ CONSTANTS = {
     "time that a connection may be idle": "app.server.limits:KEEP_ALIVE_SECONDS",
     "time that a client may pause reading a response": "app.server.for_clients:STALLED_SECONDS",
     "concurrent preheats": "app.operations.jobs:RUNNING_MAX",
-    "references in one preheat": "app.operations.documents:REFERENCES_MAX",
+    "references in one preheat": "app.calls.documents:REFERENCES_MAX",
     "connections to `--peer-addr`": "app.server.limits:PEER_CONNECTIONS_MAX",
     "concurrent TLS handshakes on `--peer-addr`": "app.server.for_peers:HANDSHAKES_MAX",
     "time for a TLS handshake on `--peer-addr`": "app.server.for_peers:HANDSHAKE_SECONDS",

@@ -3,6 +3,9 @@
 import asyncio
 from collections.abc import Iterable
 
+from app.calls.documents import (
+    PulledImage,
+)
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import Change, HeldImage
 from app.content.digest import Digest
@@ -10,6 +13,7 @@ from app.content.names import Name
 from app.content.reference import ImageReference
 from app.errors import SourceUnavailable
 from app.keeping.next_versions import NEW_SECONDS, PREPARED_MAX, WANTED_SECONDS, NextVersions
+from tests.operations.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time
 
 APP = "registry.test/acme/app"
@@ -19,7 +23,7 @@ def version(tag: object, repository: str = APP) -> ImageReference:
     return ImageReference.parse(f"{repository}:{tag}@{Digest.of(str(tag).encode())}")
 
 
-class Node:
+class Node(FakeOtherNodes):
     """A node with its containerd, and its `Facts`. All nodes of `cluster` see its facts at once."""
 
     def __init__(self, cluster: list["Node"], *patterns: str) -> None:
@@ -29,7 +33,7 @@ class Node:
         self.notices = self.failures = 0
         self.now = asyncio.get_running_loop().time
         self.versions = NextVersions(
-            patterns, lambda: {Name(""): list(self.images.values())}, self, self.send, tasks=Tasks(), clock=self.now
+            patterns, lambda: {Name(""): list(self.images.values())}, self, self, tasks=Tasks(), clock=self.now
         )
         cluster.append(self)
 
@@ -42,13 +46,13 @@ class Node:
     def is_settled(self, running_seconds: float) -> bool:
         return True
 
-    async def send(self, name: str, image: ImageReference) -> None:
+    async def pulled(self, name: str, notice: PulledImage) -> None:
         await asyncio.sleep(0.01)
         node = self.cluster[int(name)]
         node.notices += 1
         if node.notices <= node.failures:
             raise SourceUnavailable("busy")
-        node.versions.receive(image)
+        node.versions.receive(ImageReference.parse(notice.image))
 
     def pull(self, image: ImageReference, *, age: float = 0.0, is_imported: bool = False) -> None:
         assert image.digest is not None

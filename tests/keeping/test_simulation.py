@@ -10,6 +10,7 @@ from typing import Any, cast
 
 import pytest
 
+from app.calls.documents import GoalQuestion
 from app.concurrency.tasks import Tasks
 from app.errors import ContentError
 from app.keeping.entries import Entry, parse_list
@@ -20,7 +21,6 @@ from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
 from app.keeping.placement import FAILING_MAX
 from app.keeping.releases import Releases
-from app.keeping.reports import Question
 from app.keeping.versions import KeptVersions
 from tests.support.seeds import SEED
 from tests.support.virtual_time import in_virtual_time
@@ -69,7 +69,7 @@ class Node:
     def drop_downloads(self) -> None:
         pass
 
-    async def goals(self, name: str, question: Question) -> object:
+    async def ask(self, name: str, _call: object, question: GoalQuestion) -> object:
         self.cluster.counts["questions"] += 1
         await asyncio.sleep(0.01)
         other = self.cluster.nodes.get(name, (None,))[0]

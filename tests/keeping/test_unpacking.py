@@ -18,6 +18,7 @@ import pytest
 from app.cache.advertised import NO_LISTENER
 from app.cache.chunk_cache import ChunkCache
 from app.cache.open_file import OpenFile, Slice
+from app.calls.documents import GoalReason
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store.snapshots import Snapshots
@@ -26,7 +27,7 @@ from app.content.source import SourceKind
 from app.errors import PeerdError, Unobtainable
 from app.keeping import turns, unpacking
 from app.keeping.facts import GossipFacts
-from app.keeping.goal import Goal, Reason, Unsuitable
+from app.keeping.goal import Goal, Unsuitable
 from app.keeping.unpacking import AtNodes, LeasingUnpacker
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
@@ -45,7 +46,7 @@ class Images:
         self.jobs: list[Any] = []
         self.reads = 0
 
-    def add(self, image: OciImage, reason: Reason = "prepared") -> tuple[Goal, ImageReference]:
+    def add(self, image: OciImage, reason: GoalReason = "prepared") -> tuple[Goal, ImageReference]:
         self.blobs |= image.blobs
         reference = ImageReference("registry.test", "app", None, image.target)
         return Goal(reference, reason, unpack=True), reference

@@ -1,28 +1,17 @@
 """The base of test doubles for other nodes."""
 
-from collections.abc import Sequence
+from typing import Any
 
-from app.operations.documents import Load, PullInstruction, PullProgress, PurgeInstruction, PurgeResult
-from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
+from app.calls import table
+from app.calls.nodes import OtherNodes
 
 
-class NoOtherNodes:
-    """Subclasses override the methods of `OtherNodes` that their tests need."""
+class FakeOtherNodes(OtherNodes):
+    """Subclasses answer a call in the method of its name: `load` for `LOAD`."""
 
-    def live(self) -> Sequence[OtherNode]:
-        return ()
+    def __init__(self) -> None:
+        pass
 
-    async def purge(self, name: str, instruction: PurgeInstruction) -> PurgeResult:
-        raise LookupError(name)
-
-    async def pull(self, name: str, instruction: PullInstruction) -> None:
-        raise LookupError(name)
-
-    async def progress(self, name: str, identity: str) -> PullProgress:
-        raise LookupError(name)
-
-    async def load(self, name: str) -> Load:
-        raise LookupError(name)
-
-    async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
-        raise LookupError(name)
+    async def ask(self, name: str, call: Any, request: Any) -> Any:
+        method = next(constant.lower() for constant, value in vars(table).items() if value is call)
+        return await getattr(self, method)(name, request)

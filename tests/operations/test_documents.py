@@ -6,9 +6,7 @@ from typing import Any
 
 import pytest
 
-from app.content.digest import Digest
-from app.content.reference import Selection
-from app.operations.documents import (
+from app.calls.documents import (
     PARTS_MAX,
     REFERENCES_MAX,
     PullInstruction,
@@ -16,6 +14,8 @@ from app.operations.documents import (
     PurgeInstruction,
     PurgeResult,
 )
+from app.content.digest import Digest
+from app.content.reference import Selection
 
 
 @pytest.mark.parametrize(

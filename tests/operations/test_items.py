@@ -1,7 +1,6 @@
 """Labels, and the list of a cluster that is too large or too broken for real nodes."""
 
 import asyncio
-from collections.abc import Sequence
 from pathlib import Path
 from typing import cast
 
@@ -9,13 +8,17 @@ import pytest
 
 from app.api.models import Item
 from app.cache.layout import Layout, read_whole, write_whole
+from app.calls.documents import (
+    ItemsRequest,
+    NodeItems,
+)
+from app.calls.nodes import NODES_AT_ONCE, UnknownToNode
 from app.cli.tables import name_text
 from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
 from app.observability.labels import NAME_LENGTH_MAX, Label, Labels
-from app.operations.items import CLUSTER_ITEMS_MAX, NODES_AT_ONCE, ClusterItems, Items
-from app.operations.other_nodes import ItemsRequest, NodeItems, OtherNode
-from tests.operations.other_nodes import NoOtherNodes
+from app.operations.items import CLUSTER_ITEMS_MAX, ClusterItems, Items
+from tests.operations.other_nodes import FakeOtherNodes
 
 
 def add(labels: Labels, *many: Label) -> None:
@@ -95,7 +98,7 @@ def test_names_cannot_control_the_terminal() -> None:
 
 
 def listed(*items: Item, total: int | None = None) -> NodeItems:
-    return NodeItems(items=list(items), total=total or len(items), nodes=1, missing=[], parts=["layer"])
+    return NodeItems(items=list(items), total=total or len(items), parts=["layer"])
 
 
 def item(name: str | None, held: int = 10) -> Item:
@@ -110,17 +113,17 @@ class Own:
         return listed(item("r/a:1"), item("r/a:latest"))
 
 
-class Thousand(NoOtherNodes):
+class Thousand(FakeOtherNodes):
     """Nodes whose names say how they answer."""
 
     def __init__(self) -> None:
         self.requested = self.running = self.running_max = 0
 
-    def live(self) -> Sequence[OtherNode]:
+    def live(self) -> dict[str, str]:
         names = ["silent", "refusing", "full", "by-digest", "home", *(f"old-{number}" for number in range(20))]
-        return [OtherNode(name, "") for name in (*names, *(f"partial-{number}" for number in range(974)))]
+        return dict.fromkeys((*names, *(f"partial-{number}" for number in range(974))), "")
 
-    async def items(self, name: str, request: ItemsRequest) -> NodeItems | None:
+    async def items(self, name: str, request: ItemsRequest) -> NodeItems:
         self.requested += request.limit
         self.running += 1
         self.running_max = max(self.running_max, self.running)
@@ -130,7 +133,9 @@ class Thousand(NoOtherNodes):
             raise SourceUnavailable("refused")
         answers = {"full": listed(item("r/a:1"), total=5000), "by-digest": listed(item("r/a@d"))}
         answers["home"] = listed(item(None).model_copy(update={"kind": "blob", "id": "layer"}))
-        return None if name.startswith("old") else answers.get(name, listed(item(None, 5)))
+        if name.startswith("old"):
+            raise UnknownToNode("404")
+        return answers.get(name, listed(item(None, 5)))
 
 
 async def test_thousand_nodes() -> None:
@@ -159,9 +164,9 @@ async def test_node_with_only_some_files_of_a_model_is_not_complete() -> None:
         async def for_client(self, _limit: int) -> NodeItems:
             return model(1000)
 
-    class WithConfiguration(NoOtherNodes):
-        def live(self) -> Sequence[OtherNode]:
-            return [OtherNode("other", "")]
+    class WithConfiguration(FakeOtherNodes):
+        def live(self) -> dict[str, str]:
+            return {"other": ""}
 
         async def items(self, _name: str, _request: ItemsRequest) -> NodeItems:
             return model(10)

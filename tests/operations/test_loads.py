@@ -2,36 +2,35 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 
 import pytest
 
+from app.calls.documents import COUNT_MAX, Load
 from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
 from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, PIECES_MAX, Received
 from app.operations import loads
-from app.operations.documents import COUNT_MAX, Load
 from app.operations.loads import Loads
-from app.operations.other_nodes import OtherNode
 from app.swarm.protocol import DOCUMENT_SIZE_MAX
-from tests.operations.other_nodes import NoOtherNodes
+from tests.operations.other_nodes import FakeOtherNodes
 
 IDLE = Load(0, 100, 0, 0, 0, 0, 0, 0, 0)
 LAYER = Received("reg.test/app", "0" * 32, 100, 60, 1, 1000)
 
 
-class Members(NoOtherNodes):
+class Members(FakeOtherNodes):
     """Other nodes with the sizes of their caches; a node with a negative size does not answer."""
 
     def __init__(self, used: dict[str, int]) -> None:
         self.used = used
         self.requests = 0
 
-    def live(self) -> Sequence[OtherNode]:
-        return [OtherNode(name, "") for name in self.used]
+    def live(self) -> dict[str, str]:
+        return dict.fromkeys(self.used, "")
 
-    async def load(self, name: str) -> Load:
+    async def load(self, name: str, _request: object) -> Load:
         self.requests += 1
         if self.used[name] < 0:
             raise SourceUnavailable(f"{name} is silent")

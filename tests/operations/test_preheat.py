@@ -8,15 +8,14 @@ from typing import cast
 
 import pytest
 
+from app.calls.documents import JobId, PullInstruction, PullProgress
 from app.concurrency.tasks import Tasks
 from app.errors import BadRequest, SourceUnavailable
 from app.operations import preheat as preheats
-from app.operations.documents import PullInstruction, PullProgress
 from app.operations.jobs import RUNNING_MAX, TooManyJobs
-from app.operations.other_nodes import OtherNode
 from app.operations.preheat import NodePreheat, Preheat, Preheats, choose
 from app.operations.puller import Puller, PullJob
-from tests.operations.other_nodes import NoOtherNodes
+from tests.operations.other_nodes import FakeOtherNodes
 
 GOOD, BAD = "host/good:1", "host/bad:1"
 
@@ -25,7 +24,7 @@ def nodes_with(names: str, can: set[str]) -> dict[str, set[str]]:
     return dict.fromkeys(names, can)
 
 
-class FakeNodes(NoOtherNodes):
+class FakeNodes(FakeOtherNodes):
     """Nodes that can fetch certain references from upstream, and everything from other nodes."""
 
     def __init__(self, can: Mapping[str, set[str]], *, unreachable: Sequence[str] = ()) -> None:
@@ -45,16 +44,16 @@ class FakeNodes(NoOtherNodes):
 
     # Methods of `OtherNodes`
 
-    def live(self) -> Sequence[OtherNode]:
-        return [OtherNode(name, "") for name in self.can if name != "a"]
+    def live(self) -> dict[str, str]:
+        return {name: "" for name in self.can if name != "a"}
 
     async def pull(self, name: str, instruction: PullInstruction) -> None:
         if name in self.unreachable:
             raise SourceUnavailable(f"{name} refused the connection")
         self._progress[name, instruction.id] = self.carry_out(name, instruction)
 
-    async def progress(self, name: str, identity: str) -> PullProgress:
-        return self._progress[name, identity]
+    async def progress(self, name: str, job: JobId) -> PullProgress:
+        return self._progress[name, job.id]
 
     # Methods of `Puller`
 
@@ -74,7 +73,7 @@ class FakePuller:
 async def run(fake_nodes: FakeNodes, *references: str, count: int | None = None) -> Preheat:
     async with Tasks() as tasks:
         preheats_ = Preheats(
-            OtherNode("a", ""), cast("Puller", FakePuller(fake_nodes)), fake_nodes, tasks=tasks, rng=random.Random(1)
+            "a", "", cast("Puller", FakePuller(fake_nodes)), fake_nodes, tasks=tasks, rng=random.Random(1)
         )
         preheat = preheats_.start(references, count)
         async with asyncio.timeout(20):
@@ -163,9 +162,7 @@ async def stuck() -> AsyncIterator[Preheats]:
             await asyncio.Event().wait()
 
     async with Tasks() as tasks:
-        yield Preheats(
-            OtherNode("a", ""), cast("Puller", Stuck()), FakeNodes({"a": set()}), tasks=tasks, rng=random.Random(1)
-        )
+        yield Preheats("a", "", cast("Puller", Stuck()), FakeNodes({"a": set()}), tasks=tasks, rng=random.Random(1))
 
 
 async def test_too_many_preheats_are_rejected() -> None:
@@ -209,8 +206,7 @@ async def test_a_repeated_instruction_is_carried_out_once() -> None:
     ],
 )
 def test_choice_of_nodes(zones: dict[str, str], count: int | None, chosen_zones: set[str]) -> None:
-    others = [OtherNode(name, zone) for name, zone in zones.items()]
-    chosen = choose("z1", others, count, random.Random(7))
+    chosen = choose("z1", zones, count, random.Random(7))
     assert len(chosen) == len(set(chosen)) == min(len(zones), len(zones) if count is None else count - 1)
     assert {zones[name] for name in chosen} == chosen_zones
 

@@ -10,6 +10,7 @@ from typing import cast
 import pytest
 
 from app.cache.layout import Meta
+from app.calls.documents import PullInstruction
 from app.consent import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -18,7 +19,6 @@ from app.content.location import FileAtUrl, Location
 from app.content.source import Content, Sink, Stat
 from app.errors import UpstreamUnavailable
 from app.operations import puller as puller_module
-from app.operations.documents import PullInstruction
 from app.operations.puller import Puller, PullJob
 from app.reading.library import Found, Readable
 from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core

@@ -9,11 +9,11 @@ import pytest
 
 from app.cache.entry import Entry
 from app.cache.layout import Meta
+from app.calls.documents import PurgeInstruction, PurgeResult
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Resolution
 from app.content.validator import Validator
-from app.operations.documents import PurgeInstruction, PurgeResult
 from app.operations.purge import Purger
 from app.reading.resolver import Resolver
 from tests.content.core import CHUNK, running_core

@@ -5,11 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from app.calls.nodes import OtherNodes
+from app.calls.notices import ReplacedNotifier
 from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.swarm.client import PeerClient, RemoteNodes
-from app.swarm.notices import ReplacedNotifier
+from app.swarm.client import PeerClient
 from app.swarm.policy.home import Roster
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import Gossip, members
@@ -22,7 +23,7 @@ async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.L
     threads.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
         notifier = ReplacedNotifier(
-            Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), RemoteNodes(Gossip(nodes), client), tasks
+            Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), OtherNodes(Gossip(nodes), client), tasks
         )
         await notifier.tell(Name("a" * 64), ContentKey("url:test"))
         assert asyncio.get_running_loop().time() == 0

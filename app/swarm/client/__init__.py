@@ -3,16 +3,5 @@
 from app.swarm.client.offer import PeerOffer
 from app.swarm.client.peer_client import ChunkRequest, Declined, PeerClient, Unreachable
 from app.swarm.client.peers import ASKED_MAX, Members, Peers
-from app.swarm.client.remote_operations import RemoteNodes
 
-__all__ = [
-    "ASKED_MAX",
-    "ChunkRequest",
-    "Declined",
-    "Members",
-    "PeerClient",
-    "PeerOffer",
-    "Peers",
-    "RemoteNodes",
-    "Unreachable",
-]
+__all__ = ["ASKED_MAX", "ChunkRequest", "Declined", "Members", "PeerClient", "PeerOffer", "Peers", "Unreachable"]

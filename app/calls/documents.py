@@ -1,15 +1,16 @@
-"""The JSON documents that nodes exchange about operations: instructions and their results.
+"""The JSON documents that nodes exchange in the calls of `table`.
 
 The annotations are the rules that `from_json` checks. Unknown fields are ignored, because newer nodes may send more.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal, NamedTuple, Self
 
 from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, StrictBool
 
+from app.api.models import Item
 from app.content.byte_range import chunk_count
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.reference import ALL_FILES, Selection
@@ -25,6 +26,8 @@ COUNT_MAX = 1 << 60
 """Maximum number of bytes in a counter: more than any node transfers, and small enough to add up over all nodes."""
 
 PullState = Literal["waiting", "running", "finished", "failed"]
+GoalState = Literal["waiting", "fetching", "unpacking", "ready", "failed", "skipped"]
+GoalReason = Literal["kept", "prepared"]
 
 _Digests = Annotated[
     frozenset[DigestText],
@@ -36,10 +39,9 @@ _Positions = Annotated[frozenset[Annotated[Count, Field(lt=REFERENCES_MAX)]], Pl
 _Positive = Annotated[int, Field(strict=True, gt=0, lt=COUNT_MAX)]
 
 
-class _Document:
-    """Base class of the documents."""
-
-    __slots__ = ()
+@dataclass(frozen=True, slots=True)
+class Document:
+    """The empty document, and the base class of the others."""
 
     def to_json(self) -> bytes:
         """Encode the document."""
@@ -52,7 +54,7 @@ class _Document:
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeInstruction(_Document):
+class PurgeInstruction(Document):
     """Purge `target`, a string for `targets.parse_target`.
 
     Attributes:
@@ -67,7 +69,7 @@ class PurgeInstruction(_Document):
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeResult(_Document):
+class PurgeResult(Document):
     """What one node has purged.
 
     Attributes:
@@ -102,7 +104,7 @@ class PurgeResult(_Document):
 
 
 @dataclass(frozen=True, slots=True)
-class PullInstruction(_Document):
+class PullInstruction(Document):
     """Download `references`, strings for `parse_reference`, to the node that receives this instruction.
 
     Attributes:
@@ -129,7 +131,7 @@ class PullInstruction(_Document):
 
 
 @dataclass(frozen=True, slots=True)
-class PullProgress(_Document):
+class PullProgress(Document):
     """Progress of an instruction on one node. Sizes are in bytes.
 
     Attributes:
@@ -179,7 +181,7 @@ _Received = Annotated[Received, PlainValidator(_from_row), PlainSerializer(_to_r
 
 
 @dataclass(frozen=True, slots=True)
-class Load(_Document):
+class Load(Document):
     """Cache size and traffic of a node since its start, in bytes.
 
     `from_upstream` lists what upstream has sent to the node recently, newest first.
@@ -195,3 +197,93 @@ class Load(_Document):
     received_upstream: Count
     uploaded: Count
     from_upstream: Annotated[tuple[_Received, ...], Field(max_length=CONTENTS_REPORTED_MAX)] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class JobId(Document):
+    """The `id` of a `PullInstruction`."""
+
+    id: str
+
+
+@dataclass(frozen=True, slots=True)
+class ItemsRequest(Document):
+    """Asks a node for at most `limit` items. `consent` is the asker's `--consent`, which may forbid more names."""
+
+    consent: str
+    limit: _Positive
+
+
+@dataclass(frozen=True, slots=True)
+class NodeItems(Document):
+    """The answer, with the fields of the API's `ItemList`.
+
+    `parts` are the ends of the IDs of the items' layers and files, which other nodes may have alone.
+    """
+
+    items: list[Item]
+    total: Count
+    parts: list[str]
+    nodes: int = 1
+    missing: tuple[()] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class GoalReport:
+    """One goal on one node.
+
+    Attributes:
+        name: the reference of a prepared image, if it is public. The names of kept goals are in each node's own list.
+        aliases: by which a client can ask for it without learning its name.
+        is_required: whether this very node must have it, rather than some number of nodes.
+        is_private, version, seen_at: as in `Holding`.
+        stays: whether the node has checked its copy, and will not give it up without asking first.
+    """
+
+    id: str
+    reason: GoalReason
+    state: GoalState
+    why: str | None
+    name: str | None
+    aliases: list[str]
+    is_required: bool
+    is_deleted: bool
+    is_private: bool
+    version: str | None
+    seen_at: float
+    size: Count | None
+    done: Count
+    stays: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GoalQuestion(Document):
+    """Asks for all goals or for one. With `checks`, the holder of an image asks upstream for its version instead."""
+
+    goal: str | None = None
+    checks: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GoalReports(Document):
+    """The goals of one node and its `KeptList.faults`; or the result of a check, with the parts of a deleted image."""
+
+    goals: Sequence[GoalReport] = ()
+    faults: Sequence[str] = ()
+    is_at_upstream: bool = False
+    deleted: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacedFile(Document):
+    """Upstream has replaced version `key` of the URL whose identity is `name`."""
+
+    name: str
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
+class PulledImage(Document):
+    """The sender's containerd has pulled a new image of a repository that the receiver uses."""
+
+    image: str

@@ -1,0 +1,4 @@
+"""What nodes ask each other, apart from chunks (`app.swarm`).
+
+`table` declares the calls, `documents` has their requests and responses, and `nodes` asks one node or many.
+"""

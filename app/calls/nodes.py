@@ -1,0 +1,74 @@
+"""Asks one other node, or many, by their names."""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+
+from app.calls.table import Answered, Asked, Call
+from app.errors import SourceError, SourceUnavailable
+from app.swarm.client import Declined, Members, PeerClient
+from app.swarm.policy import Answer
+from peerd_gossip import MemberState
+
+log = logging.getLogger(__name__)
+
+CALLS_AT_ONCE = 8
+"""The number of nodes is not limited, and the same threads fetch chunks."""
+
+NODES_AT_ONCE = 6
+"""For one `ask_all`. Fewer than CALLS_AT_ONCE, so that other calls need not wait for it."""
+
+
+class UnknownToNode(SourceUnavailable):
+    """The node does not know the call, or the job that it names."""
+
+
+class OtherNodes:
+    """The other live nodes; there are none without `gossip`."""
+
+    def __init__(self, gossip: Members | None, client: PeerClient) -> None:
+        self._gossip = gossip
+        self._client = client
+        self._places = asyncio.Semaphore(CALLS_AT_ONCE)
+
+    def live(self) -> dict[str, str]:
+        """The zones of the live nodes that have a peer listener, by name."""
+        others = self._gossip.members()[1:] if self._gossip else ()
+        return {member.name: member.zone for member, state in others if state is MemberState.ALIVE and member.peer_addr}
+
+    async def ask(self, name: str, call: Call[Asked, Answered], request: Asked) -> Answered:
+        """Ask one node. Raises UnknownToNode, and other kinds of SourceError."""
+        member = self._gossip.member(name) if self._gossip else None
+        if member is None:
+            raise SourceUnavailable(f"{name} is no longer a member")
+        try:
+            async with self._places:
+                return await call.send(self._client, member, request)
+        except Declined as error:
+            if error.reply.answer is Answer.LACKS:
+                raise UnknownToNode(f"{name} does not know the instruction; it has probably restarted") from error
+            raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error
+
+    async def ask_all(
+        self, names: Iterable[str], call: Call[Asked, Answered], request: Asked, seconds: float | None = None
+    ) -> tuple[dict[str, Answered], dict[str, SourceError]]:
+        """The answers and the errors of these nodes. Those that have not responded after `seconds` are in neither.
+
+        The next name is taken only when that node can be asked.
+        """
+        answers, errors, pending = {}, {}, iter(names)
+
+        async def ask_next() -> None:
+            for name in pending:
+                try:
+                    answers[name] = await self.ask(name, call, request)
+                except SourceError as error:
+                    log.debug("%s did not answer %s: %s", name, call.path, error)
+                    errors[name] = error
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds), asyncio.TaskGroup() as tasks:
+                for _ in range(NODES_AT_ONCE):
+                    tasks.create_task(ask_next())
+        return answers, errors

@@ -1,0 +1,56 @@
+"""Tells other nodes that upstream has replaced a file.
+
+They would use the old version for up to `--tag-ttl`, and no source could provide its missing bytes.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from starlette.routing import Route
+
+from app.cache import advertised
+from app.calls.documents import (
+    ReplacedFile,
+)
+from app.calls.nodes import OtherNodes
+from app.calls.table import REPLACED
+from app.concurrency.tasks import Tasks
+from app.content.key import ContentKey
+from app.content.names import Name
+from app.reading.replaced import Replaced
+from app.swarm.client import Members
+from app.swarm.policy import Roster, chunk_hash
+from peerd_gossip import key_hash
+
+WAIT_SECONDS = 1.0
+"""How long the aborted response waits until the others are informed; an unreachable node must not delay it further."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacedNotifier:
+    """Announces replaced files."""
+
+    gossip: Members
+    roster: Callable[[], Roster]
+    others: OtherNodes
+    tasks: Tasks
+
+    async def tell(self, name: Name, key: ContentKey) -> None:
+        """Announce that upstream has replaced version `key`, to the nodes that remember or resolve `name`."""
+        members = set(self.gossip.holders(key_hash(advertised.name(name.identity))))
+        members |= set(self.roster().homes(chunk_hash(name.identity, 0)))
+        names = [one.name for one in members - {self.gossip.me}]
+        # A node that misses this notices it itself, after one aborted response.
+        telling = self.others.ask_all(names, REPLACED, ReplacedFile(name.identity, key.text))
+        task = self.tasks.create_task(telling, name=f"announce that {key} was replaced")
+        await asyncio.wait([task], timeout=WAIT_SECONDS)
+
+
+def replaced_route(replaced: Replaced) -> Route:
+    """The receiving side."""
+
+    async def receive(notice: ReplacedFile) -> None:
+        await replaced.add(Name(notice.name), ContentKey(notice.key))
+
+    return REPLACED.served_by(receive)
