@@ -22,7 +22,6 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
 from app.consent import Access, Gate, Ledger, Mode, Outages, Records, StrictGate
-from app.consent.at_nodes import AccessAtNodes
 from app.consent.kept import Kept
 from app.consent.pulled import PulledImages
 from app.containerd.mirrors import kept_mirrors
@@ -49,7 +48,7 @@ from app.keeping.kept_list import KeptList, ReadLabels
 from app.keeping.next_versions import NextVersions
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
-from app.keeping.unpacking import AtNodes, LeasingUnpacker
+from app.keeping.unpacking import LeasingUnpacker
 from app.keeping.versions import KeptVersions
 from app.observability.copies import NAMES, Copies
 from app.observability.history import History
@@ -187,9 +186,8 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         await stack.enter_async_context(store.running())
 
         purger = Purger(cache, core.resolver, threads=threads, registry_hosts=registry_hosts)
-        puller, copier = (
-            Puller(cache, one, core.hubs, registry_hosts=registry_hosts, is_announced=_announced_in(gossip))
-            for one in (core.own_access, core.copying)
+        puller = Puller(
+            cache, core.own_access, core.hubs, registry_hosts=registry_hosts, is_announced=_announced_in(gossip)
         )
         # It ends before what it uses, and before a handover.
         keeping = await until_handover.enter_async_context(await stack.enter_async_context(Tasks()))
@@ -197,7 +195,8 @@ async def running(  # noqa: PLR0915 -- one statement for each component
         unpacker = LeasingUnpacker(
             settings,
             cache,
-            core.at_nodes,
+            core.own_access,
+            puller,
             kept.list.facts,
             is_pulled=next_versions.is_pulled,
             has_clients=lambda: bool(transfers),
@@ -207,7 +206,6 @@ async def running(  # noqa: PLR0915 -- one statement for each component
             core,
             kept,
             puller,
-            copier,
             upstream,
             others,
             next_versions=next_versions,
@@ -307,7 +305,6 @@ class _Core:
     Attributes:
         access: for clients.
         own_access: for preheating and for other nodes. This node's own credentials always count there.
-        copying: for kept images that upstream does not provide.
     """
 
     flights: Flights
@@ -319,8 +316,6 @@ class _Core:
     pulled: PulledImages
     access: Access
     own_access: Access
-    copying: Access
-    at_nodes: AtNodes
     hubs: Mapping[str, Hub]
     delegate: NameDelegate | NoDelegate
     leases: Leases
@@ -440,17 +435,6 @@ def _core(
     access = gated(mode)
     own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else access
 
-    def from_nodes_only(prefetches: Tasks) -> AtNodes:
-        ahead = Prefetcher(cache, flights, asker, tasks=prefetches, enabled=False, pause=pause)
-        own = (cache, Reader(cache, flights, proofs, ahead, scattered, replaced), *parts[2:])
-        blobs = Library(
-            *own, delegate=NoDelegate(), known_sizes=sizes, pull_through=False, count_received=metrics.count_received
-        )
-        documents = Manifests(*own, delegate=NoDelegate(), known_sizes=sizes, pull_through=False)
-        copier = AccessAtNodes(own_access.gate, outages, blobs, documents, upstream, registry_hosts=registry_hosts)
-        puller = Puller(cache, copier, {}, registry_hosts=registry_hosts, is_announced=_announced_in(gossip))
-        return AtNodes(copier, puller, prefetches)
-
     pulled = PulledImages(records, store.images, access.learn)
     if mode is Mode.AUTO and through:
         tasks.create_task(pulled.run(), name="finding public images")
@@ -466,10 +450,6 @@ def _core(
         pulled,
         access,
         own_access,
-        AccessAtNodes(
-            own_access.gate, outages, library, manifests, upstream, registry_hosts=registry_hosts, otherwise=own_access
-        ),
-        from_nodes_only(Tasks()),
         hubs,
         delegate,
         leases,
@@ -499,7 +479,6 @@ def _keeping(
     core: _Core,
     versions: KeptVersions,
     puller: Puller,
-    copier: Puller,
     upstream: UpstreamSource,
     others: OtherNodes,
     *,
@@ -513,7 +492,6 @@ def _keeping(
     sources: list[GoalSource] = [next_versions] if settings.prepare else []
     fetcher = Fetcher(
         puller,
-        copier,
         versions,
         core.own_access,
         core.hubs,

@@ -135,7 +135,34 @@ class Access:
         """Find out whether a manifest with a digest is public, as `Gate.learn`."""
         await self.gate.learn(*self._manifest(location))
 
-    # For nodes that keep an image
+    # For nodes that keep or unpack an image
+
+    async def find_copy(self, location: BlobInRegistry) -> Found:
+        """Find a blob for this node itself. Raises ContentUnknown, and the errors of `find`."""
+        is_known = await self._is_known_part(location, location.digest)
+        return await (self._library.find if is_known else self.find)(location)
+
+    async def find_manifest_copy(self, location: ManifestInRegistry) -> FoundManifest:
+        """As `find_copy`."""
+        if await self._is_known_part(location, location.reference):
+            return await self._manifests.find(location)
+        return await self.find_manifest(location, Staleness.NEVER)
+
+    async def _is_known_part(self, location: InRegistry, digest: Digest | str) -> bool:
+        """Whether nodes know a digest as a part of this repository. Raises ContentUnknown if only peers may be asked.
+
+        Then a copy needs no consent, because no client gets it without. But a manifest can list any digest, and so
+        could bring another repository's private layer to containerd.
+        """
+        if isinstance(digest, Digest):
+            key, is_trusted = ContentKey.of_digest(digest), self._upstream.is_trusted(location.registry)
+            if self.gate.mode is Mode.CLUSTER or await self.gate.ledger.admit_copy(
+                key, scope_of(location), location.host, is_trusted=is_trusted
+            ):
+                return True
+        if location.peers_only:
+            raise ContentUnknown(f"no node has {digest} as a part of this repository")
+        return False
 
     async def last_seen(self, tag: ManifestInRegistry) -> Resolution | None:
         """As `Manifests.last_seen`. It gives no consent."""

@@ -14,12 +14,16 @@ from app.content.signatures import canonical_url, is_signed
 
 @dataclass(frozen=True, slots=True)
 class BlobInRegistry:
-    """A blob in an OCI registry. `registry` is its name as clients write it: `docker.io`, `ghcr.io`, `host:5000`."""
+    """A blob in an OCI registry. `registry` is its name as clients write it: `docker.io`, `ghcr.io`, `host:5000`.
+
+    With `peers_only`, the registry is not asked for it.
+    """
 
     registry: str
     repository: str
     digest: Digest
     authorization: str | None = field(default=None, repr=False, compare=False)
+    peers_only: bool = False
 
     @property
     def host(self) -> str:
@@ -35,7 +39,7 @@ class ManifestInRegistry:
     """A manifest or an image index, by tag or by digest.
 
     `tag` may accompany a digest that it was resolved to. Some registries serve a manifest only by its tag, others by
-    its digest only after a request for the tag.
+    its digest only after a request for the tag. `peers_only` is as for a blob.
     """
 
     registry: str
@@ -43,6 +47,7 @@ class ManifestInRegistry:
     reference: Digest | str
     authorization: str | None = field(default=None, repr=False, compare=False)
     tag: str | None = field(default=None, repr=False, compare=False)
+    peers_only: bool = False
 
     @property
     def host(self) -> str:

@@ -22,7 +22,7 @@ from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holding
 from app.keeping.rules import Sighting, version_to_keep
 from app.keeping.versions import KeptVersions
-from app.operations.puller import Puller, PullJob
+from app.operations.puller import Puller, PullJob, Via
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
 
@@ -40,7 +40,6 @@ class Fetcher:
 
     Args:
         puller: downloads.
-        copier: downloads images for which upstream cannot consent.
         versions: what this node and others keep.
         access: with this node's credentials.
         hubs: by name.
@@ -52,7 +51,6 @@ class Fetcher:
     def __init__(
         self,
         puller: Puller,
-        copier: Puller,
         versions: KeptVersions,
         access: Access,
         hubs: Mapping[str, Hub],
@@ -62,7 +60,6 @@ class Fetcher:
         credentials: CredentialFile,
     ) -> None:
         self._puller = puller
-        self._copier = copier
         self._versions = versions
         self._holdings = versions.list.holdings
         self._access = access
@@ -95,12 +92,12 @@ class Fetcher:
         if not progress.is_hashed:
             await holdings.hash(goal.id)
             progress.is_hashed = True
-        puller = self._copier if is_lost and isinstance(goal.reference, ImageReference) else self._puller
+        via = Via.COPY if is_lost else Via.ANY
         whole = holdings.whole(goal.id) if is_held else None
         is_trusted = progress.is_checked or (failure is not None and not is_lost)  # A refused node cannot check more.
-        if whole is None or not (is_trusted or await self._is_complete(goal, whole, puller)):
+        if whole is None or not (is_trusted or await self._is_complete(goal, whole, via)):
             progress.is_checked &= not is_held
-            await self._download(progress, wanted, puller)
+            await self._download(progress, wanted, via)
         progress.is_checked = True
         if failure is not None and not is_lost:
             raise failure
@@ -118,14 +115,14 @@ class Fetcher:
             if not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
 
-    async def _is_complete(self, goal: Goal, held: Holding, puller: Puller) -> bool:
+    async def _is_complete(self, goal: Goal, held: Holding, via: Via) -> bool:
         """The records of an image's parts may have been lost, and earlier releases kept fewer of its manifests."""
         if not isinstance(image := goal.reference, ImageReference):
             return True
-        plan = PullJob(PullInstruction(goal.id, (str(replace(image, digest=Digest.parse(held.version))),)))
-        await puller.plan(plan)
+        plan = PullJob(PullInstruction(goal.id, (str(replace(image, digest=Digest.parse(held.version))),)), via=via)
+        await self._puller.plan(plan)
         # Foreign layers are left out if they are unavailable, so such an image is read again.
-        is_same = plan.progress.error is None and plan.parts == held.parts
+        is_same = not plan.errors and plan.parts == held.parts
         return is_same and self._access.is_readable(image.location, map(Digest.parse, held.parts))
 
     async def _current(self, progress: Progress) -> Sighting | None:
@@ -198,7 +195,7 @@ class Fetcher:
             return None
         return True
 
-    async def _download(self, progress: Progress, wanted: Sighting | None, puller: Puller) -> None:
+    async def _download(self, progress: Progress, wanted: Sighting | None, via: Via) -> None:
         goal, reference = progress.goal, progress.goal.reference
         if isinstance(reference, ImageReference) and wanted is not None:
             reference = replace(reference, digest=Digest.parse(wanted.version))
@@ -208,17 +205,17 @@ class Fetcher:
             progress.state = "waiting"
 
         async def parts() -> dict[str, int]:
-            await puller.plan(plan := PullJob(instruction, token))
-            _check(plan, reference)
+            await self._puller.plan(plan := PullJob(instruction, token, via=via))
+            plan.check()
             return plan.parts
 
         await parts()  # Without a slot, so that a silent host holds up no other goal.
         async with self._slots:
             # The parts must be known first: they must fit, and must not evict each other.
             with self._holdings.downloading(goal.id, await parts(), is_at_upstream=progress.upstream == "available"):
-                progress.state, progress.job = "fetching", PullJob(instruction, token)
-                await puller.pull(job := progress.job)
-                _check(job, reference)
+                progress.state, progress.job = "fetching", PullJob(instruction, token, via=via)
+                await self._puller.pull(job := progress.job)
+                job.check()
                 is_inherited = progress.upstream != "available" or self._versions.list.is_irreplaceable(goal)
                 if isinstance(reference, ImageReference) and is_inherited:
                     await self._access.inherit_grants(reference.location, map(Digest.parse, job.parts))
@@ -234,8 +231,3 @@ class Fetcher:
     async def _token(self, model: ModelReference) -> str | None:
         found = await asyncio.to_thread(self._credentials.find, self._hub(model).source.host, model.repository)
         return f"Bearer {found[0].password}" if found else None
-
-
-def _check(job: PullJob, reference: object) -> None:
-    if (error := job.progress.error) is not None:
-        raise ContentError(error.removeprefix(f"{reference}: "))

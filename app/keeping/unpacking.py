@@ -19,7 +19,6 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
 from app.calls.documents import PullInstruction
-from app.concurrency.tasks import Tasks
 from app.consent import Access
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
@@ -33,7 +32,7 @@ from app.keeping.facts import Facts
 from app.keeping.goal import Goal, Unsuitable
 from app.keeping.layers import layers_of, needed_bytes, room_for_snapshots
 from app.keeping.turns import Turns
-from app.operations.puller import Puller, PullJob
+from app.operations.puller import Puller, PullJob, Via
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -52,15 +51,6 @@ _PIECE_BYTES = 1 << 20
 class _DiskShort(Unobtainable):
     def __init__(self) -> None:
         super().__init__("unpacking was stopped, because containerd's disk fell to its reserve")
-
-
-@dataclass(frozen=True, slots=True)
-class AtNodes:
-    """Downloads from other nodes only. `prefetches` continue a download that was cancelled, until they are too."""
-
-    access: Access
-    puller: Puller
-    prefetches: Tasks
 
 
 @dataclass(slots=True, eq=False)
@@ -107,7 +97,8 @@ class LeasingUnpacker:
     Args:
         settings: name containerd, and may raise the reserve.
         cache: may share the disk with containerd.
-        at_nodes: gets the blobs.
+        access: reads the blobs.
+        puller: downloads them, from other nodes only.
         facts: tell other nodes of pulls.
         is_pulled: whether containerd has an image.
         has_clients: whether clients of this node are downloading.
@@ -117,7 +108,8 @@ class LeasingUnpacker:
         self,
         settings: Settings,
         cache: ChunkCache,
-        at_nodes: AtNodes,
+        access: Access,
+        puller: Puller,
         facts: Facts,
         *,
         is_pulled: Callable[[ImageReference], bool],
@@ -125,7 +117,8 @@ class LeasingUnpacker:
     ) -> None:
         self._settings = settings
         self._cache = cache
-        self._at_nodes = at_nodes
+        self._access = access
+        self._puller = puller
         self._facts = facts
         self._is_pulled = is_pulled
         self._has_clients = has_clients
@@ -173,8 +166,7 @@ class LeasingUnpacker:
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
         if (plan := self._plans.get(goal)) is None or plan.image != image:
-            async with self._at_nodes.prefetches:
-                plan = self._plans[goal] = await self._plan(image)
+            plan = self._plans[goal] = await self._plan(image)
         is_being_deleted = self._stopped is not None and self._stopped.plan is plan
         await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
         if is_being_deleted:
@@ -203,17 +195,16 @@ class LeasingUnpacker:
 
     async def _download(self, containerd: Snapshots, goal: Goal, plan: _Plan) -> None:
         needed = {layer.blob.digest for layer in await self._missing(containerd, plan)}
-        job = PullJob(PullInstruction(goal.id, (str(plan.manifest),), from_members=True), only=needed)
-        async with self._at_nodes.prefetches:
-            await self._at_nodes.puller.pull(job)
-        if job.progress.error is not None:
-            raise Unobtainable(job.progress.error.removeprefix(f"{plan.manifest}: "))
+        job = PullJob(PullInstruction(goal.id, (str(plan.manifest),), from_members=True), via=Via.PEERS, only=needed)
+        await self._puller.pull(job)
+        for error in job.errors.values():  # Even after wrong bytes, another attempt may succeed.
+            raise Unobtainable(str(error)) from error
 
     async def _extract(self, containerd: Snapshots, plan: _Plan) -> None:
         work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
         try:
             for layer in await self._missing(containerd, plan):
-                async with self._at_nodes.prefetches, aclosing(self._pieces(plan.image, layer.blob)) as pieces:
+                async with aclosing(self._pieces(plan.image, layer.blob)) as pieces:
                     await containerd.write(layer.blob, pieces, work)
                 await containerd.unpack(layer, work)
         finally:
@@ -224,7 +215,7 @@ class LeasingUnpacker:
     async def _plan(self, image: ImageReference) -> _Plan:
         walk = ImageWalk(image, Platform.here(), only_best=True)
         for location, _ in walk:
-            found = await self._at_nodes.access.find_manifest(location)
+            found = await self._access.find_manifest_copy(replace(location, peers_only=True))
             walk.read(found.data, found.media_type)
         configuration, *blobs = children(found.data, found.media_type)
         if not 0 < configuration.size <= DOCUMENT_SIZE_MAX:
@@ -235,12 +226,13 @@ class LeasingUnpacker:
 
     async def _pieces(self, image: ImageReference, blob: BlobDescriptor) -> AsyncGenerator[bytes, None]:
         """The bytes of a blob; the last ones only if all match its digest."""
-        access = self._at_nodes.access
-        found = await access.find(BlobInRegistry(image.registry, image.repository, blob.digest))
+        found = await self._access.find_copy(
+            BlobInRegistry(image.registry, image.repository, blob.digest, peers_only=True)
+        )
         if found.content.size != blob.size or not blob.size:
             raise Unsuitable(f"its manifest gives {blob.digest} {blob.size} bytes, which is wrong")
         async with (
-            access.reading(found, [ByteRange(0, blob.size)]) as readable,
+            self._access.reading(found, [ByteRange(0, blob.size)]) as readable,
             aclosing(readable.slices(None)) as slices,
         ):
             async for part in slices:

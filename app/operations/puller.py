@@ -10,6 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from functools import partial
 
 from app.cache import advertised
@@ -20,12 +21,12 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.image_walk import ImageWalk, skipped_layer
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, Location
+from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import Platform
 from app.content.reference import FileReference, ImageReference, ModelReference, parse_reference
 from app.content.source import Content
 from app.content.url_digest import digest_in_url
-from app.errors import ContentError, ContentUnknown, PeerdError
+from app.errors import ContentError, ContentUnknown, PeerdError, without_frames
 from app.hub.files import HubFile, HubFiles
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
@@ -46,6 +47,19 @@ NODES_TIMEOUT_SECONDS = 10.0
 """How long other nodes may send no data of a blob before upstream is used."""
 
 RETRY_SECONDS = 0.3
+
+
+class Via(Enum):
+    """Which sources a job may use for images."""
+
+    ANY = auto()
+    """Those of a client, with upstream's consent."""
+
+    COPY = auto()
+    """Any, but what other nodes have needs no consent: for an image that upstream does not provide."""
+
+    PEERS = auto()
+    """Only other nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,14 +97,21 @@ class PullJob:
         private_commits, grantees: what this job has found out about private models, for the instructions of others.
         versions: the digest, commit or content ID that each reference has led to.
         parts: the sizes of all that belongs to the references, by `Meta.content_id`.
+        errors: the first one of each reference, by its position.
         done: number of bytes in complete manifests and blobs.
         total: number of bytes of the whole instruction, as soon as it is known.
     """
 
     def __init__(
-        self, instruction: PullInstruction, authorization: str | None = None, *, only: Collection[Digest] | None = None
+        self,
+        instruction: PullInstruction,
+        authorization: str | None = None,
+        *,
+        via: Via = Via.ANY,
+        only: Collection[Digest] | None = None,
     ) -> None:
         self.instruction = instruction
+        self.via = via
         self.only = only
         self.authorization = authorization
         self.private_commits: dict[str, str] = {}
@@ -101,7 +122,7 @@ class PullJob:
         self.total: int | None = None
         self.done = 0
         self._readings: set[Readable] = set()
-        self._errors: dict[int, str] = {}
+        self.errors: dict[int, Exception] = {}
         self._left_out: list[str] = []
 
     @property
@@ -110,14 +131,14 @@ class PullJob:
         done = self.done + sum(readable.progress() for readable in self._readings)
         errors = [
             f"{parse_reference(self.instruction.references[position])}: {error}"
-            for position, error in sorted(self._errors.items())
+            for position, error in sorted(self.errors.items())
         ]
         return PullProgress(
             self.state,
             done,
             self.total,
             "; ".join(errors) or None,
-            frozenset(range(len(self.instruction.references)) if self.ended else ()).difference(self._errors),
+            frozenset(range(len(self.instruction.references)) if self.ended else ()).difference(self.errors),
             "; ".join(self._left_out) or None,
         )
 
@@ -145,15 +166,20 @@ class PullJob:
             self.total -= size
         self._left_out.append(reason)
 
-    def fail(self, positions: Iterable[int], reason: str) -> None:
+    def fail(self, positions: Iterable[int], error: Exception) -> None:
         """Record an error for these references."""
         for position in positions:
-            self._errors.setdefault(position, reason)
+            self.errors.setdefault(position, without_frames(error))
+
+    def check(self) -> None:
+        """Raise the first error, if any."""
+        for error in self.errors.values():
+            raise error
 
     def end(self) -> None:
         """Mark the instruction as finished or failed."""
         self.authorization = None  # The job is kept for its progress.
-        self.state = "failed" if self._errors else "finished"
+        self.state = "failed" if self.errors else "finished"
 
 
 class Puller:
@@ -188,11 +214,11 @@ class Puller:
                     tasks.create_task(self._fetch(job, one, slots), name=f"pull {one.location}")
             self._check_again(job, planned)
         except asyncio.CancelledError:
-            job.fail(positions, "the node was stopped")
+            job.fail(positions, PeerdError("the node was stopped"))
             raise
         except Exception:
             log.exception("pull %s failed", job.instruction.id)
-            job.fail(positions, "internal error; see the log of this node")
+            job.fail(positions, PeerdError("internal error; see the log of this node"))
         finally:
             job.end()
 
@@ -207,7 +233,7 @@ class Puller:
                     # Images share layers: download each digest only once.
                     planned.setdefault(one.key or one.location, one).positions.add(position)
             except (PeerdError, OSError) as error:
-                job.fail([position], str(error))
+                job.fail([position], error)
         return list(planned.values())
 
     async def _plan_reference(self, job: PullJob, text: str) -> list[_Download]:
@@ -264,7 +290,8 @@ class Puller:
         for location, _ in walk:
             if job.instruction.from_members and isinstance(location.reference, Digest):
                 await self._wait_until_announced(ContentKey.of_digest(location.reference))
-            found = await self._access.find_manifest(location)
+            find = self._access.find_manifest if job.via is Via.ANY else self._access.find_manifest_copy
+            found = await find(replace(location, peers_only=job.via is Via.PEERS))
             found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
             job.done += len(found.data)
             job.parts[str(found.digest)] = len(found.data)
@@ -286,17 +313,19 @@ class Puller:
                     await self._fetch_from_anywhere(job, planned)
             except (PeerdError, OSError) as error:
                 log.warning("could not download %s: %s", planned.key or planned.location, error)
-                job.fail(planned.positions, str(error))
+                job.fail(planned.positions, error)
 
-    async def _find(self, planned: _Download) -> Found:
-        if planned.model is None:
-            return await self._access.find(planned.location)
-        files, file = planned.model
-        return await files.find(file)
+    async def _find(self, job: PullJob, planned: _Download) -> Found:
+        if planned.model is not None:
+            files, file = planned.model
+            return await files.find(file)
+        if job.via is not Via.ANY and isinstance(planned.location, BlobInRegistry):
+            return await self._access.find_copy(replace(planned.location, peers_only=job.via is Via.PEERS))
+        return await self._access.find(planned.location)
 
     async def _fetch_from_anywhere(self, job: PullJob, planned: _Download) -> None:
         if planned.model is None:
-            await self._download(job, planned, await self._find(planned))
+            await self._download(job, planned, await self._find(job, planned))
         else:
             files, file = planned.model
             await files.read(file, partial(self._download, job, planned), job.authorization)
@@ -308,9 +337,9 @@ class Puller:
     async def _fetch_foreign(self, job: PullJob, planned: _Download) -> None:
         """Download a foreign layer from the first location that has it, or skip it."""
         errors: list[Exception] = []
-        for location in (planned.location, *planned.urls):
+        for location in (planned.location, *(() if job.via is Via.PEERS else planned.urls)):
             try:
-                found = await self._access.find(location)
+                found = await self._find(job, replace(planned, location=location))
                 await self._read_to_end(job, found)
             except PeerdError as error:
                 errors.append(error)
@@ -333,7 +362,7 @@ class Puller:
             await self._wait_until_announced(planned.key)
         held, deadline = -1, clock() + NODES_TIMEOUT_SECONDS
         while clock() < deadline:
-            found = await self._find(planned)
+            found = await self._find(job, planned)
             if planned.key is None:
                 await self._wait_until_announced(found.content.key)
             try:
@@ -374,7 +403,7 @@ class Puller:
                 try:
                     self._check_whole(content)
                 except ContentError as error:
-                    job.fail(one.positions, str(error))
+                    job.fail(one.positions, error)
 
     def _check_whole(self, content: Content) -> None:
         verified = self._cache.get(ContentKey.of_digest(content.digest)) if content.digest else None

@@ -69,6 +69,12 @@ class Found:
         return validator.etag if validator else None
 
 
+def at_no_node(digest: Digest, *, pull_through: bool) -> ContentUnknown:
+    """The error of a request that may not use upstream."""
+    cause = "" if pull_through else ", and this node does not fetch from registries (--no-pull-through)"
+    return ContentUnknown(f"no node has {digest}{cause}")
+
+
 class Library:
     """All blobs and files that can be read through this node, by any client: `app.consent` stands in front of it.
 
@@ -158,9 +164,7 @@ class Library:
         if stat is None and self._may_ask(location):
             stat = reported or await self._upstream.stat(location)
         if stat is None:
-            raise ContentUnknown(
-                f"no node has {digest}, and this node does not fetch from registries (--no-pull-through)"
-            )
+            raise at_no_node(digest, pull_through=self._pull_through)
         # The digest identifies the content better than the host's validator, which can change with each redirect of a
         # registry.
         return Stat(stat.size, None, stat.media_type, stat.ranged, encoding=stat.encoding)
@@ -249,7 +253,7 @@ class Library:
         return None
 
     def _may_ask(self, location: Location) -> bool:
-        return self._pull_through or isinstance(location, FileAtUrl)
+        return isinstance(location, FileAtUrl) or (self._pull_through and not location.peers_only)
 
     def _create_entry(self, key: ContentKey, digest: Digest | None, stat: Stat, location: Location) -> Found:
         """Create a cache entry.

@@ -31,6 +31,7 @@ from app.content.source import Catalogue, Delegate, ManifestStat, NoDelegate, So
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
 from app.reading.documents import Documents, bytes_of
 from app.reading.known_sizes import KnownSizes
+from app.reading.library import at_no_node
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
@@ -160,17 +161,15 @@ class Manifests:
                 return found
         # `delegate` is part of the key. Otherwise, if two nodes asked each other for the same manifest, each would wait
         # for the other.
-        access = (location.registry, location.repository, digest, location.authorization, delegate)
+        access = (location, location.authorization, delegate)
         return await self._asking.ask(access, lambda: self._obtain(location, digest, delegate))
 
     async def _obtain(self, location: ManifestInRegistry, digest: Digest, delegate: Delegate) -> FoundManifest:
         entry = await self._documents.fetched(digest, location.registry)
         if entry is not None and (found := self._read(location, digest, entry)) is not None:
             return found
-        if not self.pull_through:
-            raise ContentUnknown(
-                f"no node has {digest}, and this node does not fetch from registries (--no-pull-through)"
-            )
+        if location.peers_only or not self.pull_through:
+            raise at_no_node(digest, pull_through=self.pull_through)
         delegated = await delegate.manifest(location)
         if delegated is not None:
             try:

@@ -28,7 +28,7 @@ from app.errors import PeerdError, Unobtainable
 from app.keeping import turns, unpacking
 from app.keeping.facts import GossipFacts
 from app.keeping.goal import Goal, Unsuitable
-from app.keeping.unpacking import AtNodes, LeasingUnpacker
+from app.keeping.unpacking import LeasingUnpacker
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.oci import OciImage, build_image, image_of, layer
@@ -51,10 +51,10 @@ class Images:
         reference = ImageReference("registry.test", "app", None, image.target)
         return Goal(reference, reason, unpack=True), reference
 
-    async def find_manifest(self, location: Any) -> Any:
+    async def find_manifest_copy(self, location: Any) -> Any:
         return SimpleNamespace(data=self.blobs[location.reference], media_type="")
 
-    async def find(self, location: Any) -> Any:
+    async def find_copy(self, location: Any) -> Any:
         self.reads += 1
         return SimpleNamespace(content=SimpleNamespace(size=len(self.blobs[location.digest])), digest=location.digest)
 
@@ -101,9 +101,15 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
         ChunkCache.open(folder / "cache", quota=MIB, chunk_size=MIB, threads=threads) as cache,
         Tasks() as tasks,
     ):
-        at_nodes = AtNodes(cast("Any", images), cast("Any", images), Tasks())
+        source = cast("Any", images)
         unpacker = LeasingUnpacker(
-            load_settings(options, {}), cache, at_nodes, facts, is_pulled=lambda _: False, has_clients=lambda: False
+            load_settings(options, {}),
+            cache,
+            source,
+            source,
+            facts,
+            is_pulled=lambda _: False,
+            has_clients=lambda: False,
         )
         tasks.create_task(unpacker.run(), name="leases")
         await asyncio.sleep(0)

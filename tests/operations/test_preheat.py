@@ -61,7 +61,7 @@ class FakeNodes(FakeOtherNodes):
         progress = self.carry_out("a", job.instruction)
         job.done, job.total = progress.done, 10
         for place in set(range(len(job.instruction.references))) - progress.completed:
-            job.fail([place], "upstream has none")
+            job.fail([place], SourceUnavailable("upstream has none"))
         job.end()
 
 
