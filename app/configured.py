@@ -13,7 +13,7 @@ from app.server.certificates import Certificates
 from app.server.sockets import ListenError, check_addresses
 from app.settings import Settings, SettingsError
 from app.swarm.joining import membership_of
-from app.upstream import UpstreamConfig, UpstreamSource, upstream_config
+from app.upstream import UpstreamSource, upstream_config
 
 
 async def check_options(settings: Settings, environ: Mapping[str, str]) -> None:
@@ -40,7 +40,7 @@ def certificates_of(settings: Settings) -> Certificates | None:
 @asynccontextmanager
 async def opened_upstream(
     settings: Settings, environ: Mapping[str, str], executor: Executor, *, on_refused: Callable[[str], None]
-) -> AsyncIterator[tuple[UpstreamConfig, UpstreamSource]]:
+) -> AsyncIterator[UpstreamSource]:
     """Open the upstream source for this block; arguments as for `UpstreamSource.open`.
 
     Raises SettingsError on entry.
@@ -55,4 +55,4 @@ async def opened_upstream(
             source = await stack.enter_async_context(UpstreamSource.open(config, executor, on_refused=on_refused))
         except ValueError as error:
             raise SettingsError(str(error)) from error
-        yield config, source
+        yield source

@@ -2,7 +2,7 @@
 
     python -m bench.small_files [--count 100000]
 
-A download that is as large as the cache evicts the files. Exits with 1 if the running node answers /healthz too late,
+A download that is as large as the cache evicts the files. Exits with 1 if the node answers /healthz too late,
 or needs too much memory.
 """
 
@@ -68,7 +68,7 @@ def main() -> int:
             client.delete(f"/api/v1/contents/{quote(url, safe='')}")  # Compares all entries, and finds none.
 
         steps: dict[str, Callable[[], object]] = {
-            "start": lambda: None,
+            "start": lambda: client.get("/readyz"),
             "list": list_all,
             "purge": purge,
             "evict": evict,
@@ -83,7 +83,7 @@ def main() -> int:
                 )
             peak = peak_mib(node.pid)
     print_table(("step", "time", "CPU time", "slowest /healthz", "peak memory"), rows)
-    is_alive = check("slowest /healthz after the start, in seconds", max(waits[1:]), at_most=GOAL_SECONDS)
+    is_alive = check("slowest /healthz in seconds", max(waits), at_most=GOAL_SECONDS)
     return 0 if check("peak memory in MiB", peak, at_most=GOAL_MIB) and is_alive else 1
 
 

@@ -9,7 +9,7 @@ from app.calls.table import Answered, Asked, Call
 from app.errors import SourceError, SourceUnavailable
 from app.swarm.client import Declined, Members, PeerClient
 from app.swarm.policy import Answer
-from peerd_gossip import MemberState
+from peerd_gossip import MemberState, key_hash
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +36,10 @@ class OtherNodes:
         """The zones of the live nodes that have a peer listener, by name."""
         others = self._gossip.members()[1:] if self._gossip else ()
         return {member.name: member.zone for member, state in others if state is MemberState.ALIVE and member.peer_addr}
+
+    def is_announced(self, key: str) -> bool:
+        """Whether a live node advertises a key of `app.cache.advertised`."""
+        return self._gossip is not None and bool(self._gossip.holders(key_hash(key)))
 
     async def ask(self, name: str, call: Call[Asked, Answered], request: Asked) -> Answered:
         """Ask one node. Raises UnknownToNode, and other kinds of SourceError."""

@@ -1,7 +1,7 @@
 """Blobs, manifests and files for clients: describes each request to the gate, and finds what the gate admits."""
 
 import asyncio
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from enum import Enum, auto
@@ -56,24 +56,17 @@ class Staleness(Enum):
 
 
 class Access:
-    """`Library` and `Manifests` behind a gate. `registry_hosts` as in `digest_in_url`."""
+    """`Library` and `Manifests` behind a gate."""
 
     def __init__(
-        self,
-        gate: Gate,
-        outages: Outages,
-        library: Library,
-        manifests: Manifests,
-        upstream: UpstreamSource,
-        *,
-        registry_hosts: Collection[str],
+        self, gate: Gate, outages: Outages, library: Library, manifests: Manifests, upstream: UpstreamSource
     ) -> None:
         self.gate = gate
         self.outages = outages
         self._library = library
         self._manifests = manifests
         self._upstream = upstream
-        self._registry_hosts = registry_hosts
+        self.registry_hosts = upstream.registry_hosts
         self._hash = KeyedHash()
         self._sources = Sources(gate, library, manifests, upstream)
 
@@ -281,7 +274,7 @@ class Access:
             client = Identity(location.authorization, query or None)
             identities = [client] if query else [ANONYMOUS, client]
             scope = Name.of_scope(place)
-            is_trusted = is_at_registry(location.url, registry_hosts=self._registry_hosts)
+            is_trusted = is_at_registry(location.url, registry_hosts=self.registry_hosts)
         else:
             self._check_registry(location.registry)
             client = Identity(location.authorization)

@@ -9,7 +9,7 @@ A revision is first resolved to a commit, so that all files of a branch belong t
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TypeVar
@@ -19,7 +19,7 @@ from app.consent.outages import SILENT_SECONDS
 from app.content.json_text import parsed
 from app.content.location import FileAtUrl
 from app.content.names import Name
-from app.content.source import Catalogue, Delegate
+from app.content.source import Delegate
 from app.errors import ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.hub.authorities import Answered, Listed, RepositoryAuthority, ResponseAuthority
 from app.hub.files import HubFile, HubFiles
@@ -30,9 +30,9 @@ from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubRespo
 from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
 from app.observability.labels import Labels
+from app.reading.build import Core
 from app.reading.documents import Documents
 from app.reading.library import Found, Library
-from app.reading.reader import Reader
 from app.settings.values import HubLocation
 from app.upstream.hub_api import HubApi
 
@@ -239,26 +239,19 @@ class Hub:
 
 
 def open_hubs(
-    locations: Iterable[HubLocation],
-    api: HubApi,
-    library: Library,
-    reader: Reader,
-    catalogues: Sequence[Catalogue],
-    delegate: Delegate,
-    access: Access,
-    labels: Labels,
+    locations: Iterable[HubLocation], api: HubApi, core: Core, access: Access, labels: Labels
 ) -> dict[str, Hub]:
     """The hubs of `--hub`, by name."""
     documents = Documents(
-        library.cache,
-        reader,
-        catalogues,
+        core.cache,
+        core.reader,
+        core.sources.catalogues,
         kind="file",
         size_max=RESPONSE_SIZE_MAX,
         is_type=lambda media_type: media_type in (MEDIA_TYPE, LISTING_TYPE),
     )
     return {
-        one.name: Hub(one.name, HubSource(one.url, api), library, documents, delegate, access, labels)
+        one.name: Hub(one.name, HubSource(one.url, api), core.library, documents, core.sources.delegate, access, labels)
         for one in locations
     }
 

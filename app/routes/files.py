@@ -53,7 +53,9 @@ async def get_file(
     # Azure Storage refuses a token without the version of its API, and prefers its own header for ranges.
     version = request.headers.get("x-ms-version", "")
     headers = (("x-ms-version", version),) if _AZURE_VERSION.fullmatch(version) else ()
-    location = FileAtUrl(url, digest_in_url(url, registry_hosts=node.registry_hosts), authorization, headers=headers)
+    location = FileAtUrl(
+        url, digest_in_url(url, registry_hosts=node.access.registry_hosts), authorization, headers=headers
+    )
     found = await node.access.find(location)
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.

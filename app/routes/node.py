@@ -1,11 +1,13 @@
 """The parts of a node that the routes use. `assembly` creates the object, and FastAPI's state holds it."""
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
 from fastapi import Request
 
+from app import __version__
 from app.cache.chunk_cache import ChunkCache
 from app.consent import Access
 from app.consent.logins import Logins
@@ -17,10 +19,7 @@ from app.observability.history import History
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.transfers import Transfers
-from app.operations.items import ClusterItems, Items
-from app.operations.loads import Loads
-from app.operations.preheat import Preheats
-from app.operations.purge import Purges
+from app.operations.build import Operations
 from app.routes.responses import MirrorTimeout, Shortcut
 from app.server.certificates import Certificates
 from app.settings import Settings
@@ -38,18 +37,13 @@ class Node:
     """
 
     settings: Settings
-    version: str
     cache: ChunkCache
     access: Access
     hubs: Mapping[str, Hub]
-    purges: Purges
-    preheats: Preheats
-    items: Items
-    cluster_items: ClusterItems
+    operations: Operations
     goals: Overview
     copies: Copies
     history: History
-    loads: Loads
     recent_errors: RecentErrors
     transfers: Transfers
     shortcut: Shortcut
@@ -57,10 +51,10 @@ class Node:
     metrics: Metrics
     gossip: Gossip | None
     certificates: Certificates | None
-    registry_hosts: frozenset[str]
-    started_at: float
-    state: Literal["starting", "ready", "draining"]
     doors: dict[str, str | None]
+    version: str = __version__
+    started_at: float = field(default_factory=time.time)
+    state: Literal["starting", "ready", "draining"] = "starting"
     containerd_asked_at: float | None = None
     mirroring: MirroringFaults | None = None
     logins: Logins = field(default_factory=Logins)

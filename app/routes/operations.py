@@ -102,11 +102,11 @@ async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemLi
     """The images, files and models of this node, or of all nodes."""
     node = node_of(request)
     if not all_nodes or node.gossip is None:
-        own = await node.items.for_client(limit)
+        own = await node.operations.items.for_client(limit)
         return ItemList(items=own.items, total=own.total, nodes=1, missing=[])
     _, *others = node.gossip.members()
     expected = [member.name for member, state in others if state is not MemberState.LEFT]
-    return await node.cluster_items.for_client(limit, expected)
+    return await node.operations.cluster_items.for_client(limit, expected)
 
 
 async def list_goals(request: Request, *, reference: str | None) -> GoalList:
@@ -149,7 +149,7 @@ async def stream_events(request: Request) -> Response:
     async def events() -> AsyncIterator[str]:
         sent: dict[str, str] = {}
         yield f"retry: {RETRY_MILLISECONDS}\n\n"
-        with node.loads.watched():
+        with node.operations.loads.watched():
             while request.method == "GET" and node.state != "draining":
                 for name, snapshot in (
                     ("status", status_of(node)),
@@ -174,7 +174,7 @@ async def start_preheat(request: Request, *, body: PreheatRequest, x_hub_authori
     count = body.nodes.root if isinstance(body.nodes, NodeCount) else None
     selection = Selection(tuple(body.include or ()), tuple(body.exclude or ()))
     try:
-        preheat = node.preheats.start(body.references, count, selection, x_hub_authorization)
+        preheat = node.operations.preheats.start(body.references, count, selection, x_hub_authorization)
     except TooManyJobs as error:
         return problem(
             503,
@@ -189,7 +189,7 @@ async def start_preheat(request: Request, *, body: PreheatRequest, x_hub_authori
 
 async def get_preheat(request: Request, *, id_: str) -> Preheat | Response:
     """The progress of a preheat."""
-    preheat = node_of(request).preheats.get(id_)
+    preheat = node_of(request).operations.preheats.get(id_)
     if preheat is None:
         detail = f"no preheat {id_} on this node"
         return problem(404, "Not Found", detail, advice="ask the node that started it, at most an hour after its end")
@@ -199,7 +199,7 @@ async def get_preheat(request: Request, *, id_: str) -> Preheat | Response:
 async def purge_content(request: Request, *, key: str, all_nodes: bool) -> Purge | Response:
     """Remove content from the cache of this node, or of all nodes."""
     target = str(parse_target(key))
-    nodes = await node_of(request).purges.purge(key, all_nodes=all_nodes)
+    nodes = await node_of(request).operations.purges.purge(key, all_nodes=all_nodes)
     if not any(one.forgotten or one.error for one in nodes):
         where = "any node" if all_nodes else "this node"
         advice = None if all_nodes else "to remove it from all nodes, use all_nodes=true"

@@ -121,7 +121,7 @@ async def members_of(node: Node) -> MemberList:
     members, round_trips = [], await gossip.round_trips()
     for member, state in gossip.members():
         me = member.name == gossip.me.name
-        known = node.loads.of(member.name)
+        known = node.operations.loads.of(member.name)
         members.append(
             Member(
                 name=member.name,
@@ -160,7 +160,7 @@ def content_of(entry: Entry) -> Content:
 
 async def transfers_of(node: Node) -> TransferList:
     """Current and recent transfers to clients of this node."""
-    name_of = await node.items.namer()
+    name_of = await node.operations.items.namer()
     now = node.transfers.clock()
     return TransferList(
         transfers=[
@@ -187,9 +187,9 @@ async def transfers_of(node: Node) -> TransferList:
 def images_of(node: Node) -> ImageList:
     """How much of each image and file upstream has sent to this node, and to the other nodes that reported it."""
     now = int(time.time())
-    images = images_in(combined([*node.copies.newest_first(), *node.loads.from_upstream]))
+    images = images_in(combined([*node.copies.newest_first(), *node.operations.loads.from_upstream]))
     return ImageList(
-        members=1 + node.loads.answered,
+        members=1 + node.operations.loads.answered,
         images=[
             ImageFacts(
                 name=one.name,

@@ -66,7 +66,10 @@ _FILES_MAX = 1000
 
 
 class UpstreamSource:
-    """Registries, blob stores and model hubs, all checked by one guard. Created by `open`."""
+    """Registries, blob stores and model hubs, all checked by one guard. Created by `open`.
+
+    `registry_hosts` is as in `digest_in_url`.
+    """
 
     def __init__(
         self,
@@ -76,7 +79,9 @@ class UpstreamSource:
         client: ControlClient,
         connections: ByteConnections,
         retries: RetryPolicy,
+        registry_hosts: frozenset[str],
     ) -> None:
+        self.registry_hosts = registry_hosts
         self.is_trusted = registry.is_trusted
         self.node_secret = registry.node_secret
         self.list_page = registry.list_page
@@ -139,7 +144,13 @@ class UpstreamSource:
             tokens = Tokens(client, guard, credentials, retries.clock)
             hosts = Followed(config.registry_hosts, mirror_files, time.monotonic)
             yield cls(
-                Registry(names, hosts, guard, tokens, client, retries), tokens, guard, client, connections, retries
+                Registry(names, hosts, guard, tokens, client, retries),
+                tokens,
+                guard,
+                client,
+                connections,
+                retries,
+                names.origins(),
             )
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:

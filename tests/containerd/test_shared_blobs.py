@@ -69,9 +69,9 @@ async def shared(
             rule=ShareRule(),
             content_dir=folder / "content",
             executor=it.threads.upstream,
-            on_change=lambda change: blobs.changed(change),  # noqa: PLW0108 -- each needs the other
         )
         blobs = SharedBlobs(it.cache, store, listener, tasks=it.tasks)
+        store.follow(blobs.changed)
         store._set_shared(Inventory({blob.digest: blob}))
         entry = it.cache.get(ContentKey.of_digest(blob.digest))
         assert entry is not None

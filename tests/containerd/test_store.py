@@ -74,15 +74,16 @@ class Environment:
     def store(
         self, rule: ShareRule = EVERYTHING, *, content_dir: Path | None = None, timing: Timing | None = None
     ) -> ContainerdStore:
-        return ContainerdStore(
+        store = ContainerdStore(
             socket=self.containerd.socket,
             namespace=self.containerd.namespace,
             rule=rule,
             content_dir=content_dir,
             executor=self._executor,
             timing=timing,
-            on_change=self.advertised.on_change,
         )
+        store.follow(self.advertised.on_change)
+        return store
 
     def add(self, image: OciImage, *names: str) -> None:
         self.containerd.import_image(image.save(self._folder / "image.tar", *names))

@@ -242,8 +242,8 @@ def replaced_surroundings() -> Iterator[None]:
     socket = SimpleNamespace(getsockname=lambda: ("127.0.0.1", 5001))
     replacements = {
         "app.assembly.listening": lambda *_: nullcontext({"peer": socket, "http": socket}),
-        "app.assembly.serve_clients": _serving,
-        "app.assembly.serve_peers": _serving,
+        "app.server.build.serve_clients": _serving,
+        "app.server.build.serve_peers": _serving,
         "app.assembly.joined": _joined,
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _ask,

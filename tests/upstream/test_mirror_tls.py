@@ -167,7 +167,7 @@ async def test_node_reads_the_folder_of_its_options(write, authority: Authority,
             "containerd_config": tmp_path / "none",
         }
         settings = load_settings(options, {"PEERD_REGISTRY": f"reg.test=https://{registry.netloc}"})
-        async with opened_upstream(settings, {}, executor, on_refused=print) as (_, source):
+        async with opened_upstream(settings, {}, executor, on_refused=print) as source:
             await pull(source)
 
 

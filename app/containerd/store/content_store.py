@@ -73,7 +73,6 @@ class ContainerdStore:
             to read through containerd's API.
         executor: threads for reading files, hashing, and writing into sinks.
         timing: intervals and time limits.
-        on_change: called on the event loop with each change of what is shared; must not block.
     """
 
     def __init__(
@@ -85,14 +84,13 @@ class ContainerdStore:
         content_dir: Path | None,
         executor: Executor,
         timing: Timing | None = None,
-        on_change: Callable[[Change], None],
     ) -> None:
         self._socket = socket
         self._namespace = namespace
         self._rule = rule
         self._executor = executor
         self._content_dir = content_dir
-        self._on_change = on_change
+        self._followers: list[Callable[[Change], None]] = []
         self._timing = timing or Timing()
         self._events = Coalescer(self._timing.quiet_seconds, self._timing.max_seconds)
         self._api: ContainerdApi | None = None
@@ -109,6 +107,10 @@ class ContainerdStore:
     def __repr__(self) -> str:
         state = f"version {self._version}" if self._version else "disconnected"
         return f"<ContainerdStore {self._socket} {self._namespace}: {state}, {len(self._shared.blobs)} blobs shared>"
+
+    def follow(self, follower: Callable[[Change], None]) -> None:
+        """Have a function called on the event loop with each change of what is shared. It must not block."""
+        self._followers.append(follower)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
@@ -382,7 +384,8 @@ class ContainerdStore:
         if change:
             self._names = inventory.resolutions()
             _log.debug("containerd: %d blobs more, %d fewer", len(change.added), len(change.removed))
-            self._on_change(change)
+            for follower in self._followers:
+                follower(change)
 
     def _lose(self, digest: Digest, reason: str) -> None:
         """Withdraw a blob that containerd lists but does not have."""
@@ -402,7 +405,7 @@ class ContainerdStore:
         )
 
 
-def store_for(settings: Settings, executor: Executor, on_change: Callable[[Change], None]) -> ContainerdStore:
+def store_for(settings: Settings, executor: Executor) -> ContainerdStore:
     """The store that the options name. `executor` has threads for reading and hashing."""
     return ContainerdStore(
         socket=settings.containerd_socket,
@@ -410,7 +413,6 @@ def store_for(settings: Settings, executor: Executor, on_change: Callable[[Chang
         rule=ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter),
         content_dir=settings.containerd_content_dir,
         executor=executor,
-        on_change=on_change,
     )
 
 

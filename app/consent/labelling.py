@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from app.consent import Access, Staleness
+from app.consent.access import Access, Staleness
 from app.content.digest import Digest
 from app.content.location import FileAtUrl, Location, ManifestInRegistry
 from app.content.names import Name

@@ -1,0 +1,115 @@
+"""Builds a node's part in the cluster: other nodes as its sources, and its answers to them."""
+
+import random
+import time
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from starlette.routing import Route
+
+from app.calls.nodes import OtherNodes
+from app.calls.notices import ReplacedNotifier, replaced_route
+from app.concurrency.tasks import Tasks
+from app.concurrency.threads import Threads
+from app.consent.build import Consent
+from app.containerd.store import ContainerdStore, SharedBlobs
+from app.fetching.in_order import InOrder
+from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
+from app.hub.hub import Hub
+from app.observability.metrics import Metrics
+from app.reading.build import Core, Sources
+from app.server.messages import App
+from app.settings import Settings
+from app.swarm.client import PeerClient, Peers
+from app.swarm.delegate import NameDelegate, NameRoutes
+from app.swarm.guides import find_guide
+from app.swarm.policy import Admission, Bitfields, Leases, Ranking
+from app.swarm.policy.ranking import FIRST_SHARE
+from app.swarm.server import MembersOnly, PeerListener
+from app.swarm.shared_schedule import SharedSchedule, schedule_route
+from app.swarm.swarm import Swarm
+from app.swarm.witnesses import NodeWitnesses, consent_route
+from app.upstream import UpstreamSource
+from peerd_gossip import Gossip
+
+
+class Cluster:
+    """Without `gossip`, the node runs alone, and `sources` has only containerd and upstream."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        gossip: Gossip | None,
+        client: PeerClient,
+        store: ContainerdStore,
+        shared: SharedBlobs,
+        upstream: UpstreamSource,
+        *,
+        metrics: Metrics,
+        tasks: Tasks,
+        rng: random.Random,
+    ) -> None:
+        self.gossip, self.others, self.peer_delay = gossip, OtherNodes(gossip, client), client.delays.timeout
+        self._settings, self._shared, self._metrics = settings, shared, metrics
+        self._leases, self._ranking, self._bitfields = Leases(), Ranking(time.monotonic, rng), Bitfields(rng)
+        self._schedule = OwnSchedule()
+        download = Limit(settings.download_limit, OwnSchedule(), tasks, waited=metrics.download_waited.inc)
+
+        def limits(schedule: Keeper) -> Limits:
+            waited = metrics.upstream_waited.inc
+            return Limits(download, Limit(settings.cluster_upstream_limit, schedule, tasks, waited=waited))
+
+        if gossip is None:
+            self.witnesses = None
+            self.sources = Sources(upstream, InOrder([shared], upstream), [store], limits(self._schedule))
+            return
+        peers = Peers(gossip, client, self._ranking, self._bitfields, metrics=metrics, received=download.charge)
+        swarm = Swarm(peers, [shared], upstream, self._leases, chunk_size=settings.chunk_size, rng=rng, metrics=metrics)
+        self._delegate = NameDelegate(swarm.roster, client)
+        self.witnesses = NodeWitnesses(peers, swarm.roster, client)
+        self.sources = Sources(
+            upstream,
+            swarm,
+            [store, peers],
+            limits(SharedSchedule(swarm.roster, client, self._schedule)),
+            self._delegate,
+            ReplacedNotifier(gossip, swarm.roster, self.others, tasks).tell,
+            partial(find_guide, peers),
+        )
+
+    def listener(
+        self, core: Core, consent: Consent, hubs: Mapping[str, Hub], threads: Threads, more: Sequence[Route]
+    ) -> App:
+        """The application for `--peer-addr`, of a node that has gossip. `more` serves the other calls of `table`."""
+        settings, flights = self._settings, core.reader.flights
+        listener = PeerListener(
+            core.cache,
+            flights,
+            core.resolver,
+            admission=Admission(
+                uploads_max=settings.max_uploads,
+                rate_max=settings.upload_limit,
+                clock=time.monotonic,
+                link_share=lambda: self._ranking.link_share() or (FIRST_SHARE if len(flights) else 1.0),
+            ),
+            leases=self._leases,
+            bitfields=self._bitfields,
+            threads=threads,
+            metrics=self._metrics,
+            zone_of=self._zone_of,
+            me=settings.node_name,
+            zone=settings.zone or "",
+            store=self._shared,
+            more=[
+                *NameRoutes(core.library, core.manifests, hubs.values(), consent.own_access, self._delegate).routes,
+                replaced_route(core.reader.replaced),
+                consent_route(consent.records),
+                schedule_route(self._schedule),
+                *more,
+            ],
+        )
+        return MembersOnly(listener, lambda name: self._zone_of(name) is not None)
+
+    def _zone_of(self, name: str) -> str | None:
+        member = self.gossip.member(name) if self.gossip else None
+        return member.zone if member else None

@@ -1,0 +1,64 @@
+"""Builds the gates in front of the core."""
+
+import time
+from collections.abc import Callable
+
+from app.concurrency.tasks import Tasks
+from app.consent import Access, Gate, Ledger, Mode, Outages, Records, StrictGate
+from app.consent.kept import Kept
+from app.consent.labelling import LabellingAccess
+from app.consent.ledger import Witnesses
+from app.consent.pulled import PulledImages
+from app.containerd.store import ContainerdStore
+from app.observability.labels import Labels
+from app.observability.metrics import Metrics
+from app.reading.build import Core
+from app.settings import Settings
+from app.upstream import UpstreamSource
+
+
+class Consent:
+    """The core behind its gates.
+
+    Attributes:
+        access: for clients.
+        own_access: for preheating and for other nodes. This node's own credentials always count there.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        core: Core,
+        store: ContainerdStore,
+        upstream: UpstreamSource,
+        *,
+        witnesses: Witnesses | None,
+        peer_delay: Callable[[], float],
+        kept: Kept,
+        metrics: Metrics,
+        tasks: Tasks,
+    ) -> None:
+        self.records = Records(core.cache, store.images)
+        self.labels = Labels(core.cache.layout, settings.consent)
+        ttl = min(settings.tag_ttl, settings.consent_ttl)
+        outages = Outages(upstream.is_down, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay)
+
+        def gated(mode: Mode) -> Access:
+            gate = (StrictGate if mode is Mode.UPSTREAM else Gate)(
+                mode,
+                Ledger(self.records, witnesses, core.library.fingerprints),
+                outages,
+                delegate=core.sources.delegate,
+                tally=metrics,
+                ttl_seconds=settings.consent_ttl,
+                clock=time.monotonic,
+                kept=kept,
+            )
+            return LabellingAccess(self.labels, gate, outages, core.library, core.manifests, upstream)
+
+        self.access = gated(mode := Mode(settings.consent))
+        self.own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else self.access
+        if mode is Mode.AUTO and settings.pull_through:
+            pulled = PulledImages(self.records, store.images, self.access.learn)
+            store.follow(lambda _change: pulled.changed())
+            tasks.create_task(pulled.run(), name="finding public images")

@@ -1,0 +1,103 @@
+"""Builds what keeps and prepares content."""
+
+import random
+from collections.abc import Callable, Mapping
+
+from app.cache.chunk_cache import ChunkCache
+from app.calls.nodes import OtherNodes
+from app.calls.table import GOALS, PULLED
+from app.concurrency.tasks import Tasks
+from app.consent import Mode
+from app.consent.build import Consent
+from app.containerd.store import ContainerdStore
+from app.content.reference import ImageReference
+from app.hub.hub import Hub
+from app.keeping.facts import Facts
+from app.keeping.fetcher import Fetcher
+from app.keeping.goal import GoalSource
+from app.keeping.holdings import Holdings
+from app.keeping.keeper import Keeper
+from app.keeping.kept_list import KeptList, ReadLabels
+from app.keeping.next_versions import NextVersions
+from app.keeping.overview import Overview
+from app.keeping.releases import Releases
+from app.keeping.unpacking import LeasingUnpacker
+from app.keeping.versions import KeptVersions
+from app.operations.puller import Puller
+from app.settings import Settings
+from app.upstream import UpstreamSource
+from app.upstream.auth.credentials import CredentialFile
+
+
+class Keeping:
+    """It is built in two steps: the gate needs `versions`, and downloads need the gate."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        holdings: Holdings,
+        facts: Facts,
+        store: ContainerdStore,
+        others: OtherNodes,
+        upstream: UpstreamSource,
+        *,
+        tasks: Tasks,
+    ) -> None:
+        self._settings, self._others, self._upstream = settings, others, upstream
+        kept = KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace)
+        self.versions = KeptVersions(kept, others, upstream if settings.pull_through else None)
+        self._next = NextVersions(settings.prepare, store.images, facts, others, tasks=tasks)
+        store.follow(self._next.changed)
+        self.routes = [PULLED.served_by(lambda notice: self._next.receive(ImageReference.parse(notice.image)))]
+
+    def start(
+        self,
+        cache: ChunkCache,
+        consent: Consent,
+        hubs: Mapping[str, Hub],
+        puller: Puller,
+        *,
+        has_clients: Callable[[], bool],
+        read_labels: ReadLabels | None,
+        tasks: Tasks,
+        rng: random.Random,
+    ) -> Overview:
+        """Pursue this node's goals until `tasks` end."""
+        settings, kept, access = self._settings, self.versions.list, consent.own_access
+        sources: list[GoalSource] = [self._next] if settings.prepare else []
+        fetcher = Fetcher(
+            puller,
+            self.versions,
+            access,
+            hubs,
+            upstream=self._upstream,
+            pull_through=settings.pull_through,
+            credentials=CredentialFile(settings.registry_auth),
+        )
+        if settings.keep_file is None:
+            kept.holdings.give_up(set(kept.holdings))
+        else:
+            sources.append(kept)
+            if read_labels is not None:
+                tasks.create_task(kept.follow_labels(read_labels), name="labels of the node")
+            tasks.create_task(kept.follow_file(settings.keep_file), name="list of kept content")
+            tasks.create_task(kept.holdings.hash_regularly(), name="hashing kept content")
+            releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
+            tasks.create_task(releases.run(), name="releases of kept content")
+        unpacker = LeasingUnpacker(
+            settings, cache, access, puller, kept.facts, is_pulled=self._next.is_pulled, has_clients=has_clients
+        )
+        keeper = Keeper(
+            sources,
+            fetcher.fetch,
+            kept.holdings,
+            unpacker,
+            kept.facts,
+            interval_seconds=settings.keep_interval,
+            rng=rng,
+        )
+        tasks.create_task(unpacker.run(), name="leases of snapshots")
+        tasks.create_task(keeper.run(), name="goals")
+        overview = Overview(keeper, self.versions, self._others, consent.records, consent=Mode(settings.consent))
+        self.routes.append(GOALS.served_by(overview.answer))
+        return overview

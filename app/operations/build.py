@@ -1,0 +1,55 @@
+"""Builds purge, preheat and the lists."""
+
+import random
+from collections.abc import Callable, Mapping
+
+from app.calls.documents import Load
+from app.calls.nodes import OtherNodes
+from app.calls.table import ITEMS, LOAD, PROGRESS, PULL, PURGE
+from app.concurrency.tasks import Tasks
+from app.concurrency.threads import Threads
+from app.consent.build import Consent
+from app.containerd.store import ContainerdStore
+from app.hub.hub import Hub
+from app.operations.items import ClusterItems, Items
+from app.operations.loads import Loads
+from app.operations.preheat import Preheats
+from app.operations.puller import Puller
+from app.operations.purge import Purger, Purges
+from app.reading.build import Core
+from app.settings import Settings
+
+
+class Operations:
+    """What an operator can ask of this node or of all. `routes` serves the same to other nodes."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        core: Core,
+        consent: Consent,
+        hubs: Mapping[str, Hub],
+        store: ContainerdStore,
+        others: OtherNodes,
+        *,
+        load: Callable[[], Load],
+        threads: Threads,
+        tasks: Tasks,
+        rng: random.Random,
+    ) -> None:
+        me, access, hosts = settings.node_name, consent.own_access, consent.access.registry_hosts
+        purger = Purger(core.cache, core.resolver, threads=threads, registry_hosts=hosts)
+        self.purges = Purges(me, purger, others)
+        self.puller = Puller(core.cache, access, hubs, registry_hosts=hosts, is_announced=others.is_announced)
+        self.preheats = Preheats(me, settings.zone or "", self.puller, others, tasks=tasks, rng=rng)
+        self.items = Items(core.cache, store, consent.labels, consent.records, threads=threads)
+        store.follow(self.items.changed)
+        self.cluster_items = ClusterItems(self.items, others)
+        self.loads = Loads(others, tasks=tasks)
+        self.routes = [
+            PURGE.served_by(purger.purge),
+            PULL.served_by(self.preheats.accept),
+            PROGRESS.served_by(lambda job: self.preheats.progress(job.id)),
+            LOAD.served_by(lambda _: load()),
+            ITEMS.served_by(self.items.for_other_node),
+        ]

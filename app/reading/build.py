@@ -1,0 +1,98 @@
+"""Builds the core: the objects between a request and its bytes."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+
+from app.cache.advertised import HeldListener
+from app.cache.chunk_cache import ChunkCache
+from app.cache.table import NameTable
+from app.concurrency.tasks import Tasks
+from app.concurrency.threads import Threads
+from app.content.byte_range import ByteRange
+from app.content.key import ContentKey
+from app.content.names import Name
+from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDelegate, Upstream
+from app.fetching.fetch import Tally
+from app.fetching.flights import Flights
+from app.fetching.limit import Limits
+from app.fetching.paced import PacedUpstream
+from app.fetching.pause import Pause
+from app.fetching.prefetch import Prefetcher
+from app.fetching.proofs import Proofs
+from app.fetching.scattered import Scattered
+from app.reading.known_sizes import KnownSizes
+from app.reading.library import Library
+from app.reading.manifests import Manifests
+from app.reading.reader import Reader
+from app.reading.replaced import Replaced
+from app.reading.resolver import Resolver
+from app.settings import Settings
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """What the core knows of containerd, other nodes and upstream. The defaults are for a node without peers."""
+
+    upstream: Upstream
+    asker: Asker
+    catalogues: Sequence[Catalogue]
+    limits: Limits
+    delegate: Delegate = field(default_factory=NoDelegate)
+    announce_replaced: Callable[[Name, ContentKey], Awaitable[None]] | None = None
+    find_guide: Callable[[Content], Awaitable[Guide | None]] | None = None
+
+
+class Core:
+    """Finds and reads content, for any client. `names` hears which tags and URLs the node can resolve."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        cache: ChunkCache,
+        sources: Sources,
+        *,
+        names: HeldListener,
+        tally: Tally,
+        from_upstream: Callable[[Content, ByteRange], None],
+        threads: Threads,
+        tasks: Tasks,
+    ) -> None:
+        self.cache, self.sources = cache, sources
+        self.resolver = Resolver(
+            NameTable(cache.layout),
+            sources.catalogues,
+            ttl_seconds=settings.tag_ttl,
+            credential_ttl_seconds=settings.consent_ttl,
+            trusts_nodes=settings.trust_peer_tags,
+            listener=names,
+        )
+        replaced = Replaced(cache.clock, self.resolver.expire, sources.announce_replaced)
+        flights = Flights(
+            cache,
+            sources.asker,
+            tasks=tasks,
+            tally=tally,
+            on_committed=lambda content, fill: proofs.follow(content, fill),  # noqa: PLW0108 -- each needs the other
+            on_changed=replaced.changed,
+            from_upstream=from_upstream,
+            limits=sources.limits,
+        )
+        proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
+        pause, sizes = Pause(), KnownSizes()
+        scattered = Scattered(flights, find_guide=sources.find_guide, tasks=tasks, pause=pause)
+        prefetcher = Prefetcher(
+            cache, flights, sources.asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
+        )
+        self.reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
+        parts = (cache, self.reader, self.resolver, sources.catalogues, PacedUpstream(sources.upstream, sources.limits))
+        self.library = Library(
+            *parts,
+            delegate=sources.delegate,
+            known_sizes=sizes,
+            pull_through=settings.pull_through,
+            count_received=tally.count_received,
+            checks_signatures=settings.consent != "cluster",
+        )
+        self.manifests = Manifests(
+            *parts, delegate=sources.delegate, known_sizes=sizes, pull_through=settings.pull_through
+        )

@@ -1,0 +1,72 @@
+"""Serves all of a node's sockets, from its start to the end of its drain."""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+from socket import socket
+from typing import Self
+
+from starlette.responses import PlainTextResponse
+
+from app.server.certificates import Certificates
+from app.server.for_clients import serve_clients
+from app.server.for_peers import serve_peers
+from app.server.listener import Listener
+from app.server.messages import App, Message, Receive, Send
+
+
+class Listeners:
+    """The listeners on `sockets`, by name.
+
+    Those for clients accept from the beginning of the block, so that `/healthz` answers while a large cache is loaded.
+    All other requests wait for `serve`.
+    """
+
+    def __init__(self, sockets: Mapping[str, socket], drain_seconds: float) -> None:
+        self._sockets = sockets
+        self._drain_seconds = drain_seconds
+        self._stack = AsyncExitStack()
+        self._opened: dict[str, Listener] = {}
+        self._apps: dict[str, App] = {}
+        self._has_started = asyncio.Event()
+
+    async def __aenter__(self) -> Self:
+        # Metrics first, so that this listener closes last.
+        for name, seconds in (("metrics", 0.0), ("hub", self._drain_seconds), ("http", self._drain_seconds)):
+            if (bound := self._sockets.get(name)) is not None:
+                serving = serve_clients(f"--{name}-addr", bound, partial(self._respond, name), drain_seconds=seconds)
+                self._opened[name] = await self._stack.enter_async_context(serving)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._has_started.set()
+        await self.drain()
+
+    def serve(self, **apps: App) -> None:
+        """Pass the requests of clients to these applications, by the name of their listener."""
+        self._apps = apps
+        self._has_started.set()
+
+    async def serve_peers(self, app: App, tls: Certificates | None) -> None:
+        """Begin to accept other nodes."""
+        serving = serve_peers("--peer-addr", self._sockets["peer"], app, tls=tls, drain_seconds=self._drain_seconds)
+        self._opened["peer"] = await self._stack.enter_async_context(serving)
+
+    def close(self, *, keeps_probes: bool) -> None:
+        """Stop accepting, so that all listeners share one drain time. `--metrics-addr` may go on until its end."""
+        for name, listener in self._opened.items():
+            if not (keeps_probes and name == "metrics"):
+                listener.close()
+
+    async def drain(self) -> None:
+        """Wait until all responses have finished, or the drain time is over."""
+        await self._stack.aclose()
+
+    async def _respond(self, name: str, scope: Message, receive: Receive, send: Send) -> None:
+        if not self._apps and scope["path"] == "/healthz" and name != "hub":
+            app: App = PlainTextResponse("ok\n")
+        else:
+            await self._has_started.wait()
+            app = self._apps.get(name) or PlainTextResponse("the node could not start\n", 503)
+        await app(scope, receive, send)
