@@ -22,6 +22,7 @@ import msgpack
 import uvloop
 
 from app.cli.authority import issue, new_authority
+from bench.gossip_simulation.shared_store import SharedStore, Truth
 from peerd_gossip import Member
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId, split_address
@@ -30,7 +31,6 @@ from peerd_gossip.replication.messages import Answer, Digest, Greeting, Message,
 from peerd_gossip.replication.partners import Partners
 from peerd_gossip.replication.replicator import Replica
 from peerd_gossip.replication.store import image_of
-from peerd_gossip.simulation.shared_store import SharedStore, Truth
 from peerd_gossip.transport.grpc_transport import GrpcTransport
 from peerd_gossip.transport.tls import TlsFiles
 

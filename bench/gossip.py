@@ -16,6 +16,8 @@ import time
 import tracemalloc
 from collections.abc import Callable
 
+from bench.gossip_simulation import SCENARIOS, Cluster
+from bench.gossip_simulation.scenarios import Outcome
 from bench.report import check, print_table
 from bench.side_by_side import processes
 from peerd_gossip.filters.bloom import Bloom
@@ -24,8 +26,6 @@ from peerd_gossip.filters.rows import FRESH_MAX
 from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import Answer, Delta, FilterImage, Stamp, decode_frame, encode_frame
 from peerd_gossip.replication.store import FilterStore, image_of
-from peerd_gossip.simulation import SCENARIOS, Cluster
-from peerd_gossip.simulation.scenarios import Outcome
 
 MEMBERS, KEYS, SIZE_LOG2 = 1000, 2000, 15
 LOOKUP_P99_US_MAX = 20.0

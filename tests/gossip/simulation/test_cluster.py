@@ -1,4 +1,4 @@
-"""Simulated clusters on virtual time, with all faults of peerd_gossip.simulation.
+"""Simulated clusters on virtual time, with all faults of bench.gossip_simulation.
 
 A failure shows the command that repeats the run.
 """
@@ -9,7 +9,7 @@ import os
 
 import pytest
 
-from peerd_gossip.simulation import SCENARIOS, Cluster
+from bench.gossip_simulation import SCENARIOS, Cluster
 from tests.support.seeds import SEED
 
 pytestmark = pytest.mark.slow

@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from bench.gossip_simulation.shared_store import RecordingStore, SharedStore, Truth
 from peerd_gossip.filters import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId, member_id
 from peerd_gossip.replication import Replica
 from peerd_gossip.replication.messages import Answer, Message, Rumours, encode_frame
-from peerd_gossip.simulation.shared_store import RecordingStore, SharedStore, Truth
 
 FAILURE_NOTICED_S = (5.0, 9.0)  # Serf on its LAN profile reports a killed member after about 7 s
 JOIN_NOTICED_S = (0.1, 1.5)
@@ -79,7 +79,7 @@ class Cluster:
         """`indexes` members have a real store and index."""
         self.now = 0.0
         self.seed = seed
-        self.rng = random.Random(seed)  # noqa: S311  a simulation
+        self.rng = random.Random(seed)
         self.conditions = conditions or NetworkConditions()
         self.nodes: dict[MemberId, SimulatedNode] = {}
         self.faults: Counter[str] = Counter()
@@ -243,7 +243,7 @@ class Cluster:
             me,
             store=store,
             now=self.now,
-            rng=random.Random(self.rng.getrandbits(64)),  # noqa: S311  a simulation
+            rng=random.Random(self.rng.getrandbits(64)),
             limits=self._limits,
         )
         return SimulatedNode(name, life, replica, set(), real)

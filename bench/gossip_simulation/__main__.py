@@ -5,7 +5,7 @@ import random
 import sys
 import time
 
-from peerd_gossip.simulation import SCENARIOS, Cluster, NetworkConditions
+from bench.gossip_simulation import SCENARIOS, Cluster, NetworkConditions
 
 
 def main() -> int:
@@ -20,14 +20,14 @@ def main() -> int:
     seed = arguments.seed if arguments.seed is not None else random.SystemRandom().getrandbits(32)
     failed = False
     for name in SCENARIOS if arguments.scenario == "all" else [arguments.scenario]:
-        print(f"{name} --members {arguments.members} --keys {arguments.keys} --seed {seed}", flush=True)  # noqa: T201
+        print(f"{name} --members {arguments.members} --keys {arguments.keys} --seed {seed}", flush=True)
         began = time.perf_counter()
         cluster = Cluster(
             arguments.members, seed=seed, keys=arguments.keys, conditions=NetworkConditions(loss=arguments.loss)
         )
         outcome = SCENARIOS[name](cluster)
-        print(f"    {outcome} ({time.perf_counter() - began:.1f} s of real time)", flush=True)  # noqa: T201
-        print(f"    {outcome.faults}", flush=True)  # noqa: T201
+        print(f"    {outcome} ({time.perf_counter() - began:.1f} s of real time)", flush=True)
+        print(f"    {outcome.faults}", flush=True)
         failed |= bool(outcome.failures)
     return 1 if failed else 0
 

@@ -6,8 +6,8 @@ Each returns an Outcome with the measured figures and the checks that failed.
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from bench.gossip_simulation.cluster import Cluster, SimulatedNode
 from peerd_gossip.replication.messages import Stamp
-from peerd_gossip.simulation.cluster import Cluster, SimulatedNode
 
 SAMPLE = 20  # keys of each member to look up in the real indexes
 

@@ -4,7 +4,7 @@ One seed determines everything random: losses, delays, partners. To repeat a run
 `python -m peerd_gossip.simulation SCENARIO --members N --seed S`.
 """
 
-from peerd_gossip.simulation.cluster import Cluster, NetworkConditions
-from peerd_gossip.simulation.scenarios import SCENARIOS, Outcome
+from bench.gossip_simulation.cluster import Cluster, NetworkConditions
+from bench.gossip_simulation.scenarios import SCENARIOS, Outcome
 
 __all__ = ["SCENARIOS", "Cluster", "NetworkConditions", "Outcome"]
