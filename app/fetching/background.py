@@ -8,6 +8,10 @@ import time
 
 from app.content.source import Want
 
+SMALL_BYTES = 64 << 10
+"""Content up to this size does not need the link. Giving way costs the bytes in flight, and background work fetches
+manifests from other nodes itself."""
+
 QUIET_SECONDS = 1.0
 """Background work goes on this long after the last sign of a client's fetch. That bridges the steps of a pull."""
 

@@ -36,7 +36,7 @@ from app.errors import (
     anew,
     without_frames,
 )
-from app.fetching.background import Background
+from app.fetching.background import SMALL_BYTES, Background
 from app.fetching.hosts import WAIT_SECONDS, Hosts
 from app.fetching.limit import Limits
 from app.fetching.paced import PacedOffer
@@ -296,7 +296,7 @@ class Fetch(ABC):
         self._check()
 
     def _hold_background(self) -> None:
-        if not (self.want.is_background() or self.is_ahead):
+        if self.content.size > SMALL_BYTES and not (self.want.is_background() or self.is_ahead):
             self._supply.background.hold()
 
     def _check(self) -> None:

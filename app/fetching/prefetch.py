@@ -19,7 +19,7 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -68,7 +68,7 @@ class _Plan:
     """The prefetching of one file.
 
     Attributes:
-        content: as its first reader requested it; background work until a client reads it.
+        content: as its first client requested it, or else as background work did, which may use only peers.
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
         scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
@@ -124,7 +124,7 @@ class Prefetcher:
         if (plan := self._plans.get(entry)) is not None:
             plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
             if plan.content.is_background and not content.is_background:
-                plan.content = replace(plan.content, is_background=False)
+                plan.content = content
             return True
         if not (self._enabled or whole) or entry.whole or entry.folder is None:
             return False

@@ -114,6 +114,17 @@ async def test_list_waits_for_a_pod_and_then_goes_on(tmp_path: Path, monkeypatch
         assert node.core.counts.received[SourceKind.UPSTREAM] == 3 * len(DATA)
 
 
+async def test_small_content_does_not_stop_the_list(tmp_path: Path) -> None:
+    async with running_node(tmp_path) as node:
+        listed, manifest = node.read("a", is_background=True), node.core.content(DATA[:CHUNK])
+        await until(lambda: node.running["a"])
+        node.gates[manifest[0].key.text] = asyncio.Event()
+        node.open(manifest[0].key.text)
+        assert await node.core.read(*manifest) == DATA[:CHUNK]
+        node.open("a")
+        assert await listed == DATA
+
+
 async def test_pod_gets_a_listed_blob_that_was_waiting(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         node.core.flights.supply.background.hold()
