@@ -134,6 +134,7 @@ def running_daemon(images: Path, host: Host | None, *options: str) -> Iterator[D
             f"--exec-root={folder / 'exec'}",
             f"--pidfile={folder / 'pid'}",
             "--exec-opt=native.cgroupdriver=cgroupfs",
+            "--cgroup-parent=/",  # Otherwise all containers together get the CPU time of one other test.
             "--log-level=warn",
             *options,
         ]  # fmt: skip

@@ -20,7 +20,7 @@ PROMETHEUS_PUBLISHED = "http://127.0.0.1:9090"
 NODES = {f"node{number}": f"http://127.0.0.1:3000{number}" for number in (1, 2, 3)}
 """The nodes with a published port."""
 
-HOLDS_WITHIN_SECONDS = 90.0
+HOLDS_WITHIN_SECONDS = 240.0
 
 
 class Project:
@@ -52,7 +52,7 @@ class Project:
         printed = self.daemon.call(
             *self.daemon.in_network("env", "--chdir", ROOT, *terminal), COMPOSE_PROJECT_NAME=self.name, seconds_max=240
         )
-        self.wait_until(lambda: not self._unhealthy(), lambda: f"not healthy: {self._unhealthy()}")
+        self.wait_until(lambda: not self._unhealthy(), self._health)
         return printed
 
     def build(self) -> None:
@@ -63,7 +63,7 @@ class Project:
     def up(self, *arguments: str) -> None:
         """Start containers, and wait until those with a health check are healthy."""
         self.compose("up", "--detach", "--no-build", *arguments)
-        self.wait_until(lambda: not self._unhealthy(), lambda: f"not healthy: {self._unhealthy()}")
+        self.wait_until(lambda: not self._unhealthy(), self._health)
 
     def down(self) -> None:
         self.compose("--profile", "monitoring", "down", "--volumes")
@@ -126,6 +126,11 @@ class Project:
                 reason = reason_of_failure()
                 pytest.fail(f"{reason}\n{self.compose('logs', '--no-color', '--tail=15')[-8000:]}")
             time.sleep(0.5)
+
+    def _health(self) -> str:
+        """What the latest health checks of these containers have printed."""
+        names = [line.split()[0] for line in self._unhealthy()]
+        return "not healthy: " + self.daemon.docker("inspect", "--format", "{{.Name}} {{json .State.Health}}", *names)
 
     def _unhealthy(self) -> list[str]:
         """Names and states of running containers whose health check does not succeed."""
