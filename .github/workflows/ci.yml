@@ -49,6 +49,7 @@ jobs:
       id-token: write # for signatures without a key
     env:
       REGISTRY: ${{ vars.REGISTRY }}
+      CHART: ${{ vars.CHART }}
       BASE: ${{ vars.BASE }}
       SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
       TAG: ${{ github.ref_name }}
@@ -61,11 +62,14 @@ jobs:
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
-      - run: printenv REGISTRY_PASSWORD | docker login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}"
+      - run: printenv REGISTRY_PASSWORD | timeout 120 docker login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}"
         env:
           REGISTRY_USER: ${{ vars.REGISTRY_USER }}
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
       - run: make release sign
-      - run: gh release create "$TAG" --verify-tag --notes "See the [changelog]($SOURCE_URL/blob/$TAG/CHANGELOG.md)." dist/*
+      # gh publishes the page only after all files are uploaded, so a published one is complete.
+      - run: >-
+          [ "$(gh release view "$TAG" --json isDraft --jq .isDraft)" = false ] ||
+          gh release create "$TAG" --verify-tag --notes "See the [changelog]($SOURCE_URL/blob/$TAG/CHANGELOG.md)." dist/*
         env:
           GH_TOKEN: ${{ github.token }}
