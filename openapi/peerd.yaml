@@ -894,6 +894,7 @@ paths:
                   uptime_seconds: 5025.2
                   containerd_asked_at: "2025-06-01T09:21:40Z"
                   containerd_fault: null
+                  unmirrored: null
                 cache: { used_bytes: 134217728, quota_bytes: 10737418240, limit_bytes: 10737418240, min_free_bytes: 21474836480, dir: /var/lib/peerd, free_bytes: 64424509440, contents: 7, chunks: 131 }
                 bytes:
                   served: { cache: 17301504, containerd: 0, peer: 64000321, upstream: 3145728 }
@@ -2218,6 +2219,9 @@ components:
         containerd_fault:
           type: [string, "null"]
           description: Why containerd does not use this node as a mirror, and how to fix it; null if it is configured to.
+        unmirrored:
+          type: [string, "null"]
+          description: Which registries outside `--hosts` containerd has pulled images from, and how to mirror them; null if none.
     Doors:
       type: object
       description: Listen addresses as host and port; null if a listener is disabled.

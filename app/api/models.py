@@ -365,6 +365,12 @@ class Node(BaseModel):
             description="Why containerd does not use this node as a mirror, and how to fix it; null if it is configured to."
         ),
     ] = None
+    unmirrored: Annotated[
+        str | None,
+        Field(
+            description="Which registries outside `--hosts` containerd has pulled images from, and how to mirror them; null if none."
+        ),
+    ] = None
 
 
 class Bytes(BaseModel):

@@ -1,13 +1,15 @@
 """The facts about a node, and the checks that turn them into findings. Pure: no check does any I/O."""
 
 import datetime as dt
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.doctor.finding import Finding, failed, ok, warning
+from app.containerd.store.inventory import Unmirrored
+from app.doctor.finding import Finding, Verdict, failed, ok, warning
 from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
 from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
+from app.settings.values import MirroredRegistry
 
 _CERTIFICATE_DAYS_MIN = 14
 # With less free space, a disk that other programs also write to is practically full.
@@ -108,6 +110,7 @@ class Facts(MirroringFacts):
     clock: ClockFacts
     disk: DiskFacts
     overlaybd: OverlaybdFacts | None = None
+    unmirrored: str | None = None
 
 
 def examine(facts: Facts) -> list[Finding]:
@@ -115,6 +118,7 @@ def examine(facts: Facts) -> list[Finding]:
     return [
         *(finding for findings in examine_mirroring(facts).values() for finding in findings),
         *check_logins(facts),
+        *([Finding("other registries", Verdict.WARNING, facts.unmirrored)] if facts.unmirrored else []),
         *([check_endpoint(facts.endpoint)] if facts.endpoint else []),
         *([check_overlaybd(facts.overlaybd)] if facts.overlaybd else []),
         check_node(facts.node),
@@ -123,6 +127,15 @@ def examine(facts: Facts) -> list[Finding]:
         check_clock(facts.clock),
         check_disk(facts.disk),
     ]
+
+
+def unmirrored_text(found: Sequence[Unmirrored], hosts: Sequence[MirroredRegistry]) -> str | None:
+    """Which pulls bypass a node, and the whole value that mirrors them too: a list replaces the chart's default."""
+    if not found:
+        return None
+    pulls = ", ".join(f"{one.registry} ({_counted(one.images, 'image')}, {_size(one.size_bytes)})" for one in found)
+    value = " ".join([*(str(one).removeprefix("https://") for one in hosts), *(one.registry for one in found)])
+    return f'pulls from {pulls} bypass peerd; to share them, set peerd.hosts (without the chart: --hosts) to "{value}"'
 
 
 def check_endpoint(facts: EndpointFacts) -> Finding:

@@ -71,6 +71,7 @@ def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFI
         clock=observe_clock(),
         disk=observe_disk(settings, status),
         overlaybd=observe_overlaybd(overlaybd_config, listener, settings.advertise_host),
+        unmirrored=status.node.unmirrored if status else None,
     )
 
 

@@ -39,8 +39,9 @@ _SENTENCES = {
     Reason.DISCONNECTED: "P2P proxy is disconnected from cluster on instance",
     Reason.FAILED: "P2P proxy failed on instance",
     Reason.MIRROR: "P2P proxy checked containerd for instance",
+    Reason.UNMIRRORED: "P2P proxy does not mirror all registries on instance",
 }
-"""All but the last are Azure/peerd's (pkg/k8s/events/events.go). The pod's name follows, then the details."""
+"""All but the last two are Azure/peerd's (pkg/k8s/events/events.go). The pod's name follows, then the details."""
 
 
 class Unavailable(LookupError):

@@ -3,7 +3,7 @@
     initializing ──> connected <──> disconnected        connected: with other nodes, or alone
           └───────────> left, failed <──────┘           final states
 
-All reasons but the last are Azure/peerd's, so tools that wait for them keep working. Azure/peerd reports *connected*
+The first five reasons are Azure/peerd's, so tools that wait for them keep working. Azure/peerd reports *connected*
 and *active* before it tries to connect or to transfer. Here, *connected* means that another node's Bloom filter has
 arrived or that there is no other node, and *active* that a client has received bytes from a peer.
 """
@@ -27,7 +27,7 @@ NAMES_MAX = 3
 
 
 class Reason(StrEnum):
-    """Azure/peerd's reasons, and one for containerd's mirror configuration."""
+    """Azure/peerd's reasons, and two for containerd's mirror configuration."""
 
     INITIALIZING = "P2PInitializing"
     CONNECTED = "P2PConnected"
@@ -35,6 +35,7 @@ class Reason(StrEnum):
     DISCONNECTED = "P2PDisconnected"
     FAILED = "P2PFailed"
     MIRROR = "P2PMirror"
+    UNMIRRORED = "P2PUnmirrored"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +56,15 @@ class Facts:
         exchanged: names of the nodes whose Bloom filter has arrived.
         from_peers: bytes from peers that were sent to this node's clients since the start.
         mirror_fault: why containerd does not use this node as a mirror, and what to do about it.
+        unmirrored, unmirrored_text: the registries whose pulls bypass this node, and the warning about them.
     """
 
     alive: frozenset[str]
     exchanged: frozenset[str]
     from_peers: int
     mirror_fault: str | None = None
+    unmirrored: frozenset[str] = frozenset()
+    unmirrored_text: str | None = None
 
 
 class _State(Enum):
@@ -80,6 +84,7 @@ class Lifecycle:
         self._alone_since: float | None = None
         self._active = False
         self._mirror_fault: str | None = None
+        self._unmirrored: frozenset[str] = frozenset()
 
     def __repr__(self) -> str:
         return f"Lifecycle({self._state.value})"
@@ -93,7 +98,7 @@ class Lifecycle:
         if self._state in (_State.LEFT, _State.FAILED):
             return []
         due = (self._connects(facts, now), self._becomes_active(facts), self._disconnects(facts), self._mirrors(facts))
-        return [one for one in due if one is not None]
+        return [one for one in (*due, self._finds_unmirrored(facts)) if one is not None]
 
     def _connects(self, facts: Facts, now: float) -> Occurrence | None:
         if self._state is _State.CONNECTED:
@@ -138,6 +143,12 @@ class Lifecycle:
         return Occurrence(
             Reason.MIRROR, "Warning", f"containerd does not use this node as a mirror: {facts.mirror_fault}"
         )
+
+    def _finds_unmirrored(self, facts: Facts) -> Occurrence | None:
+        before, self._unmirrored = self._unmirrored, facts.unmirrored
+        if facts.unmirrored_text is None or facts.unmirrored <= before:
+            return None
+        return Occurrence(Reason.UNMIRRORED, "Warning", facts.unmirrored_text)
 
     def leaves(self) -> Occurrence | None:
         """The event for a regular shutdown, which is not a warning; None if the node was not connected."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.tasks import Tasks
+from app.doctor.checks import unmirrored_text
 from app.keeping.kept_list import ReadLabels
 from app.kubernetes.events import Event, EventQueue, Unavailable
 from app.kubernetes.lifecycle import Facts, Lifecycle, Occurrence, is_taint_removal_due
@@ -197,12 +198,14 @@ def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None
 
 def _facts(node: Node) -> Facts:
     mirror_fault = node.mirroring.first if node.mirroring else None
+    unmirrored = frozenset(one.registry for one in node.store.unmirrored)
+    text = unmirrored_text(node.store.unmirrored, node.settings.hosts)
     if node.gossip is None:
-        return Facts(frozenset(), frozenset(), 0, mirror_fault)
+        return Facts(frozenset(), frozenset(), 0, mirror_fault, unmirrored, text)
     _, *others = node.gossip.members()
     alive = frozenset(member.name for member, state in others if state is MemberState.ALIVE)
     exchanged = node.gossip.statistics().exchanged_with
-    return Facts(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault)
+    return Facts(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault, unmirrored, text)
 
 
 async def _labels(server: "ApiServer") -> Mapping[str, str]:

@@ -187,9 +187,8 @@ class Metrics:
             registry=registry,
         )
         for direction in ("sent", "received"):
-            self.gossip_bytes.labels(direction)
-            self.gossip_deltas.labels(direction)
-            self.cross_zone_bytes.labels(direction)
+            for counter in (self.gossip_bytes, self.gossip_deltas, self.cross_zone_bytes):
+                counter.labels(direction)
         self.hedged = Counter(
             "peerd_hedged_requests_total",
             "Requests repeated at another source because the first one stalled.",
@@ -238,6 +237,12 @@ class Metrics:
             registry=registry,
         )
         self.set_mirror_faults(frozenset())
+        self._unmirrored = Gauge(
+            "peerd_unmirrored_bytes",
+            "Size of the images that containerd has pulled from a registry that is not in --hosts.",
+            ["registry"],
+            registry=registry,
+        )
         self.keeping = KeepingMetrics(registry)
 
     def request_ended(self, handler: Literal["files", "oci"], status: int, seconds: float) -> None:
@@ -289,6 +294,12 @@ class Metrics:
         """Set which of MIRROR_FAULTS prevent containerd from using this node."""
         for reason in MIRROR_FAULTS:
             self._mirror_faults.labels(reason).set(reason in reasons)
+
+    def set_unmirrored(self, registries: Iterable[tuple[str, int, int]]) -> None:
+        """Replace the registries that are not mirrored. Each has a name, a number of images, and their bytes."""
+        self._unmirrored.clear()
+        for name, _, size_bytes in registries:
+            self._unmirrored.labels(name).set(size_bytes)
 
     def set_members(self, counts: Iterable[tuple[str, int]]) -> None:
         """Set the number of members in each state."""

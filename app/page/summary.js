@@ -22,6 +22,8 @@ function head({ node }) {
   setText(byId("node-name"), node.name);
   const facts = [node.zone, node.state, `up ${duration(node.uptime_seconds)}`, `version ${node.version}`];
   setText(byId("node-facts"), facts.filter(Boolean).join(" · "));
+  byId("unmirrored").hidden = !node.unmirrored;
+  setText(byId("unmirrored"), `Warning: ${node.unmirrored}`);
 }
 
 function health(status, members) {

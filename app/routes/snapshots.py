@@ -31,6 +31,7 @@ from app.api.models import Node as NodeFacts
 from app.cache.entry import Entry
 from app.calls.documents import Load
 from app.content.source import SourceKind
+from app.doctor.checks import unmirrored_text
 from app.observability.copies import combined, images_in
 from app.operations import preheat as preheats
 from app.operations.loads import load_of
@@ -58,6 +59,7 @@ def status_of(node: Node) -> Status:
             uptime_seconds=round(time.time() - node.started_at, 3),
             containerd_asked_at=datetime.fromtimestamp(asked, UTC) if asked else None,
             containerd_fault=node.mirroring.first if node.mirroring else None,
+            unmirrored=unmirrored_text(node.store.unmirrored, settings.hosts),
         ),
         cache=Cache(
             used_bytes=node.cache.used_bytes,

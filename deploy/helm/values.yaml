@@ -34,6 +34,7 @@ peerd:
 
   # Registries to mirror, as a list or as one text separated by spaces, with or without scheme. _default means every registry
   # without its own folder. Empty: none, and peerd restores the files that it wrote before.
+  # Add your own, such as ECR, ACR or Artifact Registry (docs/registries.md): images of other registries bypass peerd.
   hosts:
     - https://mcr.microsoft.com
     - https://ghcr.io

@@ -125,6 +125,16 @@ groups:
           description: Pulls on this machine go to the registries. `peerd doctor` there says what to do.
           runbook_url: docs/operations.md#peerdnotasked
 
+      # The threshold leaves room for a few small images, such as peerd's own.
+      - alert: PeerdRegistryNotMirrored
+        expr: max by (job, registry) (peerd_unmirrored_bytes) > 500e6
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Pulls from {{ $labels.registry }} bypass {{ $labels.job }}"
+          description: "A node has {{ $value | humanize }}B of images from this registry. To share them, add it to `peerd.hosts`."
+          runbook_url: docs/operations.md#peerdregistrynotmirrored
+
       - alert: PeerdCorruptChunks
         expr: increase(peerd_corrupt_chunks_total[1h]) > 0
         labels: { severity: warning }

@@ -333,6 +333,24 @@ tests:
               description: Pulls on this machine go to the registries. `peerd doctor` there says what to do.
               runbook_url: docs/operations.md#peerdnotasked
 
+  - name: a registry that is not mirrored
+    interval: 1m
+    input_series:
+      - { series: 'peerd_unmirrored_bytes{job="peerd",instance="a",registry="large.example"}', values: 2000000000x30 }
+      - { series: 'peerd_unmirrored_bytes{job="peerd",instance="b",registry="large.example"}', values: 600000000x30 }
+      - { series: 'peerd_unmirrored_bytes{job="peerd",instance="a",registry="small.example"}', values: 400000000x30 }
+      - { series: 'peerd_unmirrored_bytes{job="peerd",instance="b",registry="small.example"}', values: 400000000x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: PeerdRegistryNotMirrored, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: PeerdRegistryNotMirrored
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd, registry: large.example }
+            exp_annotations:
+              summary: Pulls from large.example bypass peerd
+              description: A node has 2GB of images from this registry. To share them, add it to `peerd.hosts`.
+              runbook_url: docs/operations.md#peerdregistrynotmirrored
+
   - name: an exposed listener
     interval: 1m
     input_series:

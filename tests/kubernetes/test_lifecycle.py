@@ -84,6 +84,16 @@ def test_mirror_fault() -> None:
     ]
 
 
+def test_unmirrored_registry_is_reported_once() -> None:
+    lifecycle = Lifecycle()
+    states = [("a", "one image"), ("a", "two images"), ("ab", "two registries"), ("b", "one is gone"), ("", None)]
+    assert [
+        event
+        for names, text in states
+        for event in lifecycle.observe(replace(facts(), unmirrored=frozenset(names), unmirrored_text=text), now=0.0)
+    ] == [Occurrence(Reason.UNMIRRORED, "Warning", text) for text in ("one image", "two registries")]
+
+
 def test_failure_is_reported_once() -> None:
     lifecycle = Lifecycle()
     assert lifecycle.fails("address in use") == Occurrence(Reason.FAILED, "Warning", "address in use")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.containerd.unmirrored import unmirrored_image
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.blob_store import BlobStore
@@ -144,6 +145,13 @@ def test_mirror_fault_is_reported(fake_server: FakeApiServer, start: Start, tmp_
     sentence = "P2P proxy checked containerd for instance peerd-1: containerd does not use this node as a mirror: containerd: no answer at "
     assert event["type"] == "Warning"
     assert event["message"].startswith(sentence)
+
+
+def test_unmirrored_registry_is_reported(fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
+    with unmirrored_image(tmp_path) as options:
+        wait_for(fake_server, start(1, *options), "P2PUnmirrored")
+    (event,) = (event for event in fake_server.events_of("peerd-1") if event["reason"] == "P2PUnmirrored")
+    assert "other.test (1 image, 1.0 GiB)" in event["message"]
 
 
 def test_reconnection_increases_count(fake_server: FakeApiServer, two_nodes: tuple[Node, Node]) -> None:

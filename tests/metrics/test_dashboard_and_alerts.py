@@ -18,6 +18,7 @@ from app.content.names import Name
 from app.demo.registry import serving
 from tests.containerd.fleet import HostedNode
 from tests.containerd.network import network
+from tests.containerd.unmirrored import unmirrored_image
 from tests.docs.markdown import Page
 from tests.keeping.lists import QUICK, write_list
 from tests.metrics.dashboard import DASHBOARD, queries
@@ -69,6 +70,7 @@ SMALL_CACHE_ALERTS = {"PeerdCacheThrashing"}
 FULL_DISK_ALERTS = {"PeerdCacheDiskRefuses", "PeerdCacheStarved"}
 EXPOSED_LISTENER_ALERTS = {"PeerdNodeDoorExposed"}
 UNUSED_MIRROR_ALERTS = {"PeerdNotAsked"}
+UNMIRRORED_ALERTS = {"PeerdRegistryNotMirrored"}
 ABSENT_ALERTS = {"PeerdAbsent", "PeerdNodeDown"}
 LIAR_ALERTS = {"PeerdFalsePositivesHigh"}
 KEEPING_ALERTS = {"PeerdKeepListUnusable", "PeerdKeptOnlyInCluster", "PeerdKeptPressesOnDisk", "PeerdKeptShortfall"}
@@ -83,6 +85,7 @@ def test_every_alert_is_tested() -> None:
         | FULL_DISK_ALERTS
         | EXPOSED_LISTENER_ALERTS
         | UNUSED_MIRROR_ALERTS
+        | UNMIRRORED_ALERTS
         | ABSENT_ALERTS
         | LIAR_ALERTS
         | FREEZING_ALERTS
@@ -255,6 +258,12 @@ def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, 
         prometheus.scrape("peerd-small", [node])
         read = read_chunks(node, blob_store)
         wait_for_alerts(prometheus, "peerd-small", SMALL_CACHE_ALERTS, lambda: [next(read) for _ in range(5)])
+
+
+def test_alert_for_an_unmirrored_registry(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
+    with unmirrored_image(new_folder()) as options, running_alone(new_folder(), *options) as node:
+        prometheus.scrape("peerd-bypassed", [node])
+        wait_for_alerts(prometheus, "peerd-bypassed", UNMIRRORED_ALERTS)
 
 
 def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from app.demo.image import Image
 from tests.conftest import Cluster
+from tests.containerd.unmirrored import unmirrored_image
 from tests.keeping.lists import write_list
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
 from tests.page.browser import WIDE, Browser, Screen
@@ -52,6 +53,7 @@ def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: Ga
     row = f'#transfers li:has(code[title^="{blob}"])'
     assert page.text(row) == ""
     assert page.run("document.getElementById('goals-panel').hidden"), "nothing is kept"
+    assert page.run("document.getElementById('unmirrored').hidden")
     with images.shut(), downloading(nodes[0], f"/v2/watched/blobs/{blob}?ns={NAME}") as outcome:
         # The node forwards partial chunks at once.
         page.wait_until(lambda: "256 KiB of 3.00 MiB" in page.text(row), "showing a quarter of a chunk")
@@ -101,6 +103,13 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
         return colours.size;
     })()"""
     page.wait_until(lambda: int(page.run(painted)) > 3, "drawing the chart")
+
+
+def test_unmirrored_registry(browser: Browser, tmp_path: Path) -> None:
+    with unmirrored_image(tmp_path) as options, running_alone(tmp_path, *options) as node:
+        browser.open(f"http://{node.netloc}/")
+        browser.wait_until(lambda: "other.test (1 image" in browser.text("#unmirrored:not([hidden])"), "warning")
+        browser.open("about:blank")
 
 
 def test_kept_content(browser: Browser, origin: Origin, tmp_path: Path) -> None:

@@ -67,7 +67,10 @@ def command(*, settings: Settings, node: Node | None) -> None:
         with suppress(NodeRefused):  # No node has the file if the test failed early.
             api.purge(node, url, all_nodes=True)
     _report(preheat, registry.bytes_sent_of(file))
-    if fault := api.status(node).node.containerd_fault:
+    facts = api.status(node).node
+    if facts.unmirrored:
+        click.echo(f"Warning: {facts.unmirrored}", err=True)
+    if fault := facts.containerd_fault:
         raise Unobtainable(f"containerd does not ask this node for images: {fault}")
 
 

@@ -72,6 +72,8 @@ def _node_table(status: Status) -> Table:
         )
     if node.containerd_fault:
         table.add_row("", f"[red]is not configured to ask this node:[/] {escape(node.containerd_fault)}")
+    if node.unmirrored:
+        table.add_row("[yellow]warning[/]", escape(node.unmirrored))
     saved = status.saved_upstream_bytes
     table.add_row(
         "upstream",

@@ -24,7 +24,16 @@ from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
 from app.containerd.store.image import ShareRule
-from app.containerd.store.inventory import Change, HeldImage, Inventory, SharedBlob, difference, take_inventory
+from app.containerd.store.inventory import (
+    Change,
+    HeldImage,
+    Inventory,
+    SharedBlob,
+    Unmirrored,
+    difference,
+    find_unmirrored,
+    take_inventory,
+)
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -73,6 +82,7 @@ class ContainerdStore:
             to read through containerd's API.
         executor: threads for reading files, hashing, and writing into sinks.
         timing: intervals and time limits.
+        on_listed: called on the event loop with `unmirrored` after each listing.
     """
 
     def __init__(
@@ -84,6 +94,7 @@ class ContainerdStore:
         content_dir: Path | None,
         executor: Executor,
         timing: Timing | None = None,
+        on_listed: Callable[[Sequence[Unmirrored]], None] = lambda _: None,
     ) -> None:
         self._socket = socket
         self._namespace = namespace
@@ -91,6 +102,8 @@ class ContainerdStore:
         self._executor = executor
         self._content_dir = content_dir
         self._followers: list[Callable[[Change], None]] = []
+        self._on_listed = on_listed
+        self.unmirrored: Sequence[Unmirrored] = ()
         self._timing = timing or Timing()
         self._events = Coalescer(self._timing.quiet_seconds, self._timing.max_seconds)
         self._api: ContainerdApi | None = None
@@ -365,6 +378,8 @@ class ContainerdStore:
             if (self._corrupt | self._unreadable).isdisjoint(inventory.blobs):
                 break
         self._set_shared(inventory)
+        self.unmirrored = await find_unmirrored(images, held, self._rule, self._children_of)
+        self._on_listed(self.unmirrored)
 
     async def _children_of(self, descriptor: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
         references = self._children.get(descriptor.digest)
@@ -405,7 +420,11 @@ class ContainerdStore:
         )
 
 
-def store_for(settings: Settings, executor: Executor) -> ContainerdStore:
+def store_for(
+    settings: Settings,
+    executor: Executor,
+    on_listed: Callable[[Sequence[Unmirrored]], None],
+) -> ContainerdStore:
     """The store that the options name. `executor` has threads for reading and hashing."""
     return ContainerdStore(
         socket=settings.containerd_socket,
@@ -413,6 +432,7 @@ def store_for(settings: Settings, executor: Executor) -> ContainerdStore:
         rule=ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter),
         content_dir=settings.containerd_content_dir,
         executor=executor,
+        on_listed=on_listed,
     )
 
 

@@ -6,15 +6,27 @@ exists.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from app.cache import advertised
 from app.containerd.store.image import Image, ImageName, ShareRule
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
-from app.content.manifest_document import BlobDescriptor
+from app.content.manifest_document import BlobDescriptor, Platform
 from app.content.names import Name, Resolution
+
+# Each registry is a label of metrics, and all must fit into the message of one Kubernetes event.
+_UNMIRRORED_MAX = 5
+
+
+class Unmirrored(NamedTuple):
+    """The images that containerd has pulled from a registry that is not in `--hosts`, and their compressed size."""
+
+    registry: str
+    images: int
+    size_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +184,37 @@ async def take_inventory(
             is_imported = image.is_preloaded or not held[root].is_pulled
             by_root[root] = HeldImage(location, root, frozenset(found), is_imported, image.updated_at)
     return Inventory(blobs, tags, updated_at, {scope: list(one.values()) for scope, one in repositories.items()})
+
+
+async def find_unmirrored(
+    images: Sequence[Image],
+    held: Mapping[Digest, HeldBlob],
+    rule: ShareRule,
+    children_of: Callable[[BlobDescriptor], Awaitable[tuple[BlobDescriptor, ...]]],
+) -> list[Unmirrored]:
+    """The registries whose pulled images only `--hosts` keeps from being shared, largest first.
+
+    Sizes come from the manifests, because containerd may have discarded the layers.
+    """
+    ignored = {image.target.digest for image in images if image.is_preloaded or rule.allows(image.name)}
+    any_registry, platform = replace(rule, registries=frozenset()), Platform.here()
+    roots: dict[str, set[BlobDescriptor]] = {}
+    for image in images:
+        name, root = ImageName.parse(image.name), image.target.digest
+        if name and root not in ignored and root in held and held[root].is_pulled and any_registry.allows(image.name):
+            roots.setdefault(name.registry, set()).add(image.target)
+    found = []
+    for registry, targets in roots.items():
+        sizes: dict[Digest, int] = {}
+        pending = list(targets)
+        while pending:
+            one = pending.pop()
+            if one.digest not in sizes and platform.runs(one.platform or platform):
+                sizes[one.digest] = one.size
+                if one.is_document and one.digest in held and held[one.digest].size == one.size:
+                    pending.extend(await children_of(one))
+        found.append(Unmirrored(registry, len(targets), sum(sizes.values())))
+    return sorted(found, key=lambda one: -one.size_bytes)[:_UNMIRRORED_MAX]
 
 
 def _keys(blobs: Iterable[Digest], tags: Iterable[str], repositories: Iterable[Name]) -> list[str]:

@@ -1,0 +1,112 @@
+"""A node reports the registries whose pulls bypass it."""
+
+import re
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+from app.containerd.store.image import Image, ShareRule
+from app.containerd.store.inventory import HeldBlob, Unmirrored, find_unmirrored
+from app.content.digest import Digest
+from app.content.manifest_document import BlobDescriptor, Platform
+from app.doctor.checks import unmirrored_text
+from app.settings import load_settings
+from tests.containerd.fleet import REGISTRY_NAME, running_fleet
+from tests.containerd.oci import LAYER, MANIFEST, build_image
+from tests.support.forked import forked_peerd
+
+RULE = ShareRule(frozenset({"mirrored.test"}))
+
+
+def layer(size: int) -> BlobDescriptor:
+    return BlobDescriptor(LAYER, Digest.of(bytes(size)), size)
+
+
+class Store:
+    """A containerd that discards layers. Each manifest has one byte."""
+
+    def __init__(self) -> None:
+        self.images: list[Image] = []
+        self.held: dict[Digest, HeldBlob] = {}
+        self.children: dict[Digest, tuple[BlobDescriptor, ...]] = {}
+
+    def add(
+        self, names: str, *children: BlobDescriptor, is_pulled: bool = True, platform: Platform | None = None
+    ) -> BlobDescriptor:
+        root = BlobDescriptor(MANIFEST, Digest.of(repr((names, children)).encode()), 1, platform)
+        self.images += [Image(name, root) for name in names.split()]
+        self.held[root.digest], self.children[root.digest] = HeldBlob(1, is_pulled=is_pulled), children
+        return root
+
+    async def unmirrored(self, rule: ShareRule = RULE) -> list[Unmirrored]:
+        async def children_of(descriptor: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
+            return self.children[descriptor.digest]
+
+        return await find_unmirrored(self.images, self.held, rule, children_of)
+
+
+async def test_aliases_and_common_layers_count_once() -> None:
+    store = Store()
+    store.add(f"other.test/a:1 other.test/a@{Digest.of(b'')} {Digest.of(b'')}", layer(1000), layer(10))
+    store.add("other.test/b:1", layer(1000), layer(100))
+    assert await store.unmirrored() == [("other.test", 2, 1112)]
+
+
+async def test_other_platforms_do_not_count() -> None:
+    store = Store()
+    own = store.add("", layer(10), platform=Platform.here())
+    store.add("other.test/a:1", own, store.add("", layer(1000), platform=Platform("windows", "amd64")))
+    assert await store.unmirrored() == [("other.test", 1, 12)]
+
+
+async def test_imported_and_renamed_images_do_not_count() -> None:
+    store = Store()
+    store.add("other.test/imported:1", is_pulled=False)
+    store.add("mirrored.test/a:1 other.test/renamed:1")
+    store.images.append(Image("other.test/preloaded:1", store.add(""), is_preloaded=True))
+    assert await store.unmirrored() == []
+
+
+async def test_no_warning_if_all_are_mirrored_or_the_filter_excludes_the_image() -> None:
+    store = Store()
+    store.add("other.test/a:1")
+    for rule in (ShareRule(), ShareRule(frozenset({"_default"})), ShareRule(RULE.registries, re.compile("^(?!other)"))):
+        assert await store.unmirrored(rule) == []
+
+
+async def test_only_the_five_largest_are_reported() -> None:
+    store = Store()
+    for number in range(9):
+        store.add(f"r{number}.test/a:1", layer(number))
+    assert [one.registry for one in await store.unmirrored()] == [f"r{number}.test" for number in (8, 7, 6, 5, 4)]
+
+
+def test_advice_keeps_the_mirrored_registries() -> None:
+    hosts = load_settings({"hosts": "https://a.test http://b.test:5000"}, {}).hosts
+    text = unmirrored_text([Unmirrored("c.test", 2, 1)], hosts)
+    assert str(text).endswith('"a.test http://b.test:5000 c.test"')
+
+
+def test_commands_warn_until_the_image_is_removed(new_folder: Callable[[], Path]) -> None:
+    image, option = build_image(layers=1, layer_size=1 << 20), ("--registry", "selftest.test=http://127.0.0.1:5007")
+    with running_fleet(new_folder(), 2, *option) as fleet:
+        machine, registry = fleet.machines[0], fleet.registry.netloc
+
+        def has_metric() -> bool:
+            return b"peerd_unmirrored_bytes{" in machine.node.ask("/metrics/prometheus").body
+
+        fleet.registry.publish(image, "secret/app")
+        machine.containerd.ctr("images", "pull", "--plain-http", f"{registry}/secret/app:1")
+        machine.node.program.wait_until(has_metric, "reporting the registry")
+        assert machine.node.metric("peerd_unmirrored_bytes", registry=registry) == sum(map(len, image.blobs.values()))
+        doctor = ("doctor", "--containerd-socket", str(machine.containerd.socket))
+        for words in (("status",), ("selftest", *option), doctor):
+            command = machine.host.command(forked_peerd(), *words)
+            run = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+            output = " ".join((run.stdout + run.stderr).split())
+            assert run.returncode == 0, output
+            assert f"{registry} (1 image, 1.0 MiB)" in output
+            assert f'"{REGISTRY_NAME} {registry}"' in output
+            assert "secret" not in output
+        machine.containerd.remove_images()
+        machine.node.program.wait_until(lambda: not has_metric(), "forgetting the registry")
