@@ -154,7 +154,7 @@ async def _build(
     transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
 
     # Sources: containerd, other nodes and upstream
-    store = store_for(settings, threads.upstream)
+    store = store_for(settings, threads.upstream, metrics.set_unmirrored)
     shared = SharedBlobs(cache, store, base.advertiser.holder(), tasks=tasks)
     store.follow(shared.changed)
     client = stack.enter_context(closing(PeerClient(settings.node_name, base.certificates, threads.peers)))
@@ -211,6 +211,7 @@ async def _build(
     node = Node(
         settings=settings,
         cache=cache,
+        store=store,
         access=consent.access,
         hubs=hubs,
         operations=operations,

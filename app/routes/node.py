@@ -11,6 +11,7 @@ from app import __version__
 from app.cache.chunk_cache import ChunkCache
 from app.consent import Access
 from app.consent.logins import Logins
+from app.containerd.store import ContainerdStore
 from app.doctor.watch import MirroringFaults
 from app.hub.hub import Hub
 from app.keeping.overview import Overview
@@ -38,6 +39,7 @@ class Node:
 
     settings: Settings
     cache: ChunkCache
+    store: ContainerdStore
     access: Access
     hubs: Mapping[str, Hub]
     operations: Operations
