@@ -17,9 +17,10 @@ from app.kubernetes.events import Event
 from app.kubernetes.lifecycle import Occurrence, Reason
 from app.kubernetes.pod import Pod
 from tests.docs.consoles import lines_for
+from tests.docs.markdown import Page
 from tests.helm.chart import ROOT, helm_program, kubectl_program
 from tests.helm.cluster import Cluster, running_cluster
-from tests.helm.values import DEFAULT_HOSTS
+from tests.support import yaml_texts
 from tests.support.needs import installed
 
 LINES = list(dict.fromkeys(line.text for line in lines_for("tests/helm/test_commands.py")))
@@ -100,12 +101,15 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
         "containerd does not run in this test"
     )
     assert "2 members alive" in administrator.run("peerd doctor", code=1)
-    assert mirrored_registries(cluster) == [DEFAULT_HOSTS] * 2
+    assert mirrored_registries(cluster) == [{"registry.example", "docker.io", "registry.k8s.io"}] * 2
 
     programs = dict(cluster.programs)
-    administrator.run("peerd.hosts", "--set peerd.image.ref=registry.example/peerd:earlier")
+    values = Page.named("docs/registries.md").blocks("yaml")[0]
+    hosts = set(yaml_texts.parse(values)["peerd"]["hosts"])
+    (tmp_path / "values.yaml").write_text(values)
+    administrator.run("-f values.yaml", "--set peerd.image.ref=registry.example/peerd:earlier")
     assert all(cluster.programs[name] is not programs[name] for name in cluster.hosts)
-    assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com"}] * 2
+    assert mirrored_registries(cluster) == [hosts] * 2
 
     administrator.run("debug POD")
 
@@ -116,9 +120,7 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     (container,) = release["spec"]["template"]["spec"]["containers"]
     assert container["image"] == "registry.example/peerd:0.3.0"
     assert cluster.debug_images == dict.fromkeys(cluster.hosts, container["image"]), "nodes have pulled it before"
-    assert mirrored_registries(cluster) == [{"docker.io", "ghcr.io", "mcr.microsoft.com"}] * 2, (
-        "previous values are kept"
-    )
+    assert mirrored_registries(cluster) == [hosts] * 2, "previous values are kept"
     programs = dict(cluster.programs)
     administrator.shell("kubectl -n peerd-ns rollout restart daemonset/peerd")
     assert all(cluster.programs[name] is not programs[name] for name in cluster.hosts)
