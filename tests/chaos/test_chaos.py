@@ -50,6 +50,9 @@ PART_BYTES_MAX = 600_000
 CACHE = "40MiB"
 """Less than half of the content, so that nodes must evict and download it again."""
 
+HANG_SECONDS = 180.0
+"""A request may meet several silent peers in turn. On a busy machine, a node waits up to 20 s for each."""
+
 ATTEMPTS_MAX = 60
 """Maximum number of attempts, one per second."""
 
@@ -110,7 +113,10 @@ class Work:
         self._environment = environment
         self._faults = faults
         self._files = environment.files
-        self._clients = {name: Client(node.machine, DOOR, tally) for name, node in environment.nodes.items()}
+        self._clients = {
+            name: Client(node.machine, DOOR, tally, head_seconds=HANG_SECONDS, body_seconds=HANG_SECONDS)
+            for name, node in environment.nodes.items()
+        }
         self._lock = threading.Lock()
         self.retries = 0
 

@@ -95,8 +95,9 @@ class Client:
     known: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     """Expected content by digest. The client compares received bytes with it, and only hashes other content: in
     benchmarks, the nodes need the CPU."""
+    head_seconds: float = SILENCE_SECONDS_MAX
     body_seconds: float = SILENCE_SECONDS_MAX
-    """After what silence within a body the client fails."""
+    """After what silence before the head, and within a body, the client fails."""
     agent: str = "tests"
     """Its User-Agent. With containerd's, `--mirror-timeout` applies to it."""
 
@@ -188,6 +189,7 @@ class Client:
             with ExitStack() as stack:
                 try:
                     wire = stack.enter_context(self.host.inside(partial(Wire, *address)))
+                    wire.allow_silence(self.head_seconds)
                     head = wire.begin(target, method=method, headers=headers)
                 except TimeoutError as error:
                     if of_node:
