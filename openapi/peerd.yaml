@@ -952,6 +952,24 @@ paths:
                     load: null
         "500": { $ref: "#/components/responses/InternalError" }
 
+  /api/v1/savings:
+    get:
+      operationId: get_savings
+      tags: [operations]
+      summary: Show what the cluster has saved
+      description: Asks all live members, which takes at most 20 seconds. Each counts since its own start.
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "200":
+          description: The sums over the nodes that answered.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Savings" }
+              example: { nodes: 4, unanswered: [], served_bytes: 268435456, upstream_bytes: 67108864, saved_share: 0.75 }
+        "500": { $ref: "#/components/responses/InternalError" }
+
   /api/v1/items:
     get:
       operationId: list_items
@@ -2328,6 +2346,22 @@ components:
         served: { $ref: "#/components/schemas/BytesBySource" }
         received: { $ref: "#/components/schemas/ReceivedBytes" }
         uploaded: { type: integer, minimum: 0, description: Sent to other nodes. }
+
+    Savings:
+      type: object
+      description: What the clients of all nodes got, and what upstream sent for it.
+      required: [nodes, unanswered, served_bytes, upstream_bytes, saved_share]
+      properties:
+        nodes: { type: integer, minimum: 1, description: How many nodes are counted. }
+        unanswered:
+          type: array
+          description: Live nodes that did not answer. They are not counted.
+          items: { type: string }
+        served_bytes: { type: integer, minimum: 0, description: Sent to clients. }
+        upstream_bytes: { type: integer, minimum: 0, description: "Received from upstream, also in advance." }
+        saved_share:
+          type: [number, "null"]
+          description: 1 minus `upstream_bytes` divided by `served_bytes`, which may be negative; null until a client has read something.
 
     GoalList:
       type: object

@@ -133,6 +133,22 @@ class MemberLoad(BaseModel):
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
 
 
+class Savings(BaseModel):
+    """What the clients of all nodes got, and what upstream sent for it."""
+
+    model_config = ConfigDict(frozen=True)
+    nodes: Annotated[int, Field(description="How many nodes are counted.", ge=1)]
+    unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
+    served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
+    upstream_bytes: Annotated[int, Field(description="Received from upstream, also in advance.", ge=0)]
+    saved_share: Annotated[
+        float | None,
+        Field(
+            description="1 minus `upstream_bytes` divided by `served_bytes`, which may be negative; null until a client has read something."
+        ),
+    ]
+
+
 class GoalRemark(BaseModel):
     """Nodes in the same state for the same reason."""
 

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from pydantic import BaseModel, ValidationError
 
-from app.api.models import GoalList, ItemList, MemberList, Preheat, Purge, Status, TransferList
+from app.api.models import GoalList, ItemList, MemberList, Preheat, Purge, Savings, Status, TransferList
 from app.client.node import Node, NodeRefused, NodeUnreachable
 from app.content.reference import ALL_FILES, Selection
 
@@ -30,23 +30,23 @@ def transfers(node: Node) -> TransferList:
 
 def items(node: Node, *, all_nodes: bool, limit: int) -> ItemList:
     """Return the images, files and models of the node, or of all nodes."""
-    try:
-        return _read(node, ItemList, node.get_json(f"/api/v1/items?all_nodes={str(all_nodes).lower()}&limit={limit}"))
-    except NodeRefused as error:
-        if error.status != 404:
-            raise
-        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list its content") from error
+    found = _if_known(node, ItemList, f"/api/v1/items?all_nodes={str(all_nodes).lower()}&limit={limit}")
+    if found is None:
+        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list its content")
+    return found
+
+
+def savings(node: Node) -> Savings:
+    """Return what the cluster has saved."""
+    if (found := _if_known(node, Savings, "/api/v1/savings")) is None:
+        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which shows this only on its web page")
+    return found
 
 
 def goals(node: Node, reference: str | None = None) -> GoalList | None:
     """Return what the cluster keeps or prepares, or only for one reference; None from an older version of peerd."""
     query = "" if reference is None else f"?reference={quote(reference, safe='')}"
-    try:
-        return _read(node, GoalList, node.get_json(f"/api/v1/goals{query}"))
-    except NodeRefused as error:
-        if error.status != 404:
-            raise
-        return None
+    return _if_known(node, GoalList, f"/api/v1/goals{query}")
 
 
 def start_preheat(
@@ -74,6 +74,15 @@ def purge(node: Node, target: str, *, all_nodes: bool) -> Purge:
     """Purge a digest, an image or a URL from the cache."""
     query = "?all_nodes=true" if all_nodes else ""
     return _read(node, Purge, node.delete(f"/api/v1/contents/{quote(target, safe=':')}{query}"))
+
+
+def _if_known(node: Node, model: type[_Model], target: str) -> _Model | None:
+    try:
+        return _read(node, model, node.get_json(target))
+    except NodeRefused as error:
+        if error.status != 404:
+            raise
+        return None
 
 
 def _read(node: Node, model: type[_Model], text: bytes) -> _Model:

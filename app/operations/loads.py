@@ -1,4 +1,4 @@
-"""Cache size and traffic of the other nodes, requested from each of them while the status page is open.
+"""Cache size and traffic of the other nodes, requested from each of them only while a client asks.
 
 This is not part of gossip, because regular updates between a thousand nodes would cause too much traffic.
 """
@@ -7,15 +7,19 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 
+from app.api.models import Savings
 from app.cache.chunk_cache import ChunkCache
 from app.calls.documents import Document, Load
 from app.calls.nodes import OtherNodes
 from app.calls.table import LOAD
+from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.content.source import SourceKind
 from app.observability.copies import CONTENTS_REPORTED_MAX, Copies, Received, combined
 from app.observability.metrics import Metrics, value_of
+from app.operations.items import CLUSTER_SECONDS
 
 POLL_SECONDS = 2.0
 REQUESTS_PER_SECOND = 50
@@ -55,6 +59,24 @@ class Loads:
         self._loads: dict[str, Load] = {}
         self.from_upstream: list[Received] = []
         self.answered = 0
+        self._summing: SingleFlight[None, Savings] = SingleFlight()
+
+    async def savings(self, own: Load) -> Savings:
+        """Ask all nodes now, and add their values to this node's. Concurrent calls share one round."""
+        return await self._summing.ask(None, partial(self._sum, own))
+
+    async def _sum(self, own: Load) -> Savings:
+        answers, _ = await self._others.ask_all(names := self._others.live(), LOAD, Document(), CLUSTER_SECONDS)
+        loads = [own, *answers.values()]
+        served = sum(one.served_cache + one.served_containerd + one.served_peer + one.served_upstream for one in loads)
+        upstream = sum(one.received_upstream for one in loads)
+        return Savings(
+            nodes=len(loads),
+            unanswered=sorted(names.keys() - answers),
+            served_bytes=served,
+            upstream_bytes=upstream,
+            saved_share=1 - upstream / served if served else None,
+        )
 
     def of(self, name: str) -> Load | None:
         """Return the latest values of a node, or None if it did not answer or was not asked."""

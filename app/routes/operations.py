@@ -19,11 +19,13 @@ from app.api.models import (
     PreheatRequest,
     Purge,
     SampleList,
+    Savings,
     Status,
     TransferList,
 )
 from app.content.reference import Selection, parse_reference
 from app.errors import TooManyJobs
+from app.operations.loads import load_of
 from app.operations.targets import parse_target
 from app.routes.error_responses import problem
 from app.routes.node import Node, node_of
@@ -96,6 +98,12 @@ async def get_status(request: Request) -> Status:
 async def list_members(request: Request) -> MemberList:
     """The members of the cluster, this node first."""
     return await members_of(node_of(request))
+
+
+async def get_savings(request: Request) -> Savings:
+    """What the cluster has saved."""
+    node = node_of(request)
+    return await node.operations.loads.savings(load_of(node.cache, node.metrics))
 
 
 async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemList:

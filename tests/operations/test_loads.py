@@ -170,3 +170,9 @@ def test_the_row_before_these_changes_is_valid() -> None:
     assert Load.from_json(json.dumps(document).encode()).from_upstream == (
         Received("reg.test/app", "0" * 32, 5, 5, 1, 1000),
     )
+
+
+async def test_savings_name_the_nodes_that_are_not_counted(tasks: Tasks) -> None:
+    own = replace(IDLE, served_peer=10, received_upstream=15)
+    savings = await Loads(Members({"a": 1, "silent": -1}), tasks=tasks).savings(own)
+    assert (savings.nodes, savings.unanswered, savings.saved_share) == (2, ["silent"], -0.5)

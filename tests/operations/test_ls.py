@@ -1,4 +1,4 @@
-"""`peerd ls` with real nodes."""
+"""`peerd ls` and `peerd status --cluster` with real nodes."""
 
 import json
 import re
@@ -13,6 +13,7 @@ import pytest
 from app.demo.registry import serving
 from tests.consent.world import ALICE, TOKEN, World, running_world
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.support.blob_store import BlobStore
 from tests.support.forked import forked_peerd
 from tests.support.nodes import Node, running_alone, running_nodes
 from tests.support.origin import file
@@ -185,3 +186,17 @@ def test_unusual_content_is_listed_clearly(world: World, tmp_path: Path) -> None
     assert re.search(r"plain\.test/huge:1 +\? ", output)
     assert "secret" not in output
     assert len(set(re.findall(r"/changing \((\w+)\)", output))) == 2
+
+
+def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_path: Path) -> None:
+    url, _ = blob_store.publish("saved", MIB)
+    with running_nodes(tmp_path, 2) as (first, second):
+        assert json.loads(peerd(first, "status", "--cluster", "--json").stdout)["saved_share"] is None
+        for _ in range(4):
+            get(second, f"/blobs/{url}")
+        assert peerd(first, "status", "--cluster").stdout.splitlines() == [
+            "nodes          2, each since its start",
+            "to clients     4.0 MiB",
+            "from upstream  1.0 MiB",
+            "saved          75.0 %",
+        ]

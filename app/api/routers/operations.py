@@ -17,6 +17,7 @@ from app.api.models import (
     PreheatRequest,
     Purge,
     SampleList,
+    Savings,
     Status,
     TransferList,
 )
@@ -58,6 +59,13 @@ async def list_members(request: Request) -> MemberList | Response:
     """List the members of the cluster."""
     require_exact_path(request)
     return await operations.list_members(request)
+
+
+@router.api_route("/api/v1/savings", methods=["GET", "HEAD"], response_model=Savings)
+async def get_savings(request: Request) -> Savings | Response:
+    """Show what the cluster has saved."""
+    require_exact_path(request)
+    return await operations.get_savings(request)
 
 
 @router.api_route("/api/v1/items", methods=["GET", "HEAD"], response_model=ItemList)

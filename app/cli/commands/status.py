@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from app.api.models import MemberList, Status, TransferList
+from app.api.models import MemberList, Savings, Status, TransferList
 from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
 from app.cli.tables import name_text, new_table
@@ -16,6 +16,7 @@ from app.cli.units import bytes_text, seconds_text, share_text
 from app.client import api
 from app.client.identity import recognise
 from app.client.node import Node
+from app.errors import Unobtainable
 
 _FINISHED_ROWS = 5
 
@@ -25,14 +26,19 @@ _FINISHED_ROWS = 5
     short_help="Show a node, its peers and its transfers.",
     examples={
         "peerd status": "show the node on this machine",
+        "peerd status --cluster": "show what all nodes together have saved",
         "peerd status --json | jq .status.saved_upstream_bytes": "get one number for a script",
     },
 )
+@click.option("--cluster", "--all-nodes", is_flag=True, help="Show only what all nodes together have saved.")
 @node_option
 @json_option
-def command(*, node: Node, as_json: bool) -> None:
+def command(*, node: Node, cluster: bool, as_json: bool) -> None:
     """Show a node and its peers: state, zone, cache size, bytes by source, and current transfers."""
     recognise(node)
+    if cluster:
+        _show_savings(api.savings(node), as_json=as_json)
+        return
     status, members, transfers = api.status(node), api.members(node), api.transfers(node)
     if as_json:
         documents = {"status": status, "members": members, "transfers": transfers}
@@ -41,6 +47,19 @@ def command(*, node: Node, as_json: bool) -> None:
     console = Console()
     for part in (_node_table(status), _bytes_table(status), _members_table(members), _transfers_table(transfers)):
         console.print(part)
+
+
+def _show_savings(savings: Savings, *, as_json: bool) -> None:
+    served, saved = savings.served_bytes, savings.served_bytes - savings.upstream_bytes
+    text = (
+        f"nodes          {savings.nodes}, each since its start\n"
+        f"to clients     {bytes_text(served)}\n"
+        f"from upstream  {bytes_text(savings.upstream_bytes)}\n"
+        f"saved          {share_text(saved, served) if saved >= 0 else 'nothing: clients have read less than that'}"
+    )
+    click.echo(savings.model_dump_json(indent=2) if as_json else text)
+    if savings.unanswered:
+        raise Unobtainable(f"these nodes did not answer, and are not counted: {', '.join(savings.unanswered)}")
 
 
 def _node_table(status: Status) -> Table:
