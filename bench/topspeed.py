@@ -2,7 +2,7 @@
 
     python -m bench.topspeed [peer upstream distant] [--size 1024] [--rounds 3] [--against FILE]
 
-peer      from a node that has the blob, over mutual TLS
+peer      from a node that has the blob, over mutual TLS. It has restarted since, so no chunk counts as checked
 upstream  from nginx with TLS
 distant   the same with a round trip of 50 ms
 
@@ -152,6 +152,9 @@ def measure(world: World, case: str, program: Path | None) -> Result:
         receiver, peer = nodes["receiver"], nodes.get("peer")
         if peer:
             world.pull(peer)
+            peer.program.end()
+            peer.program.start_again()
+            receiver.program.wait_until(lambda: receiver.sees_alive(2), "seeing the peer again")
             wait_for_gossip()
         prepare_memory(world.folder)
 
@@ -188,7 +191,8 @@ def print_rounds(title: str, results: dict[str, list[Result]]) -> None:
     ours, *others = map(median_of, results.values())
     for other in others:
         speed, cpu = ours.mib_per_second / other.mib_per_second, ours.both_cpu / other.both_cpu
-        print(f"  relative to the other version: speed {speed:.2f}, CPU time of both sides {cpu:.2f}", flush=True)
+        shares = f"CPU time of both sides {cpu:.2f}, of the sender {ours.sender_cpu / other.sender_cpu:.2f}"
+        print(f"  relative to the other version: speed {speed:.2f}, {shares}", flush=True)
 
 
 if __name__ == "__main__":

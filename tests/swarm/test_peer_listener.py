@@ -31,11 +31,6 @@ CHUNK = 4096
 """One disk block, the smallest unit that eviction can free."""
 
 
-@pytest.fixture(autouse=True)
-def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.swarm.server.peer_listener.RUN_CHECK_SECONDS", 20.0)
-
-
 def listener_of(
     it: RunningCore, admission: Admission | None = None, bitfields: Bitfields | None = None
 ) -> PeerListener:
@@ -107,7 +102,6 @@ async def run_from(listener: PeerListener, key: ContentKey, data: bytes, first: 
         pytest.param(0, str(3 * CHUNK - 1), 2, id="only whole chunks"),
         pytest.param(0, str(1 << 60), 16, id="the longest run"),
         pytest.param(17, str(1 << 60), 3, id="up to a missing chunk"),
-        pytest.param(21, str(1 << 60), 2, id="up to a corrupt chunk"),
         pytest.param(24, str(1 << 60), 3, id="up to the end"),
     ],
 )
@@ -118,10 +112,7 @@ async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected:
         await it.read(content, entry)
         await it.settled()
         it.cache._drop(entry, range(20, 21))
-        (file := entry.file()).write(b"rot", 23 * CHUNK)
-        entry.distrust(23, 24)
         assert await run_from(listener_of(it), content.key, data, first, until) == expected
-        del file
         await it.assert_nothing_is_left_behind()
 
 

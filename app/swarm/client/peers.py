@@ -90,13 +90,31 @@ class Peers:
             except Declined as declined:
                 self._learn(request, declined.reply)
                 raise
-            except SourceError:
+            except SourceError as error:
                 self.bitfields.forget(content, member.name)
+                if isinstance(error, SourceLied) and lane.is_writing and lane.received > len(request.chunk):
+                    await self._ask_to_check(request, request.chunk.start + lane.received - 1)
                 raise
             finally:
                 self._count(member, lane.received)
         self.ranking.sent(member, lane.received, time.perf_counter() - lane.began - reply.held_seconds)
         self._learn(request, reply)
+
+    async def _ask_to_check(self, request: ChunkRequest, position: int) -> None:
+        """A later chunk of a run was wrong, and the node had not hashed it. It does so before it sends a byte alone.
+
+        Raises Declined if the node has now dropped the chunk, or is busy. Otherwise it counts as a liar.
+        """
+        byte = ByteRange(position, position + 1)
+        try:
+            await self._client.get_chunk(
+                ChunkRequest(request.member, request.key, request.content, byte), byte, Lane(None)
+            )
+        except Declined as declined:
+            self._learn(request, declined.reply)
+            raise
+        except SourceError as error:
+            log.debug("%s did not check a wrong chunk: %s", request.member.name, error)
 
     async def post(self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
         """Request bytes of a blob with a document. `decode` checks the response. Raises SourceError."""

@@ -1,7 +1,7 @@
 """The answering side of the peer listener: sends chunks to other nodes, and grants leases as a home. See `protocol`.
 
 Chunks come only from the cache and containerd's store; no request makes this node ask upstream or another node.
-Instructions and the resolution of names are handled in `instruction_routes` and `delegate`.
+Instructions and the resolution of names are handled in `app.calls`.
 """
 
 import asyncio
@@ -54,9 +54,6 @@ COMING_SECONDS = 0.15
 
 Less than the shortest time that any peer waits for the first byte of a response (`ranking.ANSWER_SECONDS_MIN`).
 """
-
-RUN_CHECK_SECONDS = 0.05
-"""A run ends before the chunk that was not hashed within this time, so that the response does not begin late."""
 
 
 @dataclass(slots=True)
@@ -315,7 +312,7 @@ class PeerListener:
                 checksum = await self._threads.disk(hash_of, file.fileno(), span)
             if checksum is None:
                 raise FileNotFoundError(f"chunk {chunks.start} of {entry.meta.key} was evicted")
-            checksums = [checksum, *await self._admit_more(entry, range(chunks.stop, pinned.stop))]
+            checksums = [checksum, *self._admit_more(entry, range(chunks.stop, pinned.stop))]
         except OSError as error:
             log.warning("%s", error)
             self._admission.ended(name, chunks.start)
@@ -338,18 +335,18 @@ class PeerListener:
         }
         return [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
 
-    async def _admit_more(self, entry: Entry, chunks: range) -> list[bytes]:
-        """Return the checksums of as many further chunks of a run as are correct and may be sent now."""
+    def _admit_more(self, entry: Entry, chunks: range) -> list[bytes]:
+        """Return the recorded checksums of as many further chunks of a run as may be sent now.
+
+        They are not hashed here. The receiver does that anyway, and asks again about a wrong one (`Peers.ask`).
+        """
         checksums: list[bytes] = []
         piece = piece_of(chunks.start - 1, entry.meta.size, entry.meta.chunk_size)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(RUN_CHECK_SECONDS):
-                for index in chunks:
-                    checksum = entry.checksum(index) if await self._cache.check(entry, index) else None
-                    size = len(entry.span(index))
-                    if checksum is None or not self._admission.admit_more(size, is_same_piece=index in piece):
-                        break
-                    checksums.append(checksum)
+        for index in chunks:
+            checksum, size = entry.checksum(index) if entry.has(index) else None, len(entry.span(index))
+            if checksum is None or not self._admission.admit_more(size, is_same_piece=index in piece):
+                break
+            checksums.append(checksum)
         return checksums
 
     def _decline(
