@@ -39,6 +39,7 @@ from app.settings.values import Reserve
 
 CHUNK = 1024
 UPSTREAM = FileAtUrl("http://upstream.test/file")
+SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
 
 
 class Clock:

@@ -13,13 +13,14 @@ from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, Location
+from app.content.location import Location
 from app.content.source import Content, Offer, Sink, SourceKind, Stat
 from app.fetching import background
-from tests.content.core import CHUNK, UPSTREAM, InRuns, RunningCore, pattern, running_core
+from tests.content.core import CHUNK, SIGNED, UPSTREAM, InRuns, RunningCore, pattern, running_core
+
+pytestmark = pytest.mark.usefixtures("fast_link")
 
 DATA = pattern(100 * CHUNK)
-SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +29,7 @@ def short_times(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.fetching.fetch.CHECK_SECONDS", 0.02)
     monkeypatch.setattr("app.fetching.fetch.BACKGROUND_IDLE_SECONDS", 0.04)
     monkeypatch.setattr("app.fetching.fetch.IDLE_SECONDS", 1e6)
-    for name in ("background.QUIET", "background.EXCLUSIVE", "runs.KEEP_ALIVE", "runs.NEAR", "runs.SOON"):
+    for name in ("background.QUIET", "background.EXCLUSIVE", "runs.KEEP_ALIVE"):
         monkeypatch.setattr(f"app.fetching.{name}_SECONDS", 1e6)
 
 

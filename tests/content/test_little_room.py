@@ -14,12 +14,13 @@ from app.cache.layout import Layout
 from app.cache.open_file import DataFile
 from app.cache.room import CHUNKS_MIN, Disk
 from app.content.digest import Digest
-from app.content.location import FileAtUrl, Location
+from app.content.location import Location
 from app.content.source import SourceKind
 from app.fetching import proofs
 from app.fetching.flights import ASIDE_CHUNKS
 from tests.content.core import (
     CHUNK,
+    SIGNED,
     UPSTREAM,
     Behaviour,
     FakeSource,
@@ -31,17 +32,9 @@ from tests.content.core import (
     running_core,
 )
 
-pytestmark = pytest.mark.usefixtures("small_folios")
+pytestmark = pytest.mark.usefixtures("small_folios", "fast_link")
 
 DATA = pattern(160 * CHUNK)
-SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
-
-
-@pytest.fixture(autouse=True)
-def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every run reaches its chunks in time, however busy the machine is."""
-    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 1e6)
-    monkeypatch.setattr("app.fetching.runs.SOON_SECONDS", 1e6)
 
 
 def received(core: RunningCore) -> int:

@@ -13,7 +13,6 @@ from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
 from app.errors import RangesUnsupported, SourceUnavailable, TooManyConnections, UpstreamUnavailable
 from app.fetching.fetch import REFUSALS_MAX
@@ -22,6 +21,7 @@ from app.fetching.lengths import RUNS, SIGNED_RUNS, piece_of
 from app.fetching.limit import OVERDRAFT_SECONDS, Limit, Limits, OwnSchedule
 from tests.content.core import (
     CHUNK,
+    SIGNED,
     Behaviour,
     FakeSource,
     InRuns,
@@ -34,20 +34,13 @@ from tests.content.core import (
 )
 from tests.content.faults import honest, honest_and_dies, rotten, short
 
+pytestmark = pytest.mark.usefixtures("fast_link")
+
 DATA = pattern(200 * CHUNK + 100)
 
 
 LENGTH = 13
 """Of a run of DATA."""
-
-SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
-
-
-@pytest.fixture(autouse=True)
-def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every run reaches its chunks in time, however busy the machine is."""
-    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 1e6)
-    monkeypatch.setattr("app.fetching.runs.SOON_SECONDS", 1e6)
 
 
 @pytest.fixture
