@@ -66,6 +66,20 @@ async def test_anonymous_token_is_reused(open_source) -> None:
         ]
 
 
+@pytest.mark.parametrize("has_password", [False, True])
+async def test_node_shares_its_token_with_clients_only_if_anonymous(
+    open_source, auth: Path, has_password: bool
+) -> None:
+    tokens, registry = TokenServer(ME if has_password else None), Registry(accepts={"Bearer token-1", "Bearer token-2"})
+    async with upstream(tokens) as server, upstream(registry) as store:
+        registry.challenge = f'Bearer realm="{server.url}/token"'
+        source = await open_source(configured(store.port, auth if has_password else None))
+        await source.stat(blob("example.local"))
+        tokens.accepts = None
+        await source.stat(blob("example.local"), client_only=True)
+        assert [asked.authorization for asked in server.asked] == ([ME, None] if has_password else [None])
+
+
 async def test_concurrent_readers_share_one_token_request(open_source) -> None:
     tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
     async with upstream(tokens) as server, upstream(registry) as store:

@@ -109,7 +109,7 @@ class Tokens:
 
     def _key(self, scope: LoginScope) -> str:
         """The key for remembered logins. Contains only a hash of the credential."""
-        default = "anonymous" if scope.client_only else "node"
+        default = "node" if self.has_credentials and not scope.client_only else "anonymous"
         own = self._hash.of(scope.client_credential).hex() if scope.client_credential else default
         return f"{scope.url.origin} {scope.registry} {scope.repository} {own}"
 
