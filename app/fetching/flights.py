@@ -119,7 +119,8 @@ class Flights:
         count = 1 if is_passive else min(AHEAD_RUNS, lead)
         most = max(1, self._cache.chunks_ahead(stop * CLIENTS * count) // (CLIENTS * count)) if has_room else 1
         cursor.index = index
-        cursor.reach = stop if is_prefetched else min(stop, index + max(lead, (count + 1) * most - 1))
+        reach = stop if is_prefetched else min(stop, index + max(lead, (count + 1) * most - 1))
+        cursor.reach = max(cursor.reach, reach)  # Runs still bring what a longer lead has allowed them.
         self._lead_runs(cursor, lead)
         position = index
         while count and position < min(stop, index + 1 if is_passive else index + count * most):

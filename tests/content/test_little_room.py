@@ -13,9 +13,10 @@ import pytest
 from app.cache.layout import Layout
 from app.cache.open_file import DataFile
 from app.cache.room import CHUNKS_MIN, Disk
+from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import Location
-from app.content.source import SourceKind
+from app.content.source import Sink, SourceKind
 from app.fetching import proofs
 from app.fetching.flights import ASIDE_CHUNKS
 from tests.content.core import (
@@ -163,3 +164,25 @@ async def test_prefetching_pauses_if_the_disk_fills(
             await take(160)
         await core.assert_nothing_is_left_behind()
     assert received(core) == len(DATA)
+
+
+async def test_chunks_of_a_longer_lead_stay_after_the_room_has_shrunk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_go_on = threading.Event()
+
+    def hesitates(_: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        sink.write(data[span.start : span.start + 3 * CHUNK])
+        may_go_on.wait(20)
+        sink.write(data[span.start + 3 * CHUNK : span.stop])
+
+    upstream = FakeSource(DATA, [Behaviour(hesitates)])
+    async with running_core(tmp_path, [InRuns(upstream)], quota=128 * CHUNK) as core:
+        with core.reader.reading(*core.content(DATA, location=SIGNED)) as reading:
+            async for piece in reading.slices():
+                if piece.offset == 0:
+                    take_the_room(core, monkeypatch)
+                else:
+                    may_go_on.set()
+                    await until_still(core)
+    assert len(upstream.fetched) == 1
