@@ -175,7 +175,8 @@ class Want:
         awaited: whether a client or background work waits for the chunk. If not, its fetch may be postponed while all
             nodes that have it are busy.
         elsewhere: grows while this node waits for another that is receiving the content, or is busy or overloaded.
-        asked_for: whether another node has asked for the chunk, and relies on this fetch.
+        asked_for: whether another node has asked for the chunk, and relies on this fetch. Limits also set it for a
+            fetch that must not be postponed any longer.
         waited: grows while the fetch waits for a limit, as if bytes were received.
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
         is_paced: whether one response brings all of them, as fast as their clients read.

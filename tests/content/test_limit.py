@@ -12,6 +12,7 @@ from app.content.byte_range import ByteRange
 from app.content.source import SourceKind, Want
 from app.fetching.limit import (
     BURST_SECONDS,
+    PATIENCE_SECONDS,
     RETRY_SECONDS_MAX,
     TICK_BYTES,
     Booking,
@@ -73,6 +74,19 @@ async def test_client_goes_before_prefetching() -> None:
         wants[4].awaited = True
         assert await receive(limit, MIB, Want(awaited=True)) == pytest.approx(2 - BURST_SECONDS)
         assert [round(began) for began in await fetches] == [3, 4, 5, 6, 1]
+
+
+@pytest.mark.parametrize("is_same_node", [False, True])
+@in_virtual_time
+async def test_background_work_goes_on_while_clients_use_up_the_limit(is_same_node: bool) -> None:
+    async with Tasks() as tasks:
+        schedule = OwnSchedule()
+        limits = [Limit(MIB, schedule, tasks) for _ in range(3)]
+        clients = asyncio.gather(*(receive_many(limit, 60, awaited=True) for limit in limits[:2]))
+        await asyncio.sleep(1)
+        began = await receive(limits[0 if is_same_node else 2], MIB, Want(awaited=True, is_background=lambda: True))
+        await clients
+    assert PATIENCE_SECONDS < began < 2 * PATIENCE_SECONDS
 
 
 @pytest.mark.parametrize(("arrive", "seconds"), [(0, 0), (MIB, 1), (3 * MIB, 3)])
