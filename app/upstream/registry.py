@@ -132,6 +132,8 @@ class Registry:
             # A registry without HEAD answers 405 or 400, and the proxies of Harbor and Nexus 404 until the first GET.
             if answer.status == 200 and (stat := _stat_of_headers(answer.headers)) is not None:
                 return stat
+            if answer.status >= 500 and answer.status != 501:  # It has been retried, and containerd gives up too.
+                raise failure(answer, str(location))
         body, media_type = await self.manifest(location, client_only=client_only)
         algorithm = location.reference.algorithm if isinstance(location.reference, Digest) else "sha256"
         return ManifestStat(Digest.of(body, algorithm), media_type, len(body), body)

@@ -136,6 +136,13 @@ async def test_cache_without_head_is_not_skipped(hosts: Hosts) -> None:
     assert not hosts.registry.asked
 
 
+async def test_failing_hosts_get_no_get_after_the_head(hosts: Hosts) -> None:
+    hosts.scripts |= {"cache": always(response(502)), "registry": always(response(500))}
+    with pytest.raises(UpstreamDown):
+        await (await hosts.open()).manifest_stat(manifest(NAME))
+    assert {asked.method for asked in hosts.cache.asked + hosts.registry.asked} == {"HEAD"}
+
+
 async def test_busy_cache_is_waited_for_if_no_other_host_helps(hosts: Hosts) -> None:
     async def busy_twice(asked: Asked, wire: Wire) -> None:
         await (always(response(503)) if len(hosts.cache.asked) <= 2 else Registry())(asked, wire)
