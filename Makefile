@@ -11,6 +11,7 @@ BIN := $(VENV)/bin
 DEMO ?=
 TESTS ?= tests
 BENCH ?=
+COMPARE_FROM ?= $(NEW_SEED)
 HISTORIES ?= --count 5000
 SOAK ?= tests/compare tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/content/test_reader_properties.py \
 	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
@@ -27,7 +28,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV := $(BIN)/uv
 UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --python $(BIN)/python
 
-.PHONY: help venv demo check test test-packages test-go test-conda test-collection soak histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
+.PHONY: help venv demo check test test-packages test-go test-conda test-collection soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -83,6 +84,16 @@ soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
 soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
 	scripts/test_requirements.sh python3-torch
 	$(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
+
+compare: $(VENV)/.installed-dev  ## Compare pulls with and without peerd for 300 new seeds
+	PEERD_COMPARE_SEEDS="$$(seq $(COMPARE_FROM) $$(($(COMPARE_FROM) + 299)))" \
+		$(BIN)/python -m pytest --numprocesses 3 --dist loadgroup tests/compare
+
+compare-with-faults: $(VENV)/.installed-dev  ## Fail unless the comparison finds each old fault that is put back
+	for fault in $$($(BIN)/python -c 'from tests.compare.faults import FAULTS; print(*FAULTS)'); do \
+		echo "$$fault:"; \
+		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/compare/test_workloads.py | grep -A3 '^too high' || exit 1; \
+	done
 
 histories: $(VENV)/.installed-dev  ## Check the rules for consent and kept content in new generated histories
 	$(BIN)/python -m tests.histories $(HISTORIES)

@@ -5,14 +5,16 @@ go wrong unnoticed.
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from tests.compare.allowances import allowed_for_pull
 from tests.compare.machines import CONTENT_BYTES, Result
 from tests.compare.situations import MACHINES, Change, Pull, Server, Situation
 
-Aspect = Literal["outcome", "cause", "hosts", "logins", "sharing", "counting"]
+Aspect = Literal["outcome", "cause", "hosts", "logins", "sharing", "counting", "cost"]
 
 _CAUSES = {
     "denied": r"\b40[13]\b|access denied|authorization failed",
@@ -56,12 +58,11 @@ class Difference:
 
     @property
     def changes(self) -> list[Change]:
-        return [step for step in self.situation.history[: self.number] if isinstance(step, Change)]
+        return self.situation.changes_before(self.number)
 
     @property
     def servers(self) -> list[Server]:
-        mirror = self.situation.mirror
-        return [*([mirror.server] if mirror else []), self.situation.origin]
+        return self.situation.servers
 
     @property
     def earlier(self) -> list[Pull]:
@@ -75,16 +76,19 @@ class Difference:
 
     @property
     def may_be_chance(self) -> bool:
-        """Whether a busy machine can cause it: nodes use upstream if their peers are slow."""
-        return self.aspect == "sharing"
+        """Whether a busy machine can cause it: nodes use upstream if peers are slow, and an old tag if upstream is."""
+        is_old_tag = _is_served_anyway(self) and self.changes[-1:] == [Change("deleted")]
+        return self.aspect in ("sharing", "cost") or is_old_tag
 
     def __str__(self) -> str:
         lines = [f"{self.aspect} of step {self.number}"]
+        if self.aspect == "cost":
+            lines.append(f"  allowed: {allowed_for_pull(self.situation, self.number, self.without)}")
         for side, result in (("without peerd", self.without), ("with peerd", self.with_peerd)):
             traffic = result.traffic
             lines.append(f"  {side}: {result.got or result.error}")
-            lines.append(f"    {traffic.failed_logins} failed logins, {traffic.sent_bytes} bytes")
-            lines += [f"    {line}" for line in dict.fromkeys(traffic.log)]
+            lines.append(f"    {traffic.failed_logins} failed logins, {traffic.cost}")
+            lines += [f"    {count} x {line}" for line, count in Counter(traffic.log).items()]
         return "\n".join(lines)
 
 
@@ -101,8 +105,9 @@ def differences(
             "cause": not (direct.got or through.got) and (not expected <= named or "missing" in named - expected),
             "hosts": direct.got == through.got and not through.traffic.hosts <= hosts,
             "logins": through.traffic.failed_logins > direct.traffic.failed_logins,
-            "sharing": through.traffic.sent_bytes >= CONTENT_BYTES // 4,
+            "sharing": through.traffic.cost.sent_bytes >= CONTENT_BYTES // 4,
             "counting": bool(through.got) and through.traffic.manifests == 0 < direct.traffic.manifests,
+            "cost": bool(through.traffic.cost.beyond(allowed_for_pull(situation, number, direct))),
         }
         for aspect in filter(differs.get, differs):
             difference = Difference(situation, number, aspect, without, with_peerd)
@@ -139,6 +144,9 @@ def _is_down(one: Difference) -> bool:
 
 
 def _outage(one: Difference) -> bool:
+    if one.aspect == "hosts" and (mirror := one.situation.mirror) is not None and not mirror.resolves:
+        further = one.with_peerd.traffic.hosts - one.without.traffic.hosts
+        return _is_down(one) and all(host.startswith("mirror") for host in further)
     return _is_served_anyway(one) and _is_down(one) and (_was_public(one) or one.pull.password == "right")
 
 

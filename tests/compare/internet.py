@@ -120,7 +120,7 @@ class _Web(BaseHTTPRequestHandler):
             return
         if site.server.slow == "responses":
             time.sleep(SLOW_RESPONSE_SECONDS)
-        reply = site.respond(Request(self.command, host, self.path, self.headers, body))
+        reply = site.respond(Request(self.client_address[0], self.command, host, self.path, self.headers, body))
         self.send_response_only(reply.status)
         for name, value in {**reply.headers, "Content-Length": str(len(reply.body))}.items():
             self.send_header(name, value)

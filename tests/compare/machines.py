@@ -15,6 +15,7 @@ from pathlib import Path
 
 import grpc
 
+from tests.compare.costs import Clock, running_clock
 from tests.compare.internet import Internet, running_internet
 from tests.compare.sites import DOMAIN, HEADER, PASSWORDS, PREFIX, USER, Site, Traffic, etag_of
 from tests.compare.situations import MACHINES, Change, Pull, Runtime, Server, Situation
@@ -75,6 +76,7 @@ class Machines:
     internet: Internet
     hosts: dict[str, Host]
     containerds: dict[str, Containerd]
+    clock: Clock
 
     def play(self, situation: Situation, *, with_peerd: bool) -> dict[int, Result]:
         """The result of each pull, by its place in the history. Each side of a situation can be played once."""
@@ -86,11 +88,12 @@ class Machines:
                 for site in sites:
                     site.changes += [step] if step.at in ("all", site.role) else []
                 continue
-            traffic = Traffic()
+            traffic, began = Traffic(), self.clock.seconds
             for site in sites:
                 site.begin(traffic)
             pull = self._download if situation.is_file else self._pull
             results[number] = Result(*pull(step, sites, with_peerd=with_peerd), traffic)
+            traffic.cost.silence = self.clock.seconds - began  # containerd shows no bytes, and these few take no time.
             if with_peerd and number + 1 < len(situation.history):
                 time.sleep(_PAUSE_SECONDS)
         return results
@@ -167,8 +170,8 @@ def running_machines(folder: Path, situations: Sequence[Situation], peerd: Path 
                 *("--containerd-socket", str(containerd.socket), "--containerd-config", str(containerd.config)),
             ]
         options = [*_OPTIONS, *(word for name in listed for word in ("--hosts", name))]
-        stack.enter_context(running_hosted_nodes(folder, hosts, *options, own=own, program=peerd))
-        yield Machines(folder, internet, hosts, containerds)
+        nodes = stack.enter_context(running_hosted_nodes(folder, hosts, *options, own=own, program=peerd))
+        yield Machines(folder, internet, hosts, containerds, stack.enter_context(running_clock(nodes["a"])))
 
 
 def _name(situation: Situation, role: str, *, with_peerd: bool) -> str:
@@ -176,7 +179,7 @@ def _name(situation: Situation, role: str, *, with_peerd: bool) -> str:
 
 
 def _sites(situation: Situation, *, with_peerd: bool) -> list[Site]:
-    """The origin, and the mirror if there is one."""
+    """The origin, and its mirrors."""
 
     def versions(name: str) -> list:
         seeds = [f"{name}-{number}" for number in (1, 2)]
@@ -186,12 +189,17 @@ def _sites(situation: Situation, *, with_peerd: bool) -> list[Site]:
 
     name = _name(situation, "origin", with_peerd=with_peerd)
     origin = Site(name, "origin", situation.origin, versions(name), Traffic())
+    broken = []
+    for status in situation.broken_mirrors:
+        role, fault = f"broken{status}", Change("fault", status=status) if status else Change("refuses")
+        name = _name(situation, role, with_peerd=with_peerd)
+        broken.append(Site(name, role, Server(), [], Traffic(), changes=[fault]))
     if (mirror := situation.mirror) is None:
-        return [origin]
+        return [origin, *broken]
     name = _name(situation, "mirror", with_peerd=with_peerd)
     has = {"same": origin.versions, "patched": versions(name), "nothing": []}[mirror.has]
     prefix = PREFIX if mirror.overrides_path else ""
-    return [origin, Site(name, "mirror", mirror.server, has, Traffic(), prefix, mirror.needs_header)]
+    return [origin, *broken, Site(name, "mirror", mirror.server, has, Traffic(), prefix, mirror.needs_header)]
 
 
 def _write_mirror_file(root: Path, situation: Situation, internet: Internet, *, with_peerd: bool) -> None:
@@ -202,20 +210,29 @@ def _write_mirror_file(root: Path, situation: Situation, internet: Internet, *, 
         return ca + (f'client = "{internet.client_certificate}"\n' if server.tls == "client" else "")
 
     name, mirror = _name(situation, "origin", with_peerd=with_peerd), situation.mirror
-    if mirror is None and not tls(situation.origin):
+    has_hosts = mirror is not None or situation.broken_mirrors
+    if not has_hosts and not tls(situation.origin):
         return
     (folder := root / name).mkdir()
-    if mirror is None:
+    if not has_hosts:
         shutil.copy(internet.company_ca, folder / "ca.crt")
         if situation.origin.tls == "client":
             shutil.copy(internet.client_certificate, folder / "client.cert")
         return
-    url = f"https://{_name(situation, 'mirror', with_peerd=with_peerd)}{f'/v2{PREFIX}' * mirror.overrides_path}"
-    keys = tls(mirror.server) + "override_path = true\n" * mirror.overrides_path
-    keys += f'header = {{ {HEADER[0]} = "{HEADER[1]}" }}\n' * mirror.needs_header
-    server = f'server = "{url}"\n{keys}' if mirror.is_server else f'server = "https://{name}"\n{tls(situation.origin)}'
-    capabilities = ["pull", "resolve"] if mirror.resolves else ["pull"]
-    (folder / "hosts.toml").write_text(f'{server}\n[host."{url}"]\ncapabilities = {capabilities}\n{keys}')
+    server = f'server = "https://{name}"\n{tls(situation.origin)}'
+    broken = [_name(situation, f"broken{status}", with_peerd=with_peerd) for status in situation.broken_mirrors]
+    hosts = [f'[host."https://{one}"]\n{tls(situation.origin)}' for one in broken]
+    if mirror is not None:
+        url = f"https://{_name(situation, 'mirror', with_peerd=with_peerd)}{f'/v2{PREFIX}' * mirror.overrides_path}"
+        keys = tls(mirror.server) + "override_path = true\n" * mirror.overrides_path
+        keys += f'header = {{ {HEADER[0]} = "{HEADER[1]}" }}\n' * mirror.needs_header
+        if mirror.is_server:
+            server = f'server = "{url}"\n{keys}'
+        if mirror.is_second:
+            hosts.append(f'[host."https://{name}"]\n{tls(situation.origin)}')
+        capabilities = ["pull", "resolve"] if mirror.resolves else ["pull"]
+        hosts.append(f'[host."{url}"]\ncapabilities = {capabilities}\n{keys}')
+    (folder / "hosts.toml").write_text("\n".join([server, *hosts]))
 
 
 def _config(runtime: Runtime, situations: Sequence[Situation]) -> str:

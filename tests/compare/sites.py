@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from app.content.digest import Digest
+from tests.compare.costs import Cost
 from tests.compare.situations import Change, Server
 from tests.containerd.oci import MANIFEST, OciImage
 
@@ -24,6 +25,7 @@ _IN_REGISTRY = re.compile(r"/v2(?P<prefix>/cache)?/(?P<repository>team/\w+)/(?P<
 
 @dataclass(frozen=True)
 class Request:
+    client: str
     method: str
     host: str
     target: str
@@ -52,14 +54,15 @@ class Traffic:
 
     Attributes:
         hosts: the servers that were asked, such as `mirror` or `origin-store`.
-        sent_bytes: of layers and files.
         manifests: how many were sent. Registries count pulls by them.
+        tokens: by server and node.
     """
 
     hosts: set[str] = field(default_factory=set)
     failed_logins: int = 0
-    sent_bytes: int = 0
+    cost: Cost = field(default_factory=Cost)
     manifests: int = 0
+    tokens: Counter[tuple[str, str]] = field(default_factory=Counter)
     log: list[str] = field(default_factory=list)
 
 
@@ -108,6 +111,8 @@ class Site:
             return _error(404)
         self.traffic.hosts.add(self.hosts[request.host])
         reply = self._respond(request)
+        self.traffic.cost.requests += 1
+        self.traffic.cost.challenges += reply.status == 401
         shown = re.sub(r"(sha256:\w{6})\w+", r"\1", request.path)
         self.traffic.log.append(f"{agent} {request.method} {self.hosts[request.host]} {shown} {reply.status}")
         return reply
@@ -154,6 +159,8 @@ class Site:
         if (password := self._password(request)) is False:
             return _error(401)
         self._tokens[token := secrets.token_hex(8)] = bool(password)
+        self.traffic.tokens[self.role, request.client] += request.headers.get("User-Agent") == "peerd"
+        self.traffic.cost.tokens = max(self.traffic.tokens.values())
         return Reply(200, json.dumps({"token": token, "access_token": token, "expires_in": 300}).encode())
 
     def _refusal(self, request: Request, repository: str) -> Reply | None:
@@ -213,7 +220,7 @@ class Site:
             status, data = 206, data[start:stop]
         # Without ranges, a request for one byte cannot be told from a download.
         is_probe = request.headers.get("Range") == "bytes=0-0"
-        self.traffic.sent_bytes += len(data) if request.method == "GET" and not is_probe else 0
+        self.traffic.cost.sent_bytes += len(data) if request.method == "GET" and not is_probe else 0
         return Reply(status, data, headers)
 
 

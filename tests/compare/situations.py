@@ -53,6 +53,7 @@ class Mirror:
         has: what it has under the registry's tag.
         is_server: whether the file's `server` names it, so that the registry is never asked.
         needs_header: whether it refuses requests without a header of the file.
+        is_second: whether the file names the registry as a host before it.
     """
 
     server: Server
@@ -61,6 +62,7 @@ class Mirror:
     resolves: bool
     overrides_path: bool
     needs_header: bool
+    is_second: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -101,6 +103,7 @@ class Situation:
         origin: the registry, or the server of the file.
         is_listed: whether `--hosts` names the registry, or only `_default` covers it.
         has_configured_password: whether containerd has the password in `registry.configs`.
+        broken_mirrors: the file's first hosts, by the status that each gives to all requests. 0 refuses connections.
     """
 
     seed: int
@@ -110,6 +113,14 @@ class Situation:
     mirror: Mirror | None = None
     is_listed: bool = True
     has_configured_password: bool = False
+    broken_mirrors: tuple[int, ...] = ()
+
+    @property
+    def servers(self) -> list[Server]:
+        return [*([self.mirror.server] if self.mirror else []), self.origin]
+
+    def changes_before(self, number: int) -> list[Change]:
+        return [step for step in self.history[:number] if isinstance(step, Change)]
 
     def __str__(self) -> str:
         settings = {name: value for name, value in vars(self).items() if name != "history"}
@@ -119,7 +130,16 @@ class Situation:
 def situation(seed: int) -> Situation:
     """The same seed always gives the same situation."""
     rng = random.Random(seed)
-    return _download(seed, rng) if rng.random() < 0.2 else _pull(seed, rng)
+    return _download(seed, rng) if rng.random() < 0.2 else _with_more_hosts(_pull(seed, rng), rng)
+
+
+def _with_more_hosts(one: Situation, rng: random.Random) -> Situation:
+    if one.mirror is not None and not one.mirror.is_server and rng.random() < 0.3:
+        one = replace(one, mirror=replace(one.mirror, is_second=True))
+    if one.is_listed and rng.random() < 0.25:
+        statuses = rng.sample([0, 400, 403, 404, 429, 500, 502, 503], rng.randint(1, 2))
+        one = replace(one, broken_mirrors=tuple(statuses))
+    return one
 
 
 def _pull(seed: int, rng: random.Random) -> Situation:

@@ -1,4 +1,4 @@
-"""A pull or a download through peerd ends as it would without it, except as docs/differences.md says.
+"""A pull or a download through peerd ends and costs as it would without it, except as docs/differences.md says.
 
 `PEERD_COMPARE_SEEDS` has the seeds of the situations, and `PEERD_COMPARE_PROGRAM` the path of another peerd.
 """
@@ -54,7 +54,10 @@ def played(request: pytest.FixtureRequest) -> Iterator[Played]:
 
 @pytest.mark.parametrize(
     ("played", "seed"),
-    [pytest.param(place // BATCH, seed, id=str(seed)) for place, seed in enumerate(SEEDS)],
+    [
+        pytest.param(place // BATCH, seed, id=str(seed), marks=pytest.mark.xdist_group(str(place // BATCH)))
+        for place, seed in enumerate(SEEDS)
+    ],
     indirect=["played"],
     scope="module",
 )

@@ -8,7 +8,7 @@ import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_tools import protoc
 
-_PULL_SECONDS_MAX = 60.0
+_PULL_SECONDS_MAX = 120.0
 
 
 def pull_image(socket: Path, name: str, user: str | None = None, password: str = "") -> str:

@@ -81,7 +81,7 @@ def main() -> int:
         os.execve(sys.executable, seeded, os.environ | {"PYTHONHASHSEED": "0"})
     replace_clocks()
     if arguments.fault:
-        put_back(FAULTS[arguments.fault])
+        put_back(FAULTS[arguments.fault].changes)
     from tests.histories.surroundings import replaced_surroundings
 
     logging.basicConfig(level=logging.ERROR, handlers=[logging.NullHandler()])

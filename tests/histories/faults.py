@@ -45,13 +45,13 @@ FAULTS = {
 }  # fmt: skip
 
 
-def put_back(fault: Fault) -> None:
+def put_back(all_changes: tuple[tuple[str, str, str], ...]) -> None:
     """Change the product's modules as they are imported."""
     loader = importlib.machinery.SourceFileLoader
     get_code = loader.get_code
 
     def changed_code(self, name: str):
-        if not (changes := [one for one in fault.changes if self.path.endswith(f"/app/{one[0]}")]):
+        if not (changes := [one for one in all_changes if self.path.endswith(f"/app/{one[0]}")]):
             return get_code(self, name)
         source = self.get_source(name)
         for path, text, replacement in changes:
