@@ -57,6 +57,8 @@ _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
 # How long a mirror that gave no response is asked last. Each attempt may cost a client a time-out.
 _DEAD_SECONDS, _DEAD_MAX = 30.0, 256
+# As in containerd, before it goes on to a host that may have another image under the tag.
+_LIMITED_TRIES = 5
 
 _InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
 _Outcome = tuple[Hop, Answer] | UpstreamRefused | UpstreamUnavailable
@@ -273,7 +275,10 @@ class Registry:
 
         async def watched(hop: Hop) -> Answer:
             try:
-                answer = await send(hop)
+                for _ in range(_LIMITED_TRIES):
+                    answer = await send(hop)
+                    if answer.status not in (408, 429) or "Retry-After" in answer.headers:
+                        break
             except UpstreamDown:
                 if hop.url.registry == RegistryAt(location.registry, hop.url.origin):  # Not the target of a redirect.
                     self._dead[host.api] = None

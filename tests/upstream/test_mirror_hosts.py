@@ -123,8 +123,17 @@ async def test_registry_is_asked_after_the_cache_has_failed(hosts: Hosts, status
     hosts.scripts["cache"] = always(response(status))
     source = await hosts.open()
     await source.stat(blob(NAME))
-    assert (len(hosts.cache.asked), len(hosts.registry.asked)) == (1, 1)
+    assert (len(hosts.cache.asked), len(hosts.registry.asked)) == (5 if status == 429 else 1, 1)
     await pull(source)
+
+
+async def test_cache_is_not_skipped_for_an_occasional_429(hosts: Hosts) -> None:
+    async def limits_twice(asked: Asked, wire: Wire) -> None:
+        await (always(response(429)) if len(hosts.cache.asked) <= 2 else Registry())(asked, wire)
+
+    hosts.scripts["cache"] = limits_twice
+    await pull(await hosts.open())
+    assert not hosts.registry.asked
 
 
 async def test_cache_without_head_is_not_skipped(hosts: Hosts) -> None:
@@ -139,7 +148,7 @@ async def test_cache_without_head_is_not_skipped(hosts: Hosts) -> None:
 async def test_failing_hosts_get_no_get_after_the_head(hosts: Hosts) -> None:
     hosts.scripts |= {"cache": always(response(502)), "registry": always(response(500))}
     with pytest.raises(UpstreamDown):
-        await (await hosts.open()).manifest_stat(manifest(NAME))
+        await (await hosts.open(hosts=(NAME,))).manifest_stat(manifest(NAME))
     assert {asked.method for asked in hosts.cache.asked + hosts.registry.asked} == {"HEAD"}
 
 

@@ -12,7 +12,8 @@ The worst case for one operation, such as the request for a manifest, a file's s
     untrusted certificate                     1          none, and no request for 10 s
     404; 401 without a client's credential    1          none, and no request for 2 s
 
-A mirror with another host after it gets one request and no pause, unless all those hosts fail too.
+A mirror with another host after it gets one request and no pause, unless all those hosts fail too. As in containerd,
+each request to it is sent up to 5 times while it answers 408 or 429 without `Retry-After`.
 
 Up to 20 redirects and the logins of an operation share its retries and its 10 s. That deadline ends only pauses: each
 request has its own time-out, 30 s for a short one, and 5 s, 10 s and then 20 s for the head of a transfer.
