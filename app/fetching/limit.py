@@ -39,7 +39,7 @@ BURST_SECONDS = 0.1
 PREFETCH_SECONDS = 0.5
 """Prefetching gets no time if the link is booked further ahead than this, so that clients never wait long behind it."""
 
-PATIENCE_SECONDS = 10.0
+YIELD_SECONDS = 10.0
 """The chunk that background work needs next becomes urgent after this wait, because clients may never leave it time."""
 
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.05, 5.0
@@ -196,7 +196,7 @@ class Limit:
             self._waited(TICK_SECONDS)
             for want in self._waiting:
                 want.waited += TICK_BYTES
-                want.asked_for |= want.awaited and want.waited >= TICK_BYTES * PATIENCE_SECONDS / TICK_SECONDS
+                want.asked_for |= want.awaited and want.waited >= TICK_BYTES * YIELD_SECONDS / TICK_SECONDS
             asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
 
 

@@ -57,7 +57,7 @@ _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
 # How long a mirror that gave no response is asked last. Each attempt may cost a client a time-out.
 _DEAD_SECONDS, _DEAD_MAX = 30.0, 256
-# As in containerd, before it goes on to a host that may have another image under the tag.
+# As in containerd, before it falls back to a host that may have another image under the tag.
 _LIMITED_TRIES = 5
 
 _InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry

@@ -12,30 +12,32 @@ _IN_FLIGHT_CHUNKS = 3
 def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost:
     """For the pull or small download at place `number` of a history, by all nodes together."""
     direct, servers, changes = without.traffic.cost, situation.servers, situation.changes_before(number)
-    hosts = len(servers) + len(situation.broken_mirrors)
+    hosts = len(servers) + sum(5 if status == 429 else 1 for status in situation.broken_mirrors)
     fails = without.got is None or any(change.kind != "moved" for change in changes)
     is_plain = not fails and not any(server.is_private for server in servers)
-    is_busy = fails and 503 in (*situation.broken_mirrors, *(change.status for change in changes))
+    statuses = {*situation.broken_mirrors, *(change.status for change in changes)} if fails else set()
+    has_outage = bool(statuses & {429, 500, 503})
     copies = 1 if all(server.has_ranges for server in servers) else 3  # The sockets hold all of an aborted response.
     return Cost(
         sent_bytes=max(direct.sent_bytes, copies * CONTENT_BYTES * 1.03),  # With the archive's headers and the config.
-        requests=direct.requests + hosts * (12 if is_plain else 80 if is_busy else 40 if fails else 24),
+        requests=direct.requests + hosts * (12 if is_plain else 80 if has_outage else 40 if fails else 24),
         challenges=direct.challenges + len(servers) * (len(MACHINES) if is_plain else 20),
         tokens=1 if is_plain else 6,
-        silence=direct.silence + (60 if is_busy else 15 if fails else 8),
+        silence=direct.silence + (60 if 503 in statuses else 15 if fails else 8),
     )
 
 
 def allowed_for_file(workload: Workload, file: File, direct: Cost, errors: int) -> Cost:
     """For all downloads of a file, which cost `direct` without peerd. Upstream has sent the node `errors` errors."""
     clients = workload.downloads.count(file) or 1
+    probes = clients if file in workload.downloads else 8  # A node checks its list again and again.
     gives_way = workload.error in (429, 503) or file is workload.listed
     aborted = 8 * gives_way + clients * (file.kind == "no ranges")
     has_room = workload.room == "ample" and 2 * sum(one.chunks for one in workload.files) <= workload.cache_chunks
     runs = min(file.chunks, 16) if has_room else file.chunks
     return Cost(
-        sent_bytes=direct.sent_bytes + clients + aborted * _IN_FLIGHT_CHUNKS * CHUNK,
-        requests=direct.requests + clients * (runs + 1) + errors + 2 * aborted,
+        sent_bytes=direct.sent_bytes + probes + aborted * _IN_FLIGHT_CHUNKS * CHUNK,
+        requests=direct.requests + probes + clients * runs + errors + 2 * aborted,
         challenges=direct.challenges,
         silence=direct.silence + 3,
         standstill=direct.standstill + (32 if workload.room in ("shrinks", "vanishes") else 12),

@@ -140,6 +140,9 @@ def _was_public(one: Difference) -> bool:
 
 
 def _is_down(one: Difference) -> bool:
+    is_missing = any(c.kind == "deleted" or c.status == 404 for c in one.changes)
+    if is_missing and not {0, 429, 500, 502, 503}.isdisjoint(one.situation.broken_mirrors):
+        return True
     return any(c.kind in ("refuses", "no name") or c.status in (429, 500, 503) for c in one.changes)
 
 
@@ -178,7 +181,10 @@ def _wrong_password_for_public(one: Difference) -> bool:
 
 
 def _failed_logins(one: Difference) -> bool:
-    return one.aspect == "logins" and one.with_peerd.traffic.failed_logins <= 2 * one.without.traffic.failed_logins
+    """containerd has five tries for a request. More of them are logins if the node has got the 429s."""
+    direct = one.without.traffic
+    tries = direct.failed_logins and direct.failed_logins + sum(line.endswith(" 429") for line in direct.log)
+    return one.aspect == "logins" and one.with_peerd.traffic.failed_logins <= 2 * tries
 
 
 def _configured_password(one: Difference) -> bool:
@@ -189,8 +195,24 @@ def _configured_password(one: Difference) -> bool:
 def _stops_at_mirror(one: Difference) -> bool:
     if (mirror := one.situation.mirror) is None or one.aspect != "sharing":
         return False
+    if mirror.is_second:
+        origin = one.situation.origin
+        stops = origin.is_private or origin.tls == "unknown" or _is_closed(one) or mirror.needs_header
+        return stops and "mirror" in one.without.traffic.hosts
     from_origin = "origin" in one.without.traffic.hosts
     return mirror.needs_header or (from_origin and (mirror.server.is_private or _mirror_refuses(one)))
+
+
+def _token_server_is_untrusted(one: Difference) -> bool:
+    has_own_tls = any(server.login == "token" and server.tls in ("company", "client") for server in one.servers)
+    is_private = any(server.is_private for server in one.servers) or _is_closed(one)
+    names_it = one.aspect == "cause" and re.search(r"-auth\.\S+ .*(x509|tls):", one.with_peerd.error) is not None
+    differ = len({server.tls for server in one.servers}) > 1
+    return has_own_tls and is_private and differ and (names_it or one.aspect == "sharing")
+
+
+def _is_closed(one: Difference) -> bool:
+    return any(change.kind == "closed" or change.status == 401 for change in one.changes)
 
 
 def _mirror_refuses(one: Difference) -> bool:
@@ -203,13 +225,21 @@ def _several_hosts(one: Difference) -> bool:
     """Each host has failed in another way. The node names one of these, and containerd another."""
     named = causes(one.with_peerd.error) - {"missing"}
     is_of_node = "127.0.0.1" in one.with_peerd.error
-    is_of_registry = named == {"denied"} and one.situation.origin.is_private and one.pull.password != "right"
-    return one.aspect == "cause" and one.situation.mirror is not None and bool(named) and (is_of_node or is_of_registry)
+    lacks_password = any(server.is_private for server in one.servers) and one.pull.password != "right"
+    is_of_registry = named == {"denied"} and (lacks_password or _is_closed(one))
+    has_mirrors = one.situation.mirror is not None or bool(one.situation.broken_mirrors)
+    return one.aspect == "cause" and has_mirrors and bool(named) and (is_of_node or is_of_registry)
 
 
 def _remembered_certificate(one: Difference) -> bool:
     is_untrusted = any(server.tls == "unknown" for server in one.servers)
     return one.aspect == "cause" and is_untrusted and bool(one.changes) and "is not trusted" in one.with_peerd.error
+
+
+def _remembered_token(one: Difference) -> bool:
+    lasts = any(server.login == "token" and not (server.is_private or server.short_tokens) for server in one.servers)
+    gives_no_more = any(change.step == "token" for change in one.changes) and min(one.all_with) < one.number
+    return one.aspect == "outcome" and bool(one.with_peerd.got) and lasts and gives_no_more and _was_public(one)
 
 
 def _node_is_down(one: Difference) -> bool:
@@ -233,7 +263,7 @@ def _no_ranges(one: Difference) -> bool:
 
 
 INTENDED: dict[str, Callable[[Difference], bool] | None] = {
-    "Recent changes": _remembered_certificate,
+    "Recent changes": lambda one: _remembered_certificate(one) or _remembered_token(one),
     "Outages": _outage,
     "No pull secret during an outage": _no_secret_in_outage,
     "Public content that is blocked later": _blocked_later,
@@ -248,7 +278,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Requests after a pull": None,
     "Failed logins": _failed_logins,
     "Passwords in containerd's configuration": _configured_password,
-    "Mirrors that the node cannot pass": _stops_at_mirror,
+    "Mirrors that the node cannot pass": lambda one: _stops_at_mirror(one) or _token_server_is_untrusted(one),
     "Errors of several hosts": _several_hosts,
     "Errors while the node is down": _node_is_down,
     "Errors that the node does not see": None,

@@ -105,8 +105,9 @@ def _fill(disk: Path, workload: Workload) -> None:
     share, left = (1.0, 0) if workload.room == "vanishes" else (0.85, 16 * CHUNK)
     with (disk / "other").open("ab") as file, suppress(OSError):
         stat, size = os.statvfs(disk), file.tell()
-        if (more := min(int(share * _DISK_BYTES) - size, stat.f_bavail * stat.f_frsize - left)) > 0:
-            os.posix_fallocate(file.fileno(), size, more)
+        stop = min(int(share * _DISK_BYTES), size + stat.f_bavail * stat.f_frsize - left)
+        for start in range(size, stop, CHUNK):  # In steps, because a call that fails gives all its space back.
+            os.posix_fallocate(file.fileno(), start, min(CHUNK, stop - start))
 
 
 @dataclass

@@ -12,9 +12,9 @@ from app.content.byte_range import ByteRange
 from app.content.source import SourceKind, Want
 from app.fetching.limit import (
     BURST_SECONDS,
-    PATIENCE_SECONDS,
     RETRY_SECONDS_MAX,
     TICK_BYTES,
+    YIELD_SECONDS,
     Booking,
     Keeper,
     Limit,
@@ -86,7 +86,7 @@ async def test_background_work_goes_on_while_clients_use_up_the_limit(is_same_no
         await asyncio.sleep(1)
         began = await receive(limits[0 if is_same_node else 2], MIB, Want(awaited=True, is_background=lambda: True))
         await clients
-    assert PATIENCE_SECONDS < began < 2 * PATIENCE_SECONDS
+    assert YIELD_SECONDS < began < 2 * YIELD_SECONDS
 
 
 @pytest.mark.parametrize(("arrive", "seconds"), [(0, 0), (MIB, 1), (3 * MIB, 3)])
