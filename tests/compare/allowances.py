@@ -33,10 +33,13 @@ def allowed_for_file(workload: Workload, file: File, direct: Cost, errors: int) 
     probes = clients if file in workload.downloads else 8  # A node checks its list again and again.
     gives_way = workload.error in (429, 503) or file is workload.listed
     aborted = 8 * gives_way + clients * (file.kind == "no ranges")
+    lost_chunks = errors if workload.error == "cut" and workload.room != "ample" else 0
     has_room = workload.room == "ample" and 2 * sum(one.chunks for one in workload.files) <= workload.cache_chunks
+    if file.kind == "no ranges" and clients > 1 and not has_room:
+        lost_chunks += clients * file.chunks
     runs = min(file.chunks, 16) if has_room else file.chunks
     return Cost(
-        sent_bytes=direct.sent_bytes + probes + aborted * _IN_FLIGHT_CHUNKS * CHUNK,
+        sent_bytes=direct.sent_bytes + probes + (aborted * _IN_FLIGHT_CHUNKS + lost_chunks) * CHUNK,
         requests=direct.requests + probes + clients * runs + errors + 2 * aborted,
         challenges=direct.challenges,
         silence=direct.silence + 3,

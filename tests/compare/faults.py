@@ -9,7 +9,7 @@ from tests.histories.faults import put_back
 
 FAULTS = {
     "chunks-are-evicted-before-use": (
-        ("fetching/flights.py", "self.cursors.pin(entry, index)", "pass"),
+        ("fetching/cursors.py", "() if self._cache.is_kept(entry) else self.of(entry)", "()"),
         ("fetching/proofs.py", "running.next_chunk < index and not self._flights.has_room(entry)", "False"),
     ),
     "runs-hear-late-of-their-client": (("reading/reader.py", "index + 1 if flights.is_fetching(entry) else ", ""),),
