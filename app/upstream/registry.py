@@ -234,7 +234,8 @@ class Registry:
         outcomes[last] = await _outcome(self._ask_host(last, location, send, budget, client_only=client_only))
         if not _has_failed(outcomes[last], (400, 405, 416), last):
             return outcomes[last]
-        for host in postponed:
+        # A refusal must not wait for them: if it came late, the cache would be served as in an outage.
+        for host in postponed if min(map(_rank, outcomes.values())) >= 2 else ():
             if host != last and await is_final(host, budget):
                 return outcomes[host]
         return min(outcomes.values(), key=_rank)

@@ -177,7 +177,8 @@ def _wrong_password_for_public(one: Difference) -> bool:
     is_refused = one.without.traffic.failed_logins > 0 and not one.situation.is_file
     has_tokens = any(server.login == "token" and not server.is_private for server in one.servers)
     is_open = not any(change.kind == "closed" for change in one.changes)
-    return one.aspect in ("outcome", "cause", "hosts") and is_refused and has_tokens and is_open and _was_public(one)
+    is_public = _was_public(one) or (one.aspect == "cause" and not one.servers[0].is_private)
+    return one.aspect in ("outcome", "cause", "hosts") and is_refused and has_tokens and is_open and is_public
 
 
 def _failed_logins(one: Difference) -> bool:
@@ -226,7 +227,9 @@ def _several_hosts(one: Difference) -> bool:
     named = causes(one.with_peerd.error) - {"missing"}
     is_of_node = "127.0.0.1" in one.with_peerd.error
     lacks_password = any(server.is_private for server in one.servers) and one.pull.password != "right"
-    is_of_registry = named == {"denied"} and (lacks_password or _is_closed(one))
+    is_of_registry = named == {"denied"} and (
+        lacks_password or _is_closed(one) or one.without.traffic.failed_logins > 0
+    )
     has_mirrors = one.situation.mirror is not None or bool(one.situation.broken_mirrors)
     return one.aspect == "cause" and has_mirrors and bool(named) and (is_of_node or is_of_registry)
 

@@ -152,6 +152,14 @@ async def test_failing_hosts_get_no_get_after_the_head(hosts: Hosts) -> None:
     assert {asked.method for asked in hosts.cache.asked + hosts.registry.asked} == {"HEAD"}
 
 
+@pytest.mark.parametrize("status", [403, 412])
+async def test_refusal_does_not_wait_for_a_busy_cache(hosts: Hosts, status: int) -> None:
+    hosts.scripts |= {"cache": always(response(503)), "registry": always(response(status))}
+    with pytest.raises(UpstreamRefused):
+        await (await hosts.open()).manifest(manifest(NAME))
+    assert len(hosts.cache.asked) == 1
+
+
 async def test_busy_cache_is_waited_for_if_no_other_host_helps(hosts: Hosts) -> None:
     async def busy_twice(asked: Asked, wire: Wire) -> None:
         await (always(response(503)) if len(hosts.cache.asked) <= 2 else Registry())(asked, wire)
