@@ -168,7 +168,8 @@ def _blocked_later(one: Difference) -> bool:
 
 
 def _fails_only_by_digest(one: Difference) -> bool:
-    fails = any(change.step == "manifest" and change.status in (429, 500, 503) for change in one.changes)
+    statuses = {change.status for change in one.changes if change.step == "manifest"}
+    fails = bool(statuses if _was_public(one) else statuses & {429, 500, 503})
     is_pulled = one.aspect == "outcome" and one.without.got is None and one.pull.what == "tag"
     return is_pulled and fails and (_was_public(one) or one.pull.password == "right")
 
@@ -213,7 +214,9 @@ def _token_server_is_untrusted(one: Difference) -> bool:
 
 
 def _is_closed(one: Difference) -> bool:
-    return any(change.kind == "closed" or change.status == 401 for change in one.changes)
+    return any(
+        c.kind == "closed" or c.status == 401 or (c.step == "token" and c.status in (403, 404)) for c in one.changes
+    )
 
 
 def _mirror_refuses(one: Difference) -> bool:
