@@ -7,7 +7,8 @@ A manifest is verified by its digest, so one node (its home, see `home`) can fet
 whether content with a digest is public: it could read private content itself. The resolution of a tag cannot be
 verified: a node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes with
 the highest scores for a name (`home`) ask their own upstream, and the others accept a result on which two nodes agree.
-Without such a result, a node asks its own upstream. No node has to trust a single other node.
+Without such a result, a node asks its own upstream. No node has to trust a single other node. In a large zone, a
+node asks the first two of its cell instead, and each of them applies the same rule.
 """
 
 import asyncio
@@ -16,8 +17,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Coroutine, Iterable
-from dataclasses import dataclass, field, replace
-from itertools import takewhile
+from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
 from cachetools import TTLCache
@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 HOPS = 2
-"""To the home of the zone, and from there to the home over all zones."""
+"""Lets a node forward a request. Only older nodes count hops down: each leads to a higher score, so none can loop."""
 
 AGREEING = 2
 """How many nodes must agree on the resolution of a name."""
@@ -73,26 +73,20 @@ def _recent_names() -> TTLCache[str, None]:
 
 @dataclass(frozen=True, slots=True)
 class NameDelegate:
-    """The asking side. `hops` is how many more nodes a request for a manifest may pass through.
+    """The asking side.
 
     `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for
     upstream for too long.
-
-    Instances with the same `hops` are equal, so that identical requests from a thousand nodes cause a single request to
-    upstream.
     """
 
     roster: Callable[[], Roster]
     client: PeerClient
-    hops: int = HOPS
     silent: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
 
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
         """Return a resolution on which two nodes agree, or None if this node must ask upstream itself."""
-        roster, silent = self.roster(), self.silent
-        order = roster.members.order(chunk_hash(name.identity, 0), zone=None)
-        ahead = [one for one in takewhile(lambda one: one.name != roster.me.name, order) if one.name not in silent]
+        ahead = self.roster().ahead(chunk_hash(name.identity, 0), without=self.silent)
         if len(ahead) < AGREEING:
             return None
         resolutions: list[Resolution] = []
@@ -107,11 +101,10 @@ class NameDelegate:
         return None
 
     async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:
-        """Return how the node's own upstream resolves a name, or None if there is no answer."""
+        """Return how the node resolves a name, or None if there is no answer."""
+        question = {**_write(location), "hops": HOPS if self.roster().cells else 0}
         try:
-            return await self._post(
-                member, protocol.RESOLVE_PATH, Resolution.from_json, {**_write(location), "hops": 0}
-            )
+            return await self._post(member, protocol.RESOLVE_PATH, Resolution.from_json, question)
         except SourceError as error:
             log.debug("%s did not resolve %s: %s", member.name, location, error)
         return None
@@ -129,12 +122,12 @@ class NameDelegate:
         return int(document) if document and document.isdigit() and len(document) < 20 else None
 
     async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
-        for _ in range(UNREACHABLE_MAX if self.hops > 0 else 0):
+        for _ in range(UNREACHABLE_MAX):
             home = self.roster().next_home(chunk_hash(what, 0), without=self.silent)
             if home is None:
                 break
             try:
-                return await self._post(home, path, bytes, {**question, "hops": self.hops - 1})
+                return await self._post(home, path, bytes, {**question, "hops": HOPS})
             except Unreachable as error:
                 log.debug("%s is the home of %s, but unreachable: %s", home.name, what, error)
             except SourceError as error:
@@ -147,7 +140,8 @@ class NameDelegate:
         text = json.dumps({**question, "waits": True}).encode()
         what = f"{member.name}{path}"  # A tag takes more requests to upstream than a manifest.
         late = min(self.client.delays.timeout(), POLL_SECONDS_MAX)  # If the client gave up, upstream would send more.
-        until = time.monotonic() + late + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
+        clock = asyncio.get_running_loop().time
+        until = clock() + late + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
         while True:
             try:
                 async with asyncio.timeout(POLL_SECONDS_MAX + late):
@@ -157,7 +151,7 @@ class NameDelegate:
             except Declined as declined:
                 if declined.reply.answer is not Answer.COMING:
                     raise
-                if time.monotonic() >= until:
+                if clock() >= until:
                     self.slow.setdefault(what, None)
                     raise
             except SourceUnavailable:
@@ -248,7 +242,7 @@ class NameRoutes:
         return b"" if size is None else b"%d" % size
 
     def _delegate(self, question: _Question) -> NameDelegate | NoDelegate:
-        return replace(self._further, hops=min(question.hops, HOPS)) if question.hops > 0 else NoDelegate()
+        return self._further if question.hops > 0 else NoDelegate()
 
 
 def _answering(answer: Callable[[_Question], Coroutine[Any, Any, bytes]]) -> Handler:

@@ -32,7 +32,7 @@ many it did. Older nodes may ignore both headers, and `until`. Other responses:
           it sends the first chunk
     202   it is fetching the chunk; ask again. `X-MS-Peerd-Received`, which grows with the bytes that it receives of the
           blob and while it waits for a limit, shows its progress
-    409   from a home: the asker has the lease for the next step, which is the home over all zones or upstream. An
+    409   from a home: the asker has the lease for the next step, which is the next home or upstream. An
           alternate, if given, has a lease in another zone and must be asked before upstream. `X-MS-Peerd-Run` says up
           to where it has the following leases
     423   from a home: another node has the lease; it is the alternate
@@ -44,9 +44,9 @@ former too, so that the first node of a crowd learns of the others.
 If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as
 upstream has not answered: ask again. Older nodes do not send `waits`, and get a single response.
 
-A request for a chunk never makes a node ask another one, so requests cannot loop. A request to `/manifest` or `/public`
-may be forwarded, and says how many more times. Clients of this listener have presented a certificate of the cluster, or
-all listeners are on loopback (`--insecure-peers`). Credentials of clients are never sent to other nodes. With
+A request for a chunk never makes a node ask another one. Those three may be forwarded unless `hops` is 0, but only to a
+node with a higher score, so requests cannot loop. Clients of this listener have presented a certificate of the cluster,
+or all listeners are on loopback (`--insecure-peers`). Credentials of clients are never sent to other nodes. With
 `--consent cluster`, a signature inside a URL is sent when another node is asked to resolve the URL, and that node keeps
 it only in memory.
 """

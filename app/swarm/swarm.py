@@ -17,6 +17,7 @@ from app.content.source import Content, Offer, Source, Want
 from app.errors import FetchDeferred
 from app.fetching.in_order import RunOffer, next_in_order
 from app.fetching.lengths import piece_of
+from app.fetching.scattered import CHUNKS_WITHOUT_PARTS
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
@@ -68,6 +69,8 @@ class Swarm:
         for source in self._local:
             yield from source.offers(content, chunk)
         view = _ClusterView(self, self._peers, content, self._chunk_size, want)
+        # A lazy start waits for its reads one after another, so each further home would delay it many times.
+        is_lazy = want.awaited and want.until <= chunk + 1 and content.size > CHUNKS_WITHOUT_PARTS * self._chunk_size
         selector = SourceSelector(
             view,
             chunk,
@@ -76,6 +79,7 @@ class Swarm:
             awaited=lambda: want.awaited,
             upstream_allowed=content.location is not None,
             is_thorough=want.block is None,
+            by_cells=want.block is None and (not is_lazy or self.others(content) > 0),
             others=lambda: self.others(content),
             is_occupied=self._peers.ranking.is_occupied,
             timeout_min=self._peers.delays.timeout,

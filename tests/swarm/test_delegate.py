@@ -93,6 +93,7 @@ async def test_the_next_home_is_asked_for_manifests_while_the_first_is_silent() 
         assert members.asked == len(names.silent) == failed, "another node each time"
 
 
+@in_virtual_time
 async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -102,6 +103,7 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
     """
     now, asked, answers_after = 0.0, 0, 100
     monkeypatch.setattr(delegate, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
 
     class Waiting:
         delays = Delays(float)

@@ -9,14 +9,19 @@ zone before it uses other zones, and the home over all zones before it asks upst
 itself. A home fetches manifests for the others (`delegate`), but for a chunk it only decides which node fetches it
 (`leases`).
 
+A large zone is divided into *cells* by the hashes of the names, so that no home hears from all nodes. The home of a
+node's cell comes before that of its zone. A home need not know the cells: it treats all nodes of its zone alike.
+
 A node always asks one with a higher score, even if nodes disagree about which ones are alive. Forwarded requests
 therefore end, and never return to an earlier node.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from hashlib import blake2b
 from heapq import nlargest
+from itertools import compress, takewhile
 
 from peerd_gossip import Member
 
@@ -28,6 +33,10 @@ FIRST_KEPT = 4
 """How many nodes of a chunk's order are computed at once: its home, and those that replace it if it fails."""
 
 INSTRUCTIONS_KEPT_MAX = 16_384
+
+UNDIVIDED_MAX, CELL_MAX, LEVEL_BITS = 64, 32, 4
+"""A zone with more than UNDIVIDED_MAX nodes is halved until a cell has at most CELL_MAX on average. If there are more
+than 2 ** LEVEL_BITS cells, that many form a larger one."""
 
 
 def _hash(text: str) -> int:
@@ -45,6 +54,7 @@ class Rendezvous:
         self.members = tuple(sorted(members, key=lambda member: member.name))
         self._by_zone: dict[str | None, tuple[Sequence[Member], Sequence[int]]] = {}
         self._orders: dict[tuple[str | None, int], list[Member]] = {}
+        self._cells: dict[tuple[str, int, int], Rendezvous] = {}
 
     def __repr__(self) -> str:
         return f"<Rendezvous members={len(self.members)} orders={len(self._orders)}>"
@@ -76,6 +86,16 @@ class Rendezvous:
                     return member
         return None
 
+    def cells(self, member: Member) -> Iterator["Rendezvous"]:
+        """Yield the cells that contain a node, the smallest first."""
+        members, hashes = self._of_zone(member.zone)
+        halvings = ((len(members) - 1) // CELL_MAX).bit_length() if len(members) > UNDIVIDED_MAX else 0
+        for count in (1 << bits for bits in range(halvings, 0, -LEVEL_BITS)):
+            number = _hash(member.name) % count
+            if (key := (member.zone, count, number)) not in self._cells:
+                self._cells[key] = Rendezvous(compress(members, (one % count == number for one in hashes)))
+            yield self._cells[key]
+
     def _of_zone(self, zone: str | None) -> tuple[Sequence[Member], Sequence[int]]:
         if zone not in self._by_zone:
             members = [member for member in self.members if zone is None or member.zone == zone]
@@ -83,7 +103,7 @@ class Rendezvous:
         return self._by_zone[zone]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Roster:
     """The live nodes from the perspective of the node `me`."""
 
@@ -96,14 +116,28 @@ class Roster:
         members = Rendezvous((me, *others))
         return before if before is not None and before.members.members == members.members else cls(me, members)
 
-    def homes(self, chunk: int, *, without: Collection[str] = ()) -> list[Member]:
-        """Return the homes to ask before upstream, in order: of this zone, then over all zones, if that is another."""
-        found: list[Member] = []
-        for zone in (self.me.zone, None) if self.me.zone else (None,):
-            home = self.members.home(chunk, zone=zone, without=without)
-            if home is not None and home not in found:
-                found.append(home)
-        return found
+    @cached_property
+    def cells(self) -> list[Rendezvous]:
+        """This node's cells, the smallest first; none in a small zone."""
+        return list(self.members.cells(self.me))
+
+    def homes(self, chunk: int, *, without: Collection[str] = (), by_cells: bool = True) -> list[Member]:
+        """Return the different homes to ask before upstream, in order: of the cells, of the zone, over all zones."""
+        found: dict[str, Member] = {}
+        for zone in (None, self.me.zone) if self.me.zone else (None,):
+            if home := self.members.home(chunk, zone=zone, without=without):
+                found[home.name] = home
+        for cell in reversed(self.cells) if by_cells else ():
+            # Not one of the later homes, which would refer this whole cell to the lease holder of all cells.
+            if self.me.name not in found and (home := cell.home(chunk, zone=None, without=(*without, *found))):
+                found[home.name] = home
+        return list(reversed(found.values()))
+
+    def ahead(self, name: int, *, without: Collection[str]) -> list[Member]:
+        """Return the nodes to ask about a tag: the first that precede this one in its cells, then over all zones."""
+        orders = (nodes.order(name, zone=None) for nodes in (*self.cells, self.members))
+        found = {one.name: one for order in orders for one in takewhile(lambda one: one.name != self.me.name, order)}
+        return [one for one in found.values() if one.name not in without][:FIRST_KEPT]
 
     def next_home(self, chunk: int, *, without: Collection[str] = ()) -> Member | None:
         """Return the node to ask instead of upstream; None if this node is the home over all zones."""

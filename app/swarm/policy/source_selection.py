@@ -7,7 +7,8 @@ The steps, in the order of their cost for the cluster:
 1. Nodes of this zone that have the chunk: first those that reported it (`bitfields`), then those that may have the
    whole blob according to their filters.
 2. The *home* of the chunk in this zone. A home does not download the chunk for others. It grants the first node that
-   asks a *lease* for the next step, and refers all others to this *lease holder*.
+   asks a *lease* for the next step, and refers all others to this *lease holder*. In a large zone, a node needs the
+   leases of its cells' homes first.
 3. A node with a lease of its zone's home may use other zones: it asks nodes there that have the chunk, then the home
    over all zones.
 4. A node with a lease of the home over all zones asks nodes that may still have the chunk: the one that was its home
@@ -205,7 +206,7 @@ class SourceSelector:
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
     asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
     than a second copy. `timeout_min` returns `Delays.timeout`, and `chunk_seconds` is the usual time for a chunk.
-    `others` returns how many other nodes fetch the blob. See `Ranking` for `is_occupied`.
+    `others` returns how many other nodes fetch the blob. See `Ranking` for `is_occupied`, `Roster` for `by_cells`.
     """
 
     view: ClusterView
@@ -215,12 +216,13 @@ class SourceSelector:
     awaited: Callable[[], bool]
     upstream_allowed: bool = True
     is_thorough: bool = True
+    by_cells: bool = True
     timeout_min: Callable[[], float] = float
     chunk_seconds: float = 0.0
     others: Callable[[], int] = int
     is_occupied: Callable[[str], bool] = lambda _member: False
     _leases_of: set[str] = field(default_factory=set)
-    _lease_holders: dict[str, str] = field(default_factory=dict)
+    _lease_holders: dict[str, str | None] = field(default_factory=dict)
     _far_lease_holder: str | None = None
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
@@ -391,22 +393,22 @@ class SourceSelector:
     def _turn(self) -> "_Turn | None":
         """Return the node that must be asked before upstream, or None if it is this node's turn.
 
-        This is the home of the zone, and then the home over all zones, until they have granted the lease. If another
-        node has the lease, it is that node until it fails, also if this node is the home that granted the lease.
+        This is each home in turn, until it has granted the lease. If another node has the lease, it is that node until
+        it fails, also if this node is the home that granted the lease. A node with a lease never returns to an earlier
+        home, whose lease holder may be waiting for it.
         """
         if not self.upstream_allowed or self._homes_failed >= HOMES_MAX:
             return None
         view = self.view
         roster, gone = view.roster(), self._failed | view.failing()
-        me = roster.me
-        for home in roster.homes(self.chunk_hash, without=gone):
+        me, homes = roster.me, roster.homes(self.chunk_hash, without=gone, by_cells=self.by_cells)
+        while self._leases_of and any(home.name in self._leases_of for home in homes):
+            del homes[0]
+        for home in homes:
             across = home.zone != me.zone
             if home.name == me.name:
-                lease_holder = view.lease_holder(self.chunk)
-            elif home.name in self._leases_of:
-                continue
-            else:
-                lease_holder = self._lease_holders.get(home.name)
+                self._lease_holders[me.name] = view.lease_holder(self.chunk)
+            lease_holder = self._lease_holders.get(home.name)
             if lease_holder is not None and lease_holder not in gone:
                 return _Turn(lease_holder, Role.HOLDER, across)
             if home.name != me.name:
