@@ -3,9 +3,13 @@
 Such a crowd may be slower than its links allow, but must not flood the registry. The set-up is that of `flashcrowd`.
 The crowd without limits has five rounds, of which the one with the median CPU time counts; the others have one.
 `--against FILE` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
+
+In the crowd `cells`, the nodes form two levels of cells, as a thousand would. With `--half FILE`, every other node runs
+that version.
 """
 
 import argparse
+import shlex
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -15,6 +19,7 @@ from pathlib import Path
 
 from bench.flashcrowd import MIB, Crowd, crowd, published, pull, running_cluster, running_world
 from bench.report import check, print_table
+from tests.support.forked import EXECUTABLE
 
 
 @dataclass(frozen=True)
@@ -29,6 +34,7 @@ class Case:
     rounds: int = 1
     multiple_max: float = 1.5
     copies_max: float = 1.2
+    has_cells: bool = False
 
 
 CASES = {
@@ -36,8 +42,16 @@ CASES = {
     "4": Case(4, 16, 40, 64),
     "12": Case(12, 16, 40, 64),
     "24": Case(24, 16, 40, 64),
-    "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.5),
+    "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
+    "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
 }
+MIXED_COPIES_MAX = 1.3
+WITH_SMALL_CELLS = """
+import peerd
+from app.swarm.policy import home
+home.UNDIVIDED_MAX, home.CELL_MAX, home.LEVEL_BITS = 8, 8, 1
+peerd.main()
+"""
 
 
 def main() -> int:
@@ -45,11 +59,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="crowds to measure (default: all)")
     parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--half", type=Path, help="program of another version, for every other node")
     arguments = parser.parse_args()
     rows: list[tuple[str, ...]] = []
     is_met = True
     for case in (CASES[name] for name in arguments.cases or CASES):
-        result, *others = medians(case, [None, arguments.against] if arguments.against else [None])
+        result, *others = medians(case, [None, arguments.against] if arguments.against else [None], arguments.half)
         if result is None:
             rows.append((title(case), "a client failed", "", "", ""))
             is_met = False
@@ -57,21 +72,21 @@ def main() -> int:
         rows.append(row(case, result))
         if case.link is not None:
             is_met &= check("time relative to the link", multiple(case, result), at_most=case.multiple_max)
-        is_met &= check("copies", result.copies, at_most=case.copies_max)
+        is_met &= check("copies", result.copies, at_most=MIXED_COPIES_MAX if arguments.half else case.copies_max)
         for other in filter(None, others):
             print(f"CPU time relative to the other version: {result.cpu_seconds / other.cpu_seconds:.2f}", flush=True)
     print_table(("nodes, link, image", "slowest node", "copies", "CPU time", "longest wait for a byte"), rows)
     return 0 if is_met else 1
 
 
-def medians(case: Case, programs: Sequence[Path | None]) -> list[Crowd | None]:
+def medians(case: Case, programs: Sequence[Path | None], half: Path | None) -> list[Crowd | None]:
     """Measure the programs in turn. Returns each one's round with the median CPU time, or None if a round failed."""
     results: list[list[Crowd]] = [[] for _ in programs]
     for _ in range(case.rounds):
         for program, rounds in zip(programs, results, strict=True):
             name = "other version:" if program else "peerd:"
             try:
-                rounds.append(measure(case, program))
+                rounds.append(measure(case, program, half))
                 print(name, *row(case, rounds[-1]), sep="  ", flush=True)
             except RuntimeError as error:
                 print(name, error, flush=True)
@@ -79,15 +94,24 @@ def medians(case: Case, programs: Sequence[Path | None]) -> list[Crowd | None]:
     return [rounds[case.rounds // 2] if len(rounds) == case.rounds else None for rounds in ordered]
 
 
-def measure(case: Case, program: Path | None) -> Crowd:
+def measure(case: Case, program: Path | None, half: Path | None) -> Crowd:
     """Let new nodes pull a small image, like those of a running cluster, and then measure the next."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-bench-")))
         world = stack.enter_context(running_world(folder, case.nodes, case.link, case.upstream))
         small, image = published(world, "former", 1), published(world, "image", case.size, case.layers)
-        pids = stack.enter_context(running_cluster(folder / "nodes", world, program))
+        pids = stack.enter_context(running_cluster(folder / "nodes", world, program or launcher(folder, case, half)))
         crowd(world, pull(world, small), pids, world.hosts)
         return crowd(world, pull(world, image), pids, world.hosts)
+
+
+def launcher(folder: Path, case: Case, half: Path | None) -> Path:
+    """Write a program that runs this version, or `half` on the nodes with odd numbers."""
+    ours = shlex.join([sys.executable, "-c", WITH_SMALL_CELLS] if case.has_cells else [EXECUTABLE])
+    odd, script = shlex.quote(str(half)) if half else ours, folder / "peerd"
+    script.write_text(f'#!/bin/sh\ncase $3 in node-*[13579]) exec {odd} "$@" ;; node-*) exec {ours} "$@" ;; esac\n')
+    script.chmod(0o755)
+    return script
 
 
 def multiple(case: Case, result: Crowd) -> float:
@@ -97,7 +121,8 @@ def multiple(case: Case, result: Crowd) -> float:
 
 def title(case: Case) -> str:
     """Return the first column of a crowd's row."""
-    return f"{case.nodes}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
+    cells = " in cells" if case.has_cells else ""
+    return f"{case.nodes}{cells}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
 
 
 def row(case: Case, result: Crowd) -> tuple[str, ...]:

@@ -3,7 +3,9 @@
     python -m bench.swarm                              everything with a goal (half an hour)
     python -m bench.swarm --up-to 1000                 the same without 3,000 nodes
     python -m bench.swarm --lines crowd --nodes 300    one scenario, with your own sizes
-    python -m bench.swarm --lines processors           with CPU time, which the others lack; up to 10,000 nodes
+    python -m bench.swarm --lines processors           with CPU time and handshakes, 64 MiB; up to 10,000 nodes
+    python -m bench.swarm --lines faults --seed 1 2 3  the same with 300 nodes, of which 1 % are slow or fail
+    python -m bench.swarm --lines fast-lines real      also with CPU time: 10 Gbit/s, and the crowds of `bench.crowds`
     python -m bench.swarm --lines choices              the effect of each design choice, with 300 nodes
 
 Nodes have 1 Gbit/s, the registry 10, and latency is 1 ms. Each node reads 512 chunks of 1 MiB. In a flash crowd all
@@ -14,6 +16,7 @@ run of the default sizes up to 1,000 or more also draws the completion times and
 """
 
 import argparse
+import math
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Executor, Future
@@ -22,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.picture import BLUE, GREY, RED, Axis, Line, Panel, draw
-from bench.report import print_table
+from bench.report import check, print_table
 from bench.side_by_side import processes
 from bench.simulation import Choices, Outcome, flash_crowd, rolling
 from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S
@@ -33,6 +36,10 @@ SLOWEST_MAX, UPSTREAM_MAX, ZONE_MAX = 1.3, 1.05, 1.2
 LATER_MAX = 1.1
 
 SMALL_CHUNKS, COPIES_WITH_CPU_MAX = 64, 1.2
+LARGE_COPIES_MAX, TAG_REQUESTS_MAX = 1.01, 10
+SLOWEST_WITH_CPU_MAX = {300: 3.5, 1000: 5.0, math.inf: 12.0}
+"""For up to this number of nodes."""
+
 AS_IN_CROWDS: dict[str, Any] = {
     "contents": 4,
     "node_bytes_per_s": 2e6,
@@ -66,15 +73,16 @@ def main() -> int:
     )
     parser.add_argument("--up-to", type=int, default=max(SIZES), help="largest of the default sizes to run")
     parser.add_argument("--chunks", type=int, default=512)
-    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--seed", nargs="+", type=int, default=[1])
     arguments = parser.parse_args()
     with processes() as pool:
-        runs = Runs(pool, arguments.chunks, arguments.seed)
+        runs = [Runs(pool, arguments.chunks, seed) for seed in arguments.seed]
         # Start all before printing the first: the largest takes as long as many others, which can use the other CPUs
         # meanwhile.
-        begun = [LINES[line](runs, arguments.nodes, arguments.up_to) for line in arguments.lines]
+        begun = [LINES[line](one, arguments.nodes, arguments.up_to) for one in runs for line in arguments.lines]
         met = [print_result() for print_result in begun]
-    print_table(("scenario", "slowest node", "median node", "copies", "copies per zone"), runs.table)
+    columns = "scenario", "slowest node", "median node", "copies", "copies per zone", "tag requests"
+    print_table(columns, (row for one in runs for row in one.table))
     return 0 if all(met) else 1
 
 
@@ -91,11 +99,14 @@ class Row:
         outcome = self.running.result()
         print(
             f"{self.name}: {outcome.requests_per_chunk:.1f} requests per chunk, {outcome.changes_of_peer} slow nodes left, "
-            f"{outcome.copies_in_vain:.2f} copies to nodes that did not want them",
+            f"{outcome.copies_in_vain:.2f} copies to nodes that did not want them, "
+            f"{outcome.busiest} requests to the busiest node, "
+            f"the last manifest after {outcome.manifest_seconds:.2f} s",
             flush=True,
         )
-        figures = outcome.slowest, outcome.median, outcome.upstream_copies, outcome.zone_copies
-        self.table.append((self.name, *(f"{figure:.2f}" for figure in figures)))
+        times = (f"{one * outcome.line_seconds:.1f} s ({one:.2f})" for one in (outcome.slowest, outcome.median))
+        copies = f"{outcome.upstream_copies:.2f}", f"{outcome.zone_copies:.2f}"
+        self.table.append((self.name, *times, *copies, str(outcome.tag_requests)))
         return outcome
 
 
@@ -110,6 +121,7 @@ class Runs:
 
     def begin(self, name: str, scenario: Callable[..., Outcome], nodes: int, **options: Any) -> Row:
         """Queue a simulation; it starts when a CPU is free."""
+        name += f", seed {self.seed}" if self.seed != 1 else ""
         return Row(name, self.pool.submit(scenario, nodes, seed=self.seed, chunks=self.chunks, **options), self.table)
 
 
@@ -257,14 +269,46 @@ def slow_lines(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintRes
 
 
 def processors(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
-    """Count CPU time: for the real crowds of `bench.crowds`, and for large ones in which each node has two cores."""
-    small = replace(runs, chunks=SMALL_CHUNKS)
-    rows = [
-        small.begin(f"{count} nodes with two cores each, {SMALL_CHUNKS} MiB", flash_crowd, count, machine=FAST_LINKS)
-        for count in nodes or (10_000, 1000, 100)
-    ]
-    rows += [small.begin(f"the real crowd of {count} nodes", flash_crowd, count, **AS_IN_CROWDS) for count in (24, 12)]
-    return lambda: max(row.print_result().upstream_copies for row in reversed(rows)) <= COPIES_WITH_CPU_MAX
+    """Count CPU time and handshakes; each node has two cores."""
+    begun = [with_cpu(runs, count, "") for count in nodes or (10_000, 1000, 300, 100)]
+    return lambda: min(print_result() for print_result in reversed(begun))
+
+
+def faults(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
+    """The same with nodes that are slow or fail."""
+    count = nodes[0] if nodes else 300
+    return with_cpu(runs, count, ", 1 % faulty", *faulty(count))
+
+
+def with_cpu(runs: Runs, count: int, note: str, slow: int = 0, killed: int = 0) -> PrintResult:
+    """A crowd that reads a small blob, so that its requests count more than its bytes."""
+    small, name = replace(runs, chunks=SMALL_CHUNKS), f"{count} nodes with two cores each, {SMALL_CHUNKS} MiB{note}"
+    row = small.begin(name, flash_crowd, count, machine=FAST_LINKS, slow=slow, killed=killed)
+
+    def print_result() -> bool:
+        outcome, goal = row.print_result(), next(goal for most, goal in SLOWEST_WITH_CPU_MAX.items() if count <= most)
+        return (
+            check("time relative to the link", outcome.slowest, at_most=goal)
+            & check("copies", outcome.upstream_copies, at_most=LARGE_COPIES_MAX)
+            & check("requests for the tag", outcome.tag_requests, at_most=TAG_REQUESTS_MAX)
+        )
+
+    return print_result
+
+
+def fast_lines(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
+    """A large image on links that are faster than a node's two cores."""
+    count, large = nodes[0] if nodes else 100, replace(runs, chunks=1024)
+    name = f"{count} nodes with two cores each, 1 GiB in four layers, 10 Gbit/s"
+    row = large.begin(name, flash_crowd, count, contents=4, node_bytes_per_s=1.25e9, machine=FAST_LINKS)
+    return lambda: row.print_result().upstream_copies <= UPSTREAM_MAX
+
+
+def real(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
+    """The crowds of `bench.crowds`, whose nodes share two cores."""
+    small, sizes = replace(runs, chunks=SMALL_CHUNKS), nodes or (12, 24)
+    rows = [small.begin(f"the real crowd of {count} nodes", flash_crowd, count, **AS_IN_CROWDS) for count in sizes]
+    return lambda: max(row.print_result().upstream_copies for row in rows) <= COPIES_WITH_CPU_MAX
 
 
 def choices(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
@@ -296,7 +340,10 @@ LINES: dict[str, Callable[[Runs, Sequence[int] | None, int], PrintResult]] = {
     "few": few,
     "registry": registry,
     "slow-lines": slow_lines,
+    "real": real,
     "processors": processors,
+    "faults": faults,
+    "fast-lines": fast_lines,
     "choices": choices,
 }
 

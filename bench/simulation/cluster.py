@@ -1,10 +1,13 @@
 """A simulated cluster on virtual time: its nodes, what they know of each other, and the measurements."""
 
+import asyncio
 import random
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from bench.simulation.choices import Choices
@@ -37,7 +40,7 @@ SECONDS_MAX = 300.0
 
 @dataclass(frozen=True, slots=True)
 class Pull:
-    """A completed download of one blob. The time is measured from the start of the client's first blob."""
+    """A completed download of one blob. The time is measured from the client's request for the tag."""
 
     node: str
     content: str
@@ -76,6 +79,7 @@ class Cluster:
         self.upstream = Upstream(self.events, upstream_bytes_per_s, upstream_silent_seconds)
         self.rng = random.Random(seed)
         self.pulls: list[Pull] = []
+        self.manifest_seconds = 0.0
         self.requests = self.changes_of_peer = 0
         self.chunks_in_vain = 0
         self.copies_into: Counter[str] = Counter()
@@ -183,7 +187,7 @@ class Cluster:
         self._spread()
 
     def pull_at(self, when: float, member: Member, contents: Sequence[SimulatedContent], at_once: int) -> None:
-        """At time `when`, a client on the node starts to read these blobs, `at_once` in parallel."""
+        """At time `when`, a client on the node resolves the tag, and reads these blobs, `at_once` in parallel."""
         self._planned_pulls += 1
         self._readers.add(member.name)
         self.events.at(when, self._pull, member, contents, at_once)
@@ -200,6 +204,7 @@ class Cluster:
             raise RuntimeError(
                 f"{len(self._begun)} pulls did not end by {self.events.now:.0f} s: {list(self._begun)[:5]}"
             )
+        self.events.run(lambda: not asyncio.all_tasks(self.events.loop), until=self.events.now + SECONDS_MAX)
 
     def _start(self, member: Member, members: Rendezvous) -> None:
         before = self._nodes.get(member.name)
@@ -233,8 +238,14 @@ class Cluster:
         node = self._nodes[member.name]
         if node.alive:
             self._begun |= {(member.name, content.name): self.events.now for content in contents}
-            self._next[member.name] = iter(contents[at_once:])
-            for content in contents[:at_once]:
+            self._next[member.name] = iter(contents)
+            node.names.tag.add_done_callback(partial(self._pull_blobs, node, at_once, self.events.now))
+
+    def _pull_blobs(self, node: Node, at_once: int, began: float, tag: asyncio.Task[bytes]) -> None:
+        tag.result()
+        if node.alive:
+            self.manifest_seconds = max(self.manifest_seconds, self.events.now - began)
+            for content in islice(self._next[node.member.name], at_once):
                 node.pull(content)
 
     def _kill(self, name: str, without_power: bool, back_after: float | None) -> None:

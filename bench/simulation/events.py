@@ -1,5 +1,6 @@
 """Virtual time: a queue of scheduled calls."""
 
+import asyncio
 from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count
@@ -13,6 +14,7 @@ class Events:
         self.now = 0.0
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._numbers = count()
+        self.loop = _Loop(self)
 
     def clock(self) -> float:
         """Return the time, for code that needs a clock."""
@@ -29,9 +31,32 @@ class Events:
     def run(self, finished: Callable[[], bool], *, until: float) -> None:
         """Make calls until `finished` returns True, or no call is left before `until`."""
         heap = self._heap
-        while heap and not finished():
-            when, _, call, args = heappop(heap)
-            if when > until:
-                return
-            self.now = when
-            call(*args)
+        asyncio._set_running_loop(self.loop)
+        try:
+            while heap and heap[0][0] <= until and not finished():
+                self.now, _, call, args = heappop(heap)
+                call(*args)
+        finally:
+            asyncio._set_running_loop(None)
+
+
+class _Loop(asyncio.BaseEventLoop):
+    """Runs asyncio's tasks and timers as events. Its own scheduler would take several times as long for each."""
+
+    def __init__(self, events: Events) -> None:
+        super().__init__()
+        self._events = events
+
+    def __del__(self) -> None:
+        """There is nothing to close."""
+
+    def time(self) -> float:
+        return self._events.now
+
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
+        return self.call_at(self._events.now, callback, *args, context=context)
+
+    def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        self._events.at(when, lambda: None if handle.cancelled() else callback(*args))
+        return handle

@@ -42,6 +42,7 @@ class Flight:
     selector: SourceSelector | None = None
     waiters: list[Callable[[bool], None]] = field(default_factory=list)
     request: "Request | None" = None
+    is_at_upstream: bool = False
     from_upstream: Transfer | None = None
 
     @property

@@ -2,13 +2,17 @@
 
 `SourceSelector`, `Bitfields`, `Ranking`, `Delays`, `Watch`, `Window` and `home` are the real code. This module replaces
 the parts of `fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their decisions.
-`listener` is the answering side.
+`listener` is the answering side, and `names` resolves the tag.
 """
 
+import asyncio
+import math
 import random
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
+from itertools import groupby
 
 from app.cache.advertised import STRETCH_SIZE_BYTES
 from app.content.source import Want
@@ -17,6 +21,7 @@ from app.fetching.in_order import next_in_order
 from app.fetching.lengths import alone, piece_of
 from app.fetching.prefetch import busy_seconds
 from app.fetching.window import Window
+from app.swarm.client.peer_client import CONNECT_SECONDS
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster
@@ -24,10 +29,12 @@ from app.swarm.policy.ranking import FIRST_SHARE, Ranking
 from app.swarm.policy.source_selection import Answer, Ask, Postpone, Reply, Role, SourceSelector
 from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, Verdict, Watch
 from app.swarm.protocol import WAIT_SECONDS_MAX
+from app.swarm.swarm import LEASES_AT_ONCE, LEASES_SECONDS
 from bench.simulation.choices import Choices
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
 from bench.simulation.interface import ClusterInterface
 from bench.simulation.listener import Listener
+from bench.simulation.names import Names
 from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, Downlink, SimulatedContent
 from bench.simulation.processors import Process, Processors
 from peerd_gossip import Member
@@ -78,6 +85,9 @@ class Node:
         self._is_checking = False
         self._process = Process(processors)
         self._delays = Delays(cluster.events.clock)
+        self.names = Names(self, cluster, self._delays)
+        self.requests = 0
+        self._contacts: set[Node] = set()
         self._prefetches, self._prefetches_max = 0, PREFETCHES
         self._queue: Queue[tuple[Holding, int]] = Queue()
         self._run_seconds = 0.0
@@ -174,6 +184,8 @@ class Node:
             self._urge(flight, awaited=awaited)
             return flight
         length, stop = alone(holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES, may_expire=False), chunk + 1
+        if self._others(holding):
+            length = min(length, _piece_of(holding, chunk).stop - chunk)
         while stop < min(chunk + length, holding.content.chunks) and not (holding.bits | holding.pending) >> stop & 1:
             stop += 1
         flight = Flight(holding, chunk, stop, Want(awaited))
@@ -191,7 +203,6 @@ class Node:
         for planned in range(chunk, stop):
             self._flights[name, planned] = flight
             holding.pending |= 1 << planned
-        self._keep_to_piece(flight)
         # Start it later, so that the caller can add its waiter first.
         self._events.after(0.0, self._take_step, flight)
         return flight
@@ -207,13 +218,17 @@ class Node:
         flight = self._flights.get((request.flight.holding.content.name, chunk))
         if flight is None or not (chunk == flight.chunk or flight.is_in_progress):
             return None
+        is_holder = self.listener.lease_holder(flight.holding.content.name, chunk) == request.asker.member.name
+        may_be_cycle = request.role is Role.HOME and (is_holder or bool(request.without))
+        if may_be_cycle and not (flight.is_at_upstream or flight.is_in_progress):
+            return None
         flight.want.asked_for = True
         self._urge(flight, awaited=request.is_awaited)
         return flight
 
     def _keep_to_piece(self, flight: Flight) -> None:
-        if self._others(flight.holding):
-            self._shorten(flight, _piece_of(flight.holding, flight.chunk).stop)
+        if (stop := _piece_of(flight.holding, flight.chunk).stop) < flight.stop and self._others(flight.holding):
+            self._shorten(flight, stop)
 
     def _shorten(self, flight: Flight, stop: int) -> None:
         while flight.stop > stop:
@@ -230,6 +245,7 @@ class Node:
         elif isinstance(step, Ask):
             self._events.after(step.delay, self._ask, flight, step)
         else:
+            flight.is_at_upstream = True
             self._for_upstream.put(flight, flight.want, partial(self._upstream_has_room, flight))
             self._call()
 
@@ -240,26 +256,47 @@ class Node:
         while (flight := self._for_upstream.take()) is not None:
             self._window.begin(self._events.now)
             self._keep_to_piece(flight)
-            refused = (chunk for chunk in range(flight.chunk + 1, flight.stop) if not self._has_lease(flight, chunk))
-            self._shorten(flight, next(refused, flight.stop))
-            self._ask_upstream(flight)
+            self._lease(flight, flight.chunk + 1)
 
-    def _has_lease(self, flight: Flight, chunk: int) -> bool:
-        """Ask the homes for a further chunk of a run. This takes no time here."""
-        name, piece = flight.holding.content.name, _piece_of(flight.holding, chunk)
+    def _lease(self, flight: Flight, start: int) -> None:
+        """Get the leases for the further chunks of a run, like `Swarm._lease`, and then ask upstream."""
+        chunks = range(start, flight.stop)
+        pieces = [list(piece) for _, piece in groupby(chunks, partial(_piece_of, flight.holding))][:LEASES_AT_ONCE]
+        if not pieces:
+            self._ask_upstream(flight)
+            return
+
+        def go_on(asking: asyncio.Future[list[int]]) -> None:
+            refused = (stop for piece, stop in zip(pieces, asking.result(), strict=True) if stop <= piece[-1])
+            self._shorten(flight, next(refused, flight.stop))
+            if self.alive:
+                self._lease(flight, pieces[-1][-1] + 1)
+
+        asyncio.gather(*(self._lease_piece(flight, one[0], one[-1] + 1) for one in pieces)).add_done_callback(go_on)
+
+    async def _lease_piece(self, flight: Flight, start: int, stop: int) -> int:
+        name, piece = flight.holding.content.name, _piece_of(flight.holding, start)
         homes = self.roster.homes(self._cluster.hash_of(name, piece.start), without=self.ranking.failing())
-        for home in (self._cluster.node(home.name) for home in homes):
-            if chunk in (flight.chunk + 1, piece.start):
-                self._cluster.asked()
-            holding, other = home.holdings.get(name), home._flights.get((name, chunk), flight)
-            is_coming = other is not flight and (other.chunk == chunk or other.is_in_progress)
-            if (
-                is_coming
-                or (holding and holding.bits >> chunk & 1)
-                or not home.listener.grants(name, chunk, self.member)
-            ):
-                return False
-        return True
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEASES_SECONDS):
+                for home in (self._cluster.node(home.name) for home in homes if stop > start):
+                    if home is not self:
+                        self._cluster.asked()
+                        self.send(home, (arrived := asyncio.Event()).set)
+                        await arrived.wait()
+                    stop = next((one for one in range(start, stop) if not home._grants(name, one, self)), stop)
+                    if home is not self and home.alive and name in home.holdings and self._choices.bit_fields:
+                        self.bitfields.learn(name, home.member.name, home.holdings[name].bits)
+                    await asyncio.sleep(math.inf if home.without_power else LATENCY_SECONDS)
+                return stop
+        return start
+
+    def _grants(self, name: str, chunk: int, asker: "Node") -> bool:
+        if asker is self:
+            return self.listener.lease_holder(name, chunk) is None
+        holding, own = self.holdings.get(name), self._flights.get((name, chunk))
+        is_here = (own and (own.chunk == chunk or own.is_in_progress)) or (holding and holding.bits >> chunk & 1)
+        return self.alive and not is_here and self.listener.grants(name, chunk, asker.member)
 
     def _ask_upstream(self, flight: Flight) -> None:
         arrived = partial(self._process.after_chunk, self._from_upstream, flight)
@@ -326,7 +363,20 @@ class Node:
             self._keep_to_piece(flight)
             self._cluster.asked()
             request = self._begin(flight, self._cluster.node(step.member), step.role, without)
-            self._process.after_request(self._events.after, LATENCY_SECONDS, request.server.reached, request)
+            if request.server.without_power and request.server not in self._contacts:
+                self._events.after(CONNECT_SECONDS, self.hear, request, Answer.FAILED)
+            else:
+                self.send(request.server, partial(request.server._serve, request))
+
+    def send(self, server: "Node", serve: Callable[[], None]) -> None:
+        """Call `serve` when a request has reached the other node, and both have spent its CPU time."""
+        server.requests += 1
+        if server in self._contacts:
+            self._process.after_request(self._events.after, LATENCY_SECONDS, server._process.after_request, serve)
+        else:  # TCP and TLS take one round trip each.
+            self._contacts.add(server)
+            travel = partial(self._events.after, 5 * LATENCY_SECONDS, server._process.after_first_request, serve)
+            self._process.after_request(self._process.after_handshake, travel)
 
     def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
         watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
@@ -431,10 +481,6 @@ class Node:
         if self._land(flight, goes_on=bool(has_more and is_near)):
             server._serve(self._begin(flight, server, Role.HOLDER))
 
-    def reached(self, request: Request) -> None:
-        """A request of another node has arrived."""
-        self._process.after_request(self._serve, request)
-
     def _serve(self, request: Request) -> None:
         if self.alive:
             theirs = request.flight.holding
@@ -461,8 +507,11 @@ class Node:
             holding.pending = 0
 
 
+_cached_piece_of = cache(piece_of)
+
+
 def _piece_of(holding: Holding, chunk: int) -> range:
-    return piece_of(chunk, holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES)
+    return _cached_piece_of(chunk, holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES)
 
 
 @dataclass(frozen=True, slots=True)

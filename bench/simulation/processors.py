@@ -13,11 +13,13 @@ from bench.simulation.events import Events
 class Machine:
     """The CPU seconds that a received MiB and a request between nodes take, both sides together.
 
-    Each node has `cores`, or all nodes together if they are `shared`.
+    A node's first request to another takes `handshake_seconds` more on each side. Each node has `cores`, or all nodes
+    together if they are `shared`.
     """
 
     mib_seconds: float = 0.0
     request_seconds: float = 0.0
+    handshake_seconds: float = 0.0
     cores: int = 2
     shared: bool = False
 
@@ -25,11 +27,12 @@ class Machine:
 UNLIMITED = Machine()
 
 # Measured on an AMD EPYC with `python -m bench.crowds fast 4`, which is four real nodes. The cost of a request is
-# the difference that one request for each MiB more made on unlimited links, on a Xeon at 2 GHz.
-FAST_LINKS = Machine(mib_seconds=0.008, request_seconds=0.0036)
+# the difference that one request for each MiB more made on unlimited links, on a Xeon at 2 GHz. That of a handshake is
+# from `python -m bench.first_contact`, with the image's Python and OpenSSL.
+FAST_LINKS = Machine(mib_seconds=0.008, request_seconds=0.0036, handshake_seconds=0.004)
 
 SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.053, request_seconds=0.0036, shared=True)
-"""A MiB in small packets costs more. It includes the clients, Serf and the registry, which run there too."""
+"""A MiB in small packets costs more. It includes handshakes, and the clients, Serf and the registry there."""
 
 
 class Processors:
@@ -79,23 +82,35 @@ class Process:
 
     def __init__(self, processors: Processors) -> None:
         self._processors = processors
-        self._requests: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._requests: deque[tuple[float, Callable[..., None], tuple[Any, ...]]] = deque()
 
     def after_chunk(self, call: Callable[..., None], *args: Any) -> None:
         """Make a call after the work for a received chunk."""
         self._processors.after(self._processors.machine.mib_seconds, call, *args)
 
+    def after_handshake(self, call: Callable[..., None], *args: Any) -> None:
+        """Make a call after the asking side of a handshake, which has a thread."""
+        self._processors.after(self._processors.machine.handshake_seconds, call, *args)
+
     def after_request(self, call: Callable[..., None], *args: Any) -> None:
         """Make a call after one side's work for a request."""
-        self._requests.append((call, args))
+        self._queue(self._processors.machine.request_seconds / 2, call, args)
+
+    def after_first_request(self, call: Callable[..., None], *args: Any) -> None:
+        """Make a call after the answering side of a handshake and of its request."""
+        machine = self._processors.machine
+        self._queue(machine.handshake_seconds + machine.request_seconds / 2, call, args)
+
+    def _queue(self, seconds: float, call: Callable[..., None], args: tuple[Any, ...]) -> None:
+        self._requests.append((seconds, call, args))
         if len(self._requests) == 1:
             self._begin_request()
 
     def _begin_request(self) -> None:
-        self._processors.after(self._processors.machine.request_seconds / 2, self._end_request)
+        self._processors.after(self._requests[0][0], self._end_request)
 
     def _end_request(self) -> None:
-        call, args = self._requests.popleft()
+        _, call, args = self._requests.popleft()
         if self._requests:
             self._begin_request()
         call(*args)

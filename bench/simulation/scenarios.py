@@ -26,6 +26,10 @@ class Outcome:
     Attributes:
         slowest, median: duration on nodes that are neither slow nor died, as a multiple of the time that their link
             needs.
+        line_seconds: the time that such a link needs.
+        manifest_seconds: the longest time until a node had the tag and the manifest.
+        tag_requests: the most requests for the tag that upstream got from one zone.
+        busiest: the most requests that one node got.
         upstream_copies: chunks sent by upstream, divided by the number of different chunks.
         zone_copies: highest number of copies that were sent into a zone from outside, including upstream.
         requests_per_chunk: requests between nodes, for each chunk that a node received.
@@ -37,6 +41,10 @@ class Outcome:
 
     slowest: float
     median: float
+    line_seconds: float
+    manifest_seconds: float
+    tag_requests: int
+    busiest: int
     upstream_copies: float
     zone_copies: float
     requests_per_chunk: float
@@ -123,6 +131,10 @@ def _outcome(cluster: Cluster, pulls: Iterable[Pull], contents: Iterable[Simulat
     return Outcome(
         slowest=max(of_line),
         median=median(of_line),
+        line_seconds=max(line_seconds.values()),
+        manifest_seconds=cluster.manifest_seconds,
+        tag_requests=max(cluster.upstream.tag_requests.values()),
+        busiest=max(cluster.node(member.name).requests for member in cluster.members),
         upstream_copies=sent / chunks,
         zone_copies=max(cluster.copies_into.values()) / chunks,
         requests_per_chunk=cluster.requests / (len(cluster.members) * chunks),

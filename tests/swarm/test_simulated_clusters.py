@@ -5,10 +5,12 @@ from statistics import median
 
 import pytest
 
+from app.swarm.policy import home
+from app.swarm.policy.source_selection import LEASE_HOLDER_STALL_SECONDS
 from bench.simulation import Choices, flash_crowd, rolling
 from bench.simulation.cluster import Cluster
 from bench.simulation.network import SimulatedContent
-from bench.simulation.processors import SLOW_LINKS_ON_ONE_MACHINE
+from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
 from bench.swarm import SLOWEST_MAX
 
 pytestmark = pytest.mark.slow
@@ -109,6 +111,33 @@ def test_layers_finish_one_after_the_other() -> None:
 def test_leases_send_no_chunks_to_nodes_without_readers() -> None:
     assert flash_crowd(40, seed=1, chunks=64, readers=4).copies_in_vain == 0
     assert flash_crowd(40, seed=1, chunks=64, readers=4, choices=Choices(leases=False)).copies_in_vain > 0.5
+
+
+def test_in_cells_no_node_gets_a_request_from_each_other_node() -> None:
+    outcome = flash_crowd(300, seed=1, chunks=1, machine=FAST_LINKS)
+    assert outcome.upstream_copies == 1.0
+    assert outcome.tag_requests == 2
+    assert outcome.busiest < 200
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(("known", "copies_max"), [(36, 1.1), (30, 2.0)], ids=["older nodes", "other members"])
+def test_nodes_that_disagree_about_cells_do_not_wait_for_each_other(
+    seed: int, known: int, copies_max: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in {"UNDIVIDED_MAX": 4, "CELL_MAX": 4, "LEVEL_BITS": 2}.items():
+        monkeypatch.setattr(home, name, value)
+    cluster, content = Cluster(36, seed=seed, zones=2, machine=FAST_LINKS), SimulatedContent("content", 16)
+    cluster.settle(cluster.members)
+    for member in cluster.members[:18]:
+        roster = cluster.node(member.name).roster = home.Roster(member, home.Rendezvous(cluster.members[:known]))
+        if known == len(cluster.members):
+            roster.cells.clear()
+    for member in cluster.members:
+        cluster.pull_at(cluster.rng.uniform(0, 0.1), member, [content], 1)
+    cluster.run()
+    assert cluster.upstream.sent.total() <= copies_max * content.chunks
+    assert max(pull.seconds for pull in cluster.pulls) < LEASE_HOLDER_STALL_SECONDS
 
 
 def test_a_simulation_is_determined_by_its_seed() -> None:

@@ -1,0 +1,103 @@
+"""The tag and the manifest, which a node needs before any blob.
+
+`NameDelegate` is the real code. This module replaces `NameRoutes`, `PeerClient`, and the parts of `app/reading` between
+them.
+"""
+
+import asyncio
+import json
+import math
+from collections.abc import Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from cachetools import TTLCache
+
+from app.content.digest import Digest
+from app.content.location import ManifestInRegistry
+from app.content.names import Name, Resolution
+from app.errors import SourceUnavailable
+from app.swarm.client.peer_client import CONNECT_SECONDS, QUESTION_SECONDS, Declined, PeerClient, Unreachable
+from app.swarm.delegate import ASK_AGAIN_SECONDS, REMEMBERED_SECONDS, NameDelegate
+from app.swarm.policy import Answer, Delays, Reply
+from app.swarm.protocol import RESOLVE_PATH
+from bench.simulation.interface import ClusterInterface
+from bench.simulation.network import LATENCY_SECONDS
+from peerd_gossip import Member
+
+if TYPE_CHECKING:
+    from bench.simulation.node import Node
+
+T = TypeVar("T")
+
+_DIGEST, _DOCUMENT = Digest.of(b"{}"), b"type\n{}"
+_TAG, _MANIFEST = (ManifestInRegistry("registry.test", "app", reference) for reference in ("1", _DIGEST))
+_NAME = Name.of_tag("registry.test", "app", "1")
+_RESOLUTION = Resolution(2, _DIGEST).to_json().encode()
+
+
+class Names:
+    """One node's requests and responses. Each task starts at its first use, and keeps its result."""
+
+    def __init__(self, node: "Node", cluster: ClusterInterface, delays: Delays) -> None:
+        self.delays = delays
+        self._node = node
+        self._cluster = cluster
+        self._events = cluster.events
+        silent, slow = (TTLCache[str, None](math.inf, REMEMBERED_SECONDS, self._events.clock) for _ in range(2))
+        self._delegate = NameDelegate(lambda: node.roster, cast("PeerClient", self), silent=silent, slow=slow)
+
+    @cached_property
+    def tag(self) -> asyncio.Task[bytes]:
+        """Ends when the node has resolved the tag, and has its manifest."""
+        return self._events.loop.create_task(self._resolve())
+
+    @cached_property
+    def _own_tag(self) -> asyncio.Task[bytes]:
+        return self._events.loop.create_task(self._ask_upstream())
+
+    @cached_property
+    def _manifest(self) -> asyncio.Task[bytes]:
+        return self._events.loop.create_task(self._find())
+
+    async def _resolve(self) -> bytes:
+        await (self._manifest if await self._delegate.resolve(_NAME, _TAG) else self._own_tag)
+        return _RESOLUTION
+
+    async def _ask_upstream(self) -> bytes:
+        self._cluster.upstream.tag_requests[self._node.member.zone] += self._node.alive
+        await asyncio.sleep(2 * LATENCY_SECONDS)
+        await self._manifest
+        return _RESOLUTION
+
+    async def _find(self) -> bytes:
+        if await self._delegate.manifest(_MANIFEST) is None:
+            await asyncio.sleep(2 * LATENCY_SECONDS)
+        return _DOCUMENT
+
+    async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes) -> T:
+        """As `PeerClient.call`."""
+        server, arrived = self._cluster.node(member.name), asyncio.Event()
+        if not server.alive:
+            await asyncio.sleep(CONNECT_SECONDS if server.without_power else 2 * LATENCY_SECONDS)
+            raise Unreachable("accepts no connection")
+        self._node.send(server, arrived.set)
+        try:
+            async with asyncio.timeout(max(QUESTION_SECONDS, self.delays.timeout())):
+                await arrived.wait()
+                work = server.names._work(path, json.loads(body)["hops"])
+                if not work.done():
+                    await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
+                await asyncio.sleep(math.inf if server.without_power else LATENCY_SECONDS)
+        except TimeoutError:
+            raise SourceUnavailable("timed out") from None
+        if not server.alive:
+            raise SourceUnavailable("closed the connection")
+        if not work.done():
+            raise Declined(Reply(Answer.COMING))
+        return read(work.result())
+
+    def _work(self, path: str, hops: int) -> asyncio.Task[bytes]:
+        if path != RESOLVE_PATH:
+            return self._manifest
+        return self.tag if hops else self._own_tag
