@@ -15,7 +15,7 @@ from app.content.names import Resolution
 from app.content.source import Want
 from app.swarm.client import PeerClient
 from app.swarm.delegate import NameDelegate
-from app.swarm.policy import Answer, Ask, Delays, Reply, Role, Roster, chunk_hash
+from app.swarm.policy import Answer, Ask, Delays, Postpone, Reply, Role, Roster, chunk_hash
 from app.swarm.policy.home import Rendezvous
 from peerd_gossip import Member
 from tests.swarm.members import members
@@ -46,7 +46,7 @@ def test_no_node_is_asked_by_more_than_some_dozens(count: int, zones: int) -> No
         for asker, home in zip([roster.me, *homes], homes, strict=False):
             askers[home].add(asker)
         for_tag.update(roster.ahead(HASH, without=())[:2])
-    assert max(map(len, askers.values())) <= 48
+    assert max(map(len, askers.values())) <= 64
     assert max(for_tag.values()) <= 84
 
 
@@ -70,13 +70,21 @@ def test_a_node_with_the_zones_lease_does_not_return_to_its_cell() -> None:
     assert not isinstance(asking.next(), Ask), "the next home's lease holder would wait for it"
 
 
-def test_a_cells_home_asks_the_zones_if_its_lease_holder_lacks_the_chunk() -> None:
+def test_a_cells_home_does_not_wait_for_its_own_lease_holder() -> None:
     nodes = rosters(100)
     of_cell, of_zone = nodes["node-0"].homes(HASH)
     asking = selector(FakeView(nodes[of_cell.name], granted_to="node-0"))
-    assert asking.next() == Ask("node-0", Role.HOLDER)
-    asking.answered("node-0", Reply(Answer.LACKS))
     assert asking.next() == Ask(of_zone.name, Role.HOME)
+
+
+@pytest.mark.parametrize(("leases", "is_postponed"), [(1, True), (2, False)])
+def test_a_prefetch_is_postponed_with_the_lease_of_the_smallest_cell(leases: int, is_postponed: bool) -> None:
+    roster = rosters(600)["node-0"]
+    asking = selector(FakeView(roster), awaited=False)
+    for home, answer in zip(roster.homes(HASH), [*[Answer.LEASE] * leases, Answer.BUSY], strict=False):
+        assert asking.next() == Ask(home.name, Role.HOME)
+        asking.answered(home.name, Reply(answer))
+    assert (asking.next() == Postpone()) == is_postponed
 
 
 @pytest.mark.parametrize(

@@ -127,10 +127,12 @@ class Roster:
         for zone in (None, self.me.zone) if self.me.zone else (None,):
             if home := self.members.home(chunk, zone=zone, without=without):
                 found[home.name] = home
-        for cell in reversed(self.cells) if by_cells else ():
+        for cell in reversed(self.cells) if by_cells and self.me.name not in found else ():
             # Not one of the later homes, which would refer this whole cell to the lease holder of all cells.
-            if self.me.name not in found and (home := cell.home(chunk, zone=None, without=(*without, *found))):
-                found[home.name] = home
+            home = cell.home(chunk, zone=None, without=(*without, *found))
+            if home is None or home.name == self.me.name:  # Its own lease holder may be waiting for it at the next.
+                break
+            found[home.name] = home
         return list(reversed(found.values()))
 
     def ahead(self, name: int, *, without: Collection[str]) -> list[Member]:

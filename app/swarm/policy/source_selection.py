@@ -222,7 +222,7 @@ class SourceSelector:
     others: Callable[[], int] = int
     is_occupied: Callable[[str], bool] = lambda _member: False
     _leases_of: set[str] = field(default_factory=set)
-    _lease_holders: dict[str, str | None] = field(default_factory=dict)
+    _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
@@ -260,7 +260,7 @@ class SourceSelector:
             has_hope = self._is_held or (self._is_coming and not own_turn)
             if not has_hope or waited >= NO_PROGRESS_SECONDS + 2 * self.timeout_min():
                 return AskUpstream()
-            if not self.awaited() and not self._leases_of:
+            if not self.awaited() and (not self._leases_of or self._has_only_lease_of_cell()):
                 return Postpone()
             self._begin_round()
 
@@ -344,6 +344,12 @@ class SourceSelector:
         """Return the nodes that failed, for a home that may have granted one of them the lease."""
         return self._failed - self.view.failing() if self._may_wait() else self._failed | self.view.failing()
 
+    def _has_only_lease_of_cell(self) -> bool:
+        """These are so many that waiting with each would stop a node's prefetching. The next asker takes it over."""
+        roster = self.view.roster()
+        first = roster.homes(self.chunk_hash)[0]
+        return self._leases_of == {first.name} and first not in roster.homes(self.chunk_hash, by_cells=False)
+
     def _may_wait(self) -> bool:
         return not (self.awaited() or self._leases_of) and self.others() > 0
 
@@ -406,9 +412,7 @@ class SourceSelector:
             del homes[0]
         for home in homes:
             across = home.zone != me.zone
-            if home.name == me.name:
-                self._lease_holders[me.name] = view.lease_holder(self.chunk)
-            lease_holder = self._lease_holders.get(home.name)
+            lease_holder = view.lease_holder(self.chunk) if home.name == me.name else self._lease_holders.get(home.name)
             if lease_holder is not None and lease_holder not in gone:
                 return _Turn(lease_holder, Role.HOLDER, across)
             if home.name != me.name:
