@@ -71,6 +71,8 @@ class Swarm:
         view = _ClusterView(self, self._peers, content, self._chunk_size, want)
         # A lazy start waits for its reads one after another, so each further home would delay it many times.
         is_lazy = want.awaited and want.until <= chunk + 1 and content.size > CHUNKS_WITHOUT_PARTS * self._chunk_size
+        # The first node of a crowd believes that it is alone. With long runs, all cells would depend on it.
+        is_probe = bool(self.roster().cells) and not (want.held() or content.may_expire)
         selector = SourceSelector(
             view,
             chunk,
@@ -105,7 +107,8 @@ class Swarm:
         async def lease(planned: range) -> int:
             if not want.awaited and self._nodes_joined_since(roster):
                 raise FetchDeferred("nodes joined while this request waited for upstream; asking them first")
-            return await self._lease(view, range(planned.start, min(planned.stop, view.run_stop(chunk))), selector)
+            stop = view.piece_of(chunk).stop if is_probe else view.run_stop(chunk)
+            return await self._lease(view, range(planned.start, min(planned.stop, stop)), selector)
 
         for attempt in self._upstream.offers(content, chunk) if content.location is not None else ():
             yield RunOffer(attempt, lease)

@@ -31,7 +31,7 @@ class Holding:
 class Flight:
     """A run from `chunk` up to `stop`.
 
-    `readers` are called after each chunk, `waiters` at the end.
+    `readers` are called after each chunk, `waiters` at the end. See `Swarm.offers` for `is_probe`.
     """
 
     holding: Holding
@@ -42,6 +42,7 @@ class Flight:
     selector: SourceSelector | None = None
     waiters: list[Callable[[bool], None]] = field(default_factory=list)
     request: "Request | None" = None
+    is_probe: bool = False
     is_at_upstream: bool = False
     from_upstream: Transfer | None = None
 

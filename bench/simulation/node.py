@@ -188,7 +188,7 @@ class Node:
             length = min(length, _piece_of(holding, chunk).stop - chunk)
         while stop < min(chunk + length, holding.content.chunks) and not (holding.bits | holding.pending) >> stop & 1:
             stop += 1
-        flight = Flight(holding, chunk, stop, Want(awaited))
+        flight = Flight(holding, chunk, stop, Want(awaited), is_probe=bool(self.roster.cells) and not holding.bits)
         flight.selector = SourceSelector(
             _ClusterView(self, self._cluster, name),
             chunk,
@@ -256,6 +256,8 @@ class Node:
         while (flight := self._for_upstream.take()) is not None:
             self._window.begin(self._events.now)
             self._keep_to_piece(flight)
+            if flight.is_probe:
+                self._shorten(flight, _piece_of(flight.holding, flight.chunk).stop)
             self._lease(flight, flight.chunk + 1)
 
     def _lease(self, flight: Flight, start: int) -> None:

@@ -9,6 +9,8 @@ from app.content.source import RunSink, Want
 from app.swarm.client.offer import PeerOffer
 from app.swarm.client.peer_client import ChunkRequest
 from app.swarm.policy.source_selection import Answer, Reply
+from tests.support.virtual_time import in_virtual_time
+from tests.swarm.members import members
 from tests.swarm.test_joining_nodes import CHUNK_SIZE, CONTENT, SwarmSetup
 
 
@@ -33,8 +35,28 @@ async def test_run_ends_before_a_chunk_that_another_node_fetches(monkeypatch: py
         setup.gossip.others = [setup.nodes[1]]
         setup.leases.ask(CONTENT.key.text, taken * CHUNK_SIZE, setup.nodes[1].name, same_zone=True)
         monkeypatch.setattr(setup.peers, "leased_until", leased_until)
-        offers = setup.swarm.offers(CONTENT, 0, Want(awaited=True))
-        while isinstance(offer := next(offers), PeerOffer):
-            offer.reply = Reply(Answer.LACKS if offer.request.without is None else Answer.LEASE)
-        await offer.fetch(ByteRange(0, CHUNK_SIZE), run)
+        await fetch_with_lease(setup, Want(awaited=True), run)
     assert run.stop == taken
+
+
+@pytest.mark.parametrize(("nodes", "held", "stop"), [(64, 0, 8), (65, 0, 1), (65, 1 << 8, 8)])
+@in_virtual_time
+async def test_in_a_large_zone_the_first_runs_have_one_piece(
+    monkeypatch: pytest.MonkeyPatch, nodes: int, held: int, stop: int
+) -> None:
+    async def leased_until(request: ChunkRequest) -> int | None:
+        return request.lease_until
+
+    with ThreadPoolExecutor(1) as executor:
+        setup, run = SwarmSetup(executor), WholeFile()
+        setup.gossip.others = members(nodes)[1:]
+        monkeypatch.setattr(setup.peers, "leased_until", leased_until)
+        await fetch_with_lease(setup, Want(awaited=True, until=8, held=lambda: held), run)
+    assert run.stop == stop
+
+
+async def fetch_with_lease(setup: SwarmSetup, want: Want, run: WholeFile) -> None:
+    offers = setup.swarm.offers(CONTENT, 0, want)
+    while isinstance(offer := next(offers), PeerOffer):
+        offer.reply = Reply(Answer.LACKS if offer.request.without is None else Answer.LEASE)
+    await offer.fetch(ByteRange(0, CHUNK_SIZE), run)
