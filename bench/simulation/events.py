@@ -14,7 +14,7 @@ class Events:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._heap: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._numbers = count()
         self.loop = _Loop(self)
 
@@ -22,11 +22,11 @@ class Events:
         """Return the time, for code that needs a clock."""
         return self.now
 
-    def at(self, when: float, call: Callable[..., None], *args: Any) -> None:
+    def at(self, when: float, call: Callable[..., object], *args: Any) -> None:
         """Schedule `call(*args)` at time `when`, in seconds."""
         heappush(self._heap, (when, next(self._numbers), call, args))
 
-    def after(self, delay: float, call: Callable[..., None], *args: Any) -> None:
+    def after(self, delay: float, call: Callable[..., object], *args: Any) -> None:
         """Schedule a call in `delay` seconds."""
         heappush(self._heap, (self.now + delay, next(self._numbers), call, args))
 
