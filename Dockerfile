@@ -3,7 +3,7 @@
 # Every Python package is a wheel with its hash in requirements/*.txt. So the build needs no compiler, and builds of one commit contain the
 # same packages.
 
-ARG BASE=debian:bookworm-slim
+ARG BASE=debian:trixie-slim
 
 FROM ${BASE} AS build
 RUN apt-get update --quiet --quiet \

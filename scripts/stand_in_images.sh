@@ -5,7 +5,7 @@
 #
 # Images that exist or can be pulled are not replaced. The replacements contain Debian packages. They have the original names, because
 # Dockerfile and docker-compose.yml refer to those, and the label `peerd.stand-in`:
-#   base        debian:bookworm-slim    from mmdebstrap, which needs root; with the CAs that this machine trusts
+#   base        debian:trixie-slim    from mmdebstrap, which needs root; with the CAs that this machine trusts
 #   registry    registry:2              from docker-registry
 #   prometheus  prom/prometheus         from prometheus
 # DOCKER_HOST selects the daemon. Builds use its host's network.
@@ -26,7 +26,7 @@ base() {
     # CAs that were added to this machine are only in its bundle, not in the package ca-certificates.
     mmdebstrap --quiet --variant=minbase --include=ca-certificates \
         --customize-hook='copy-in /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs' \
-        bookworm "$folder/root.tar"
+        trixie "$folder/root.tar"
     # By default, pip uses its own CAs instead of the system's.
     docker import --change 'LABEL peerd.stand-in=true' --change 'CMD ["/bin/bash"]' \
         --change 'ENV PIP_CERT=/etc/ssl/certs/ca-certificates.crt' "$folder/root.tar" "$1"
@@ -35,7 +35,7 @@ base() {
 # packaged NAME PACKAGES: reads the rest of the Dockerfile from standard input
 packaged() {
     {
-        echo "FROM debian:bookworm-slim"
+        echo "FROM debian:trixie-slim"
         echo "RUN apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends $2 && apt-get clean"
         echo "LABEL peerd.stand-in=true"
         cat
@@ -46,7 +46,7 @@ packaged() {
 for image in "$@"; do
     case $image in
         base)
-            is_there debian:bookworm-slim || base debian:bookworm-slim
+            is_there debian:trixie-slim || base debian:trixie-slim
             ;;
         registry)
             name=$(named_in_compose registry)

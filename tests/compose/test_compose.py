@@ -169,14 +169,14 @@ def test_contents_of_the_image(daemon: Daemon) -> None:
         "/usr/bin/serf",
         "/usr/bin/setpriv",
     ]
-    folders = run("--entrypoint=sh", "peerd:labelled", "-c", "ls /opt/peerd/lib/python3.11/site-packages").split()
+    folders = run("--entrypoint=sh", "peerd:labelled", "-c", "ls /opt/peerd/lib/python3.13/site-packages").split()
     assert {"app", "peerd_gossip"} <= set(folders)
     assert not {"tests", "bench", "scripts", "docs", "pip"} & set(folders)
 
 
 def test_image_is_small_and_complete(daemon: Daemon) -> None:
     """The build removes parts of packages. All of peerd's modules and the clients of the chart's Jobs still load."""
-    sizes = daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled", "debian:bookworm-slim").split()
+    sizes = daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled", "debian:trixie-slim").split()
     assert int(sizes[0]) - int(sizes[1]) <= 170_000_000
     script = (
         "import app, importlib, pkgutil\n"
