@@ -280,3 +280,12 @@ async def test_wrong_reference_is_tried_by_few_nodes() -> None:
     async with running(20, "{image: app, copies: 2}", full=[f"node-{number}" for number in range(20)]) as cluster:
         await asyncio.sleep(30)
         assert sum(bool(keeper.current()) for _, keeper, _ in cluster.nodes.values()) == 2 + FAILING_MAX
+
+
+@in_virtual_time
+async def test_checks_that_change_nothing_cause_no_further_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running(1, *(f"{{image: app{number}}}" for number in range(100))) as cluster:
+        monkeypatch.setattr(Node, "publish", lambda _node, topic, _facts: cluster.counts.update([topic]))
+        idle = await cluster.counted(3 * INTERVAL_SECONDS)
+    assert idle["checks"] >= 200
+    assert 0 < idle["progress"] <= 3 * INTERVAL_SECONDS + 1
