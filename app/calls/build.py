@@ -7,8 +7,11 @@ from functools import partial
 
 from starlette.routing import Route
 
+from app.calls.delegate import NameDelegate, NameRoutes
 from app.calls.nodes import OtherNodes
 from app.calls.notices import ReplacedNotifier, replaced_route
+from app.calls.shared_schedule import SharedSchedule, schedule_route
+from app.calls.witnesses import NodeWitnesses, consent_route
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.consent.build import Consent
@@ -21,14 +24,11 @@ from app.reading.build import Core, Sources
 from app.server.messages import App
 from app.settings import Settings
 from app.swarm.client import PeerClient, Peers
-from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.guides import find_guide
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking
 from app.swarm.policy.ranking import FIRST_SHARE
 from app.swarm.server import MembersOnly, PeerListener
-from app.swarm.shared_schedule import SharedSchedule, schedule_route
 from app.swarm.swarm import Swarm
-from app.swarm.witnesses import NodeWitnesses, consent_route
 from app.upstream import UpstreamSource
 from peerd_gossip import Gossip
 
@@ -85,7 +85,7 @@ class Cluster:
         listener = PeerListener(
             core.cache,
             flights,
-            core.resolver,
+            core.resolver.remembered,
             admission=Admission(
                 uploads_max=settings.max_uploads,
                 rate_max=settings.upload_limit,

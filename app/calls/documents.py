@@ -36,6 +36,7 @@ _Digests = Annotated[
 ]
 _References = Annotated[tuple[str, ...], Field(min_length=1, max_length=REFERENCES_MAX)]
 _Positions = Annotated[frozenset[Annotated[Count, Field(lt=REFERENCES_MAX)]], PlainSerializer(sorted)]
+_Seconds = Annotated[float, Field(strict=True, ge=0)]
 _Positive = Annotated[int, Field(strict=True, gt=0, lt=COUNT_MAX)]
 
 
@@ -287,3 +288,19 @@ class PulledImage(Document):
     """The sender's containerd has pulled a new image of a repository that the receiver uses."""
 
     image: str
+
+
+@dataclass(frozen=True, slots=True)
+class WantedTime(Document):
+    """A request for time within the cluster's limit for upstream."""
+
+    seconds: _Seconds
+    urgent: StrictBool
+
+
+@dataclass(frozen=True, slots=True)
+class BookedTime(Document):
+    """The answer, as in `Booking`."""
+
+    wait: _Seconds
+    granted: StrictBool

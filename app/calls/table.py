@@ -20,6 +20,8 @@ from app.swarm.client.peer_client import INSTRUCTION_SECONDS
 from app.swarm.routes import route
 from peerd_gossip import Member
 
+INSTRUCTION_SIZE_MAX = 1 << 20
+
 Asked = TypeVar("Asked", bound=Document)
 Answered = TypeVar("Answered", bound=Document)
 
@@ -56,7 +58,7 @@ class Call(Generic[Asked, Answered]):
                 return b"{}" if self.response is Document else None
             return answer.to_json()
 
-        size_max = protocol.INSTRUCTION_SIZE_MAX if self.is_instruction else protocol.DOCUMENT_SIZE_MAX
+        size_max = INSTRUCTION_SIZE_MAX if self.is_instruction else protocol.DOCUMENT_SIZE_MAX
         return route(self.method, self.path.partition("?")[0], respond, size_max)
 
 
@@ -68,3 +70,7 @@ ITEMS = Call("POST", "/items", documents.ItemsRequest, documents.NodeItems)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)
 REPLACED = Call("POST", "/replaced", documents.ReplacedFile, Document)
+SCHEDULE = Call("POST", "/schedule", documents.WantedTime, documents.BookedTime)
+
+# These respond in other formats: see `delegate` and `witnesses`.
+RESOLVE_PATH, MANIFEST_PATH, PUBLIC_PATH, CONSENT_PATH = "/resolve", "/manifest", "/public", "/consent"

@@ -17,6 +17,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from app.api.models import Status
+from app.calls.table import LOAD
 from app.client import api
 from app.client.identity import NotPeerd, recognise
 from app.client.node import Node, NodeUnreachable, fault_text
@@ -38,7 +39,6 @@ from app.http1 import Connection, NotHttp, TlsHangUp, ask
 from app.server.certificates import Certificates
 from app.server.rejections import reason_of
 from app.settings import Address, Settings, TlsFiles
-from app.swarm.protocol import LOAD_PATH
 from peerd_gossip.transport.tls_errors import fault_of
 
 _ANSWER_SECONDS = 5.0
@@ -171,7 +171,7 @@ def _tls_fault(connected: socket.socket, tls: ssl.SSLContext, member: str, secon
                 # An HTTP/2 server sends the first frame.
                 is_accepted = bool(connection.in_thread(lambda: connection.receive(1), seconds))
             else:
-                is_accepted = ask(connection, "GET", LOAD_PATH, {"Host": member}, silence_seconds=seconds).status != 403
+                is_accepted = ask(connection, "GET", LOAD.path, {"Host": member}, silence_seconds=seconds).status != 403
         except (ssl.SSLError, ConnectionError, NotHttp) as error:
             reason = reason_of(error)
             return f"it refuses this node's certificate{f' ({reason})' if reason else ''}"

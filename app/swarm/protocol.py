@@ -8,17 +8,8 @@
     GET  /contents/<key>/order   JSON: the parts of the blob in the order in which clients have read them (`guides`)
     POST /contents/<key>/parts   for a JSON list of such parts: one checksum for all, and their bytes
     GET  /names/<identity>       JSON: the remembered resolution of a tag or URL
-    POST /resolve                JSON: the current resolution of a tag or URL; POST /manifest: a manifest (`delegate`)
-    POST /public                 JSON: the size of content with a digest, if upstream gives it to anonymous requests
-    GET  /consent/<key>          JSON: what the node has recorded about upstream's consent (`witnesses`)
-    POST /replaced               JSON: upstream has replaced this version of a file (`notices`)
-    POST /pulled                 JSON: containerd has pulled a new image of a repository that the node uses (`notices`)
-    POST /schedule               JSON: book time within the cluster's limit for upstream (`shared_schedule`)
-    POST /orders/purge           JSON: purge content (`app/operations/documents.py` defines these instructions)
-    POST /orders/bring           JSON: download content to the node; GET /orders/bring/<id> returns the progress
-    GET  /load                   JSON: cache size and traffic, for the status page
-    POST /items                  JSON: the images, files and models of the node, for `peerd ls --cluster`
-    POST /goals                  JSON: what the node keeps or prepares, and how far it is (`app/keeping/reports.py`)
+
+`app.calls` has the requests that are not about chunks.
 
 The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in
 `X-MS-Peerd-Checksum`. If the request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks
@@ -41,21 +32,15 @@ All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node 
 `X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send. A request for a chunk has the
 former too, so that the first node of a crowd learns of the others.
 
-If a request to `/resolve`, `/manifest` or `/public` contains `waits`, the response after a second is 202 as long as
-upstream has not answered: ask again. Older nodes do not send `waits`, and get a single response.
-
-A request for a chunk never makes a node ask another one. Those three may be forwarded unless `hops` is 0, but only to a
-node with a higher score, so requests cannot loop. Clients of this listener have presented a certificate of the cluster,
-or all listeners are on loopback (`--insecure-peers`). Credentials of clients are never sent to other nodes. With
-`--consent cluster`, a signature inside a URL is sent when another node is asked to resolve the URL, and that node keeps
-it only in memory.
+A request for a chunk never makes a node ask another one. Clients of this listener have presented a certificate of the
+cluster, or all listeners are on loopback (`--insecure-peers`).
 """
 
 import base64
 import zlib
 from collections.abc import AsyncIterator
 from functools import lru_cache
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
 
@@ -80,7 +65,6 @@ CHUNK_SIZE_MAX = 64 << 20
 """Maximum size of a requested range in bytes."""
 
 DOCUMENT_SIZE_MAX = 64 << 10
-INSTRUCTION_SIZE_MAX = 1 << 20
 
 FIELD_CHUNKS_MAX = 32_768
 """Maximum number of chunks in a bit field on the wire; for larger blobs, it is a window around the requested chunk."""
@@ -90,19 +74,6 @@ PLAIN_BYTES_MAX = 256
 encoding."""
 
 _DEFLATED = "zlib:"
-
-RESOLVE_PATH = "/resolve"
-MANIFEST_PATH = "/manifest"
-PUBLIC_PATH = "/public"
-CONSENT_PATH = "/consent"
-REPLACED_PATH = "/replaced"
-PULLED_PATH = "/pulled"
-SCHEDULE_PATH = "/schedule"
-PURGE_PATH = "/orders/purge"
-PULL_PATH = "/orders/bring"
-LOAD_PATH = "/load"
-ITEMS_PATH = "/items"
-GOALS_PATH = "/goals"
 
 
 class Document(BaseModel):
@@ -130,19 +101,6 @@ class LeaseRequest(Document):
     until: int | None = None
 
 
-class Replaced(Document):
-    """The request at `REPLACED_PATH`."""
-
-    name: str
-    key: str
-
-
-class Pulled(Document):
-    """The request at `PULLED_PATH`."""
-
-    image: str
-
-
 async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_MAX) -> bytes:
     """Read the body of a request; raises ValueError if it is longer than `size_max` bytes."""
     body = bytearray()
@@ -162,16 +120,6 @@ def content_path(key: ContentKey) -> str:
 def name_path(name: Name) -> str:
     """Return the path for the resolution of a name."""
     return f"/names/{name.identity}"
-
-
-def consent_path(key: ContentKey, scope: Name, host: str) -> str:
-    """Return the path for a node's report about content that is requested within a scope, at a host."""
-    return f"{CONSENT_PATH}/{quote(key.text, safe=':@')}?{urlencode({'scope': scope.identity, 'host': host})}"
-
-
-def progress_path(identity: str) -> str:
-    """Return the path for the progress of an instruction to download content."""
-    return f"{PULL_PATH}/{identity}"
 
 
 def parse_checksums(header: str | None) -> list[bytes]:

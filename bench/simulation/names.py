@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from cachetools import TTLCache
 
+from app.calls.delegate import ASK_AGAIN_SECONDS, REMEMBERED_SECONDS, NameDelegate
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
 from app.swarm.client.peer_client import CONNECT_SECONDS, QUESTION_SECONDS, Declined, PeerClient, Unreachable
-from app.swarm.delegate import ASK_AGAIN_SECONDS, REMEMBERED_SECONDS, NameDelegate
 from app.swarm.policy import Answer, Delays, Reply
 from app.swarm.protocol import RESOLVE_PATH
 from bench.simulation.interface import ClusterInterface

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from app.calls import table
 from app.cli.authority import new_authority
 from app.content.byte_range import ByteRange
 from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
-from app.swarm import protocol
 from app.swarm.client.offer import PeerOffer
 from app.swarm.client.peer_client import CONNECT_SECONDS, SILENCE_SECONDS, Lane
 from app.swarm.client.peers import ChunkRequest, Peers
@@ -85,7 +85,7 @@ def test_a_document_that_does_not_end_is_aborted(monkeypatch: pytest.MonkeyPatch
 
     client = peer_client()
     with speaking(drips) as bad, ThreadPoolExecutor(1) as executor:
-        asked = executor.submit(asyncio.run, client.call(bad.member, protocol.LOAD_PATH, bytes))
+        asked = executor.submit(asyncio.run, client.call(bad.member, table.LOAD.path, bytes))
         try:
             with pytest.raises(SourceUnavailable):
                 asked.result(20)

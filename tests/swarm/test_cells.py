@@ -9,12 +9,12 @@ from typing import cast
 
 import pytest
 
+from app.calls.delegate import NameDelegate
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.names import Resolution
 from app.content.source import Want
 from app.swarm.client import PeerClient
-from app.swarm.delegate import NameDelegate
 from app.swarm.policy import Answer, Ask, Delays, Postpone, Reply, Role, Roster, chunk_hash
 from app.swarm.policy.home import Rendezvous
 from peerd_gossip import Member

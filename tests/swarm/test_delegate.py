@@ -12,6 +12,8 @@ import pytest
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small import store
+from app.calls import delegate
+from app.calls.delegate import NameDelegate, NameRoutes
 from app.concurrency.threads import Threads
 from app.consent import Access
 from app.content.digest import Digest
@@ -22,9 +24,7 @@ from app.errors import SourceUnavailable
 from app.reading.library import Library
 from app.reading.manifests import FoundManifest
 from app.reading.manifests import Manifests as RealManifests
-from app.swarm import delegate
 from app.swarm.client.peer_client import Declined, PeerClient
-from app.swarm.delegate import NameDelegate, NameRoutes
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from app.swarm.policy.source_selection import Answer, Reply

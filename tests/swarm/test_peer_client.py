@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from app.cache.hashing import checksum_of
+from app.calls import table
 from app.cli.authority import new_authority
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
@@ -171,7 +172,7 @@ def test_no_thread_outlives_the_client() -> None:
     with speaking(drip) as slow, ThreadPoolExecutor(2) as threads:
         asked = [
             threads.submit(get_chunk, client, slow.member, whole),
-            threads.submit(asyncio.run, client.call(slow.member, protocol.LOAD_PATH, bytes)),
+            threads.submit(asyncio.run, client.call(slow.member, table.LOAD.path, bytes)),
         ]
         assert saying.wait(10)
         time.sleep(0.2)

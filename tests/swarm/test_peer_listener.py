@@ -14,12 +14,10 @@ import pytest
 from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
 from app.cache.small import store
-from app.cache.table import NameTable
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
 from app.content.source import SourceKind
 from app.observability.metrics import Metrics
-from app.reading.resolver import Resolver
 from app.swarm import protocol
 from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
 from app.swarm.policy.bitfields import Bitfields
@@ -37,7 +35,7 @@ def listener_of(
     return PeerListener(
         it.cache,
         it.flights,
-        Resolver(NameTable(it.cache.layout), [], ttl_seconds=60.0),
+        lambda _: None,
         admission=admission or Admission(uploads_max=16, rate_max=None, clock=time.monotonic),
         leases=Leases(),
         bitfields=bitfields or Bitfields(random.Random(1)),

@@ -8,14 +8,14 @@ import httpx
 import pytest
 from starlette.routing import Router
 
+from app.calls import table
+from app.calls.shared_schedule import KEY, SharedSchedule, schedule_route
 from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
 from app.fetching.limit import Limit, OwnSchedule
-from app.swarm import protocol
 from app.swarm.client.peer_client import Declined
 from app.swarm.policy.home import Rendezvous, Roster
 from app.swarm.policy.source_selection import Answer, Reply
-from app.swarm.shared_schedule import KEY, SharedSchedule, schedule_route
 from peerd_gossip import Member
 from tests.content.test_limit import MIB, now, receive_many
 from tests.support.virtual_time import in_virtual_time
@@ -27,7 +27,7 @@ RATE = 20 * MIB
 async def post_to(schedule: OwnSchedule, body: bytes) -> httpx.Response:
     transport = httpx.ASGITransport(Router([schedule_route(schedule)]))
     async with httpx.AsyncClient(transport=transport, base_url="http://node.test") as client:
-        return await client.post(protocol.SCHEDULE_PATH, content=body)
+        return await client.post(table.SCHEDULE.path, content=body)
 
 
 class Cluster:

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from starlette.requests import Request
 
+from app.calls.delegate import ASK_AGAIN_SECONDS, _answering
 from app.content.digest import Digest
 from app.swarm.client.peer_client import QUESTION_SECONDS
-from app.swarm.delegate import ASK_AGAIN_SECONDS, _answering
 from tests.conftest import Cluster
 from tests.support.origin import Origin, file
 from tests.support.virtual_time import in_virtual_time

@@ -25,13 +25,12 @@ from app.concurrency.threads import Threads
 from app.containerd.store import SharedBlobs
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.key import ContentKey, common_name
-from app.content.names import Name
+from app.content.names import Name, Resolution
 from app.content.source import SourceKind
 from app.fetching.flights import Flights
 from app.fetching.lengths import PIECE_BYTES_MAX, piece_of
 from app.fetching.scattered import BLOCK_BYTES
 from app.observability.metrics import Metrics
-from app.reading.resolver import Resolver
 from app.server.messages import send_slice
 from app.swarm import protocol
 from app.swarm.guides import GuideRoutes, check_anew
@@ -78,7 +77,7 @@ class PeerListener:
         self,
         cache: ChunkCache,
         flights: Flights,
-        resolver: Resolver,
+        remembered: Callable[[Name], Resolution | None],
         *,
         admission: Admission,
         leases: Leases,
@@ -94,7 +93,7 @@ class PeerListener:
         self._store = store
         self._cache = cache
         self._flights = flights
-        self._resolver = resolver
+        self._remembered = remembered
         self._admission = admission
         self._leases = leases
         self._bitfields = bitfields
@@ -158,7 +157,7 @@ class PeerListener:
 
     async def _get_name(self, request: Request, _body: bytes) -> str | None:
         name = Name(request.path_params["identity"])
-        known = self._resolver.remembered(name)
+        known = self._remembered(name)
         if known is None and self._store is not None:
             known = self._store.remembered(name)
         return None if known is None else known.to_json()

@@ -9,6 +9,10 @@ verified: a node may be behind a login page, an outdated mirror or a wrong `--re
 the highest scores for a name (`home`) ask their own upstream, and the others accept a result on which two nodes agree.
 Without such a result, a node asks its own upstream. No node has to trust a single other node. In a large zone, a
 node asks the first two of its cell instead, and each of them applies the same rule.
+
+If a request contains `waits`, the response after a second is 202 as long as upstream has not answered: ask again. Older
+nodes do not send `waits`, and get a single response. Credentials of clients are never sent. With `--consent cluster`, a
+signature inside a URL is, and the other node keeps it only in memory.
 """
 
 import asyncio
@@ -26,6 +30,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from app.calls import table
 from app.concurrency.single_flight import mark_retrieved
 from app.consent import Access
 from app.content.digest import Digest
@@ -104,21 +109,21 @@ class NameDelegate:
         """Return how the node resolves a name, or None if there is no answer."""
         question = {**_write(location), "hops": HOPS if self.roster().cells else 0}
         try:
-            return await self._post(member, protocol.RESOLVE_PATH, Resolution.from_json, question)
+            return await self._post(member, table.RESOLVE_PATH, Resolution.from_json, question)
         except SourceError as error:
             log.debug("%s did not resolve %s: %s", member.name, location, error)
         return None
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
         """Return a manifest and its media type from its home, or None. The caller must verify it."""
-        document = await self._ask(str(location.reference), protocol.MANIFEST_PATH, _write(location))
+        document = await self._ask(str(location.reference), table.MANIFEST_PATH, _write(location))
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
     async def public_size(self, location: Requested) -> int | None:
         """Return the size of content if its home finds it public at upstream; otherwise None."""
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
-        document = await self._ask(str(digest), protocol.PUBLIC_PATH, _write(location))
+        document = await self._ask(str(digest), table.PUBLIC_PATH, _write(location))
         return int(document) if document and document.isdigit() and len(document) < 20 else None
 
     async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
@@ -205,9 +210,9 @@ class NameRoutes:
     def routes(self) -> list[Route]:
         """Routes for the peer listener."""
         return [
-            route("POST", protocol.RESOLVE_PATH, _answering(self._resolve)),
-            route("POST", protocol.MANIFEST_PATH, _answering(self._manifest)),
-            route("POST", protocol.PUBLIC_PATH, _answering(self._public)),
+            route("POST", table.RESOLVE_PATH, _answering(self._resolve)),
+            route("POST", table.MANIFEST_PATH, _answering(self._manifest)),
+            route("POST", table.PUBLIC_PATH, _answering(self._public)),
         ]
 
     async def _resolve(self, question: _Question) -> bytes:

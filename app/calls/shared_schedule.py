@@ -10,16 +10,14 @@ import logging
 import math
 from collections.abc import Callable
 
-from pydantic import NonNegativeFloat
-from starlette.requests import Request
 from starlette.routing import Route
 
+from app.calls.documents import BookedTime, WantedTime
+from app.calls.table import SCHEDULE
 from app.errors import SourceError
 from app.fetching.limit import BOOKING_SECONDS_MAX, Booking, Keeper
-from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient
 from app.swarm.policy import Answer, Roster, chunk_hash
-from app.swarm.routes import route
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -35,16 +33,6 @@ FAILED_SECONDS = 10.0
 WAIT_SECONDS_MAX = 600.0
 
 
-class _Wanted(protocol.Document):
-    seconds: NonNegativeFloat
-    urgent: bool
-
-
-class _Booked(protocol.Document):
-    wait: NonNegativeFloat
-    granted: bool
-
-
 class SharedSchedule:
     """A `Keeper` for the cluster. `own` is the schedule that this node keeps, if it is its turn."""
 
@@ -56,12 +44,12 @@ class SharedSchedule:
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
         """Book time with the first keeper that answers, or in this node's own schedule."""
-        loop, wanted = asyncio.get_running_loop(), _Wanted(seconds=seconds, urgent=is_urgent).to_json()
+        loop, wanted = asyncio.get_running_loop(), WantedTime(seconds, is_urgent)
         for _ in range(ASKED_MAX):
             if (keeper := self._keeper(loop.time())) is None:
                 break
             try:
-                booked = await self._client.call(keeper, protocol.SCHEDULE_PATH, _Booked.model_validate_json, wanted)
+                booked = await SCHEDULE.send(self._client, keeper, wanted)
                 return Booking(min(booked.wait, WAIT_SECONDS_MAX), booked.granted)
             except SourceError as error:
                 log.debug("%s does not keep the schedule of --cluster-upstream-limit: %s", keeper.name, error)
@@ -84,9 +72,8 @@ class SharedSchedule:
 def schedule_route(own: Keeper) -> Route:
     """The route at which other nodes book time in this node's schedule."""
 
-    async def book(_request: Request, body: bytes) -> bytes:
-        wanted = _Wanted.model_validate_json(body)
+    async def book(wanted: WantedTime) -> BookedTime:
         booking = await own.book(min(wanted.seconds, BOOKING_SECONDS_MAX), is_urgent=wanted.urgent)
-        return _Booked(wait=booking.wait_seconds, granted=booking.is_granted).to_json()
+        return BookedTime(booking.wait_seconds, booking.is_granted)
 
-    return route("POST", protocol.SCHEDULE_PATH, book)
+    return SCHEDULE.served_by(book)

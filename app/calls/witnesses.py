@@ -9,17 +9,18 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from urllib.parse import quote, urlencode
 
 from starlette.requests import Request
 from starlette.routing import Route
 
 from app.cache import advertised
+from app.calls import table
 from app.consent import Records, Report
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import SourceError
-from app.swarm import protocol
 from app.swarm.client import ASKED_MAX, PeerClient, Peers
 from app.swarm.client.peer_client import DOCUMENT_SECONDS
 from app.swarm.policy import Roster, chunk_hash
@@ -39,7 +40,8 @@ class NodeWitnesses:
 
     async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
         """Return the report of one node that has the content, or if `thorough`, those of several and of its homes."""
-        path, keys = protocol.consent_path(key, scope, host), [key]
+        query, keys = urlencode({"scope": scope.identity, "host": host}), [key]
+        path = f"{table.CONSENT_PATH}/{quote(key.text, safe=':@')}?{query}"
         if key.names_digest:
             digest = Digest.parse(key.text)
             keys += [ContentKey.of_unverified(digest, host), ContentKey.of_private(digest, host)]
@@ -80,4 +82,4 @@ def consent_route(records: Records) -> Route:
         report = records.report(ContentKey(request.path_params["key"]), Name(query["scope"]), query["host"])
         return report.model_dump_json(exclude_defaults=True)
 
-    return route("GET", f"{protocol.CONSENT_PATH}/{{key}}", handler)
+    return route("GET", f"{table.CONSENT_PATH}/{{key}}", handler)
