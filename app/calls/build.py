@@ -17,7 +17,7 @@ from app.concurrency.threads import Threads
 from app.consent.build import Consent
 from app.containerd.store import ContainerdStore, SharedBlobs
 from app.fetching.in_order import InOrder
-from app.fetching.limit import Keeper, Limit, Limits, OwnSchedule
+from app.fetching.limit import Limit, Limits, OwnSchedule, Scheduler
 from app.hub.hub import Hub
 from app.observability.metrics import Metrics
 from app.reading.build import Core, Sources
@@ -55,7 +55,7 @@ class Cluster:
         self._schedule = OwnSchedule()
         download = Limit(settings.download_limit, OwnSchedule(), tasks, waited=metrics.download_waited.inc)
 
-        def limits(schedule: Keeper) -> Limits:
+        def limits(schedule: Scheduler) -> Limits:
             waited = metrics.upstream_waited.inc
             return Limits(download, Limit(settings.cluster_upstream_limit, schedule, tasks, waited=waited))
 

@@ -43,7 +43,7 @@ from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient, Unreachable
-from app.swarm.policy import Answer, Roster, chunk_hash
+from app.swarm.policy import ReplyKind, Roster, chunk_hash
 from app.swarm.routes import Handler, route
 from peerd_gossip import Member
 
@@ -154,7 +154,7 @@ class NameDelegate:
             except TimeoutError:
                 raise SourceUnavailable("is overloaded") from None
             except Declined as declined:
-                if declined.reply.answer is not Answer.COMING:
+                if declined.reply.answer is not ReplyKind.COMING:
                     raise
                 if clock() >= until:
                     self.slow.setdefault(what, None)

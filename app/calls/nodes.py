@@ -8,7 +8,7 @@ from contextlib import suppress
 from app.calls.table import Answered, Asked, Call
 from app.errors import SourceError, SourceUnavailable
 from app.swarm.client import Declined, Members, PeerClient
-from app.swarm.policy import Answer
+from app.swarm.policy import ReplyKind
 from peerd_gossip import MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ class OtherNodes:
             async with self._places:
                 return await call.send(self._client, member, request)
         except Declined as error:
-            if error.reply.answer is Answer.LACKS:
+            if error.reply.answer is ReplyKind.LACKS:
                 raise UnknownToNode(f"{name} does not know the instruction; it has probably restarted") from error
             raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error
 

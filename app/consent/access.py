@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import TypeVar
 from urllib.parse import urlsplit
 
-from app.consent.authorities import BlobAuthority, FileAuthority, ManifestAuthority, ResolvedFile, Sources
+from app.consent.authorities import BlobAuthority, FileAuthority, Lookups, ManifestAuthority, ResolvedFile
 from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, copied_in, reach_of
@@ -68,7 +68,7 @@ class Access:
         self._upstream = upstream
         self.registry_hosts = upstream.registry_hosts
         self._hash = KeyedHash()
-        self._sources = Sources(gate, library, manifests, upstream)
+        self._sources = Lookups(gate, library, manifests, upstream)
 
     async def find(self, location: Location) -> Found:
         """Find a blob or file that the client may read. Raises the errors of `Gate.admit`."""

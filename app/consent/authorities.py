@@ -27,7 +27,7 @@ At = TypeVar("At", bound=Requested)
 
 
 @dataclass(frozen=True, slots=True)
-class Sources:
+class Lookups:
     """What the authorities of all requests share. `stats` and `manifest_stats` join equal requests to upstream."""
 
     gate: Gate
@@ -48,7 +48,7 @@ class Sources:
 class _ByDigest(Authority[Reported | None], Generic[At, Reported, Opened]):
     """Content with a digest. The details of a version are what upstream has just reported, if it was asked."""
 
-    def __init__(self, sources: Sources, location: At, digest: Digest) -> None:
+    def __init__(self, sources: Lookups, location: At, digest: Digest) -> None:
         self.key = ContentKey.of_digest(digest)
         self._sources = sources
         self._location = location
@@ -101,7 +101,7 @@ class ManifestAuthority(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifes
 class BlobAuthority(_ByDigest[Location, Stat, Found]):
     """A blob, or a file whose URL names its digest. `untrusted_scope`: if any client may have set up its host."""
 
-    def __init__(self, sources: Sources, location: Location, digest: Digest, untrusted_scope: Name | None) -> None:
+    def __init__(self, sources: Lookups, location: Location, digest: Digest, untrusted_scope: Name | None) -> None:
         super().__init__(sources, location, digest)
         self._untrusted_scope = untrusted_scope
 
@@ -143,7 +143,7 @@ class ResolvedFile:
 class FileAuthority(Authority[ResolvedFile]):
     """A URL. Its resolution for a client is upstream's consent, because each client may get another version."""
 
-    def __init__(self, sources: Sources, location: FileAtUrl) -> None:
+    def __init__(self, sources: Lookups, location: FileAtUrl) -> None:
         self._gate = sources.gate
         self._library = sources.library
         self._location = location

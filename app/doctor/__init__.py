@@ -4,6 +4,6 @@
 so that each known fault can be a test. In each class of facts, `error` is the system's reason why something is unknown.
 """
 
-from app.doctor.finding import Finding, Verdict
+from app.doctor.finding import Finding, Severity
 
-__all__ = ["Finding", "Verdict"]
+__all__ = ["Finding", "Severity"]

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.containerd.store.inventory import Unmirrored
-from app.doctor.finding import Finding, Verdict, failed, ok, warning
+from app.doctor.finding import Finding, Severity, failed, ok, warning
 from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
 from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
 from app.settings.values import MirroredRegistry
@@ -100,7 +100,7 @@ class DiskFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts(MirroringFacts):
+class Observations(MirroringFacts):
     """All facts. `certificate` is None for a node without TLS, `endpoint` if no registry is mirrored."""
 
     endpoint: EndpointFacts | None
@@ -113,12 +113,12 @@ class Facts(MirroringFacts):
     unmirrored: str | None = None
 
 
-def examine(facts: Facts) -> list[Finding]:
+def examine(facts: Observations) -> list[Finding]:
     """All findings, in the order in which an operator should deal with them."""
     return [
         *(finding for findings in examine_mirroring(facts).values() for finding in findings),
         *check_logins(facts),
-        *([Finding("other registries", Verdict.WARNING, facts.unmirrored)] if facts.unmirrored else []),
+        *([Finding("other registries", Severity.WARNING, facts.unmirrored)] if facts.unmirrored else []),
         *([check_endpoint(facts.endpoint)] if facts.endpoint else []),
         *([check_overlaybd(facts.overlaybd)] if facts.overlaybd else []),
         check_node(facts.node),

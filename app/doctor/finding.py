@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 
-class Verdict(StrEnum):
+class Severity(StrEnum):
     """WARNING: peerd works, but not as well as it could, or not for long. FAILED: something does not work."""
 
     OK = "ok"
@@ -25,7 +25,7 @@ class Finding:
     """
 
     subject: str
-    verdict: Verdict
+    verdict: Severity
     seen: str
     advice: str | None = None
     lines: tuple[str, ...] = ()
@@ -44,14 +44,14 @@ class Finding:
 
 def ok(subject: str, seen: str) -> Finding:
     """A finding without a problem."""
-    return Finding(subject, Verdict.OK, seen)
+    return Finding(subject, Severity.OK, seen)
 
 
 def warning(subject: str, seen: str, advice: str) -> Finding:
     """A finding about something that works, but needs attention."""
-    return Finding(subject, Verdict.WARNING, seen, advice)
+    return Finding(subject, Severity.WARNING, seen, advice)
 
 
 def failed(subject: str, seen: str, advice: str | None, *lines: str) -> Finding:
     """A finding about something that does not work."""
-    return Finding(subject, Verdict.FAILED, seen, advice, lines)
+    return Finding(subject, Severity.FAILED, seen, advice, lines)

@@ -27,9 +27,9 @@ from app.doctor.checks import (
     ClockFacts,
     DiskFacts,
     EndpointFacts,
-    Facts,
     ListenerFacts,
     NodeFacts,
+    Observations,
 )
 from app.doctor.observe_mirroring import nearest_existing, observe_mirroring
 from app.doctor.overlaybd import USUAL_CONFIG, OverlaybdFacts
@@ -49,7 +49,7 @@ _TIME_ERROR = 5
 _GOSSIP_ALPN = "h2"
 
 
-def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFIG) -> Facts:
+def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFIG) -> Observations:
     """Collect all facts. Takes seconds if something does not answer. Errors become facts, too."""
     node_facts, status = observe_node(node)
     url, listener = mirror_url(settings), settings.http_addr
@@ -58,7 +58,7 @@ def observe(settings: Settings, node: Node, overlaybd_config: Path = USUAL_CONFI
         listener = Address.parse(status.node.doors.http)
         url = node_url(listener.host, listener.port)
     mirroring = observe_mirroring(settings, url)
-    return Facts(
+    return Observations(
         containerd=mirroring.containerd,
         config=mirroring.config,
         mirrors=mirroring.mirrors,

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.containerd.mirrors import node_url
-from app.doctor.finding import Finding, Verdict, failed, ok, warning
+from app.doctor.finding import Finding, Severity, failed, ok, warning
 from app.settings import Address
 
 USUAL_CONFIG = Path("/etc/overlaybd/overlaybd.json")
@@ -44,12 +44,12 @@ def check_overlaybd(facts: OverlaybdFacts) -> Finding:
     proxy = config.get("p2pConfig")
     address = proxy.get("address") if isinstance(proxy, dict) else None
     if not isinstance(proxy, dict) or proxy.get("enable") is not True:
-        verdict, seen = Verdict.WARNING, "p2pConfig is not enabled, so overlaybd does not use peerd"
+        verdict, seen = Severity.WARNING, "p2pConfig is not enabled, so overlaybd does not use peerd"
     elif not isinstance(address, str) or not _is_this_node(address, facts.listener, facts.own_hosts):
-        verdict, seen = Verdict.FAILED, f"the address {json.dumps(address)} is not this node's"
+        verdict, seen = Severity.FAILED, f"the address {json.dumps(address)} is not this node's"
     elif not address.startswith("http://") and config.get("registryFsVersion", "v2") == "v2":
         # overlaybd appends the blob's URL, and takes the host from behind the first `://`: the registry's.
-        verdict = Verdict.FAILED
+        verdict = Severity.FAILED
         seen = f'the address "{address}" lacks http://, so overlaybd uses neither peerd nor its own cache'
     else:
         return ok(_SUBJECT, f"{file} has the proxy {address}")

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from app.concurrency.tasks import Tasks
-from app.doctor.finding import Finding, Verdict
+from app.doctor.finding import Finding, Severity
 from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
 from app.doctor.observe_mirroring import observe_mirroring
 from app.settings import Settings
@@ -43,11 +43,11 @@ class MirroringFaults:
             reason: finding
             for reason, results in findings.items()
             for finding in reversed(results)  # The first one wins.
-            if finding.verdict is Verdict.FAILED
+            if finding.verdict is Severity.FAILED
         }
         confirmed = failed.keys() if self._suspected is None else failed.keys() & self._suspected
         without_problems = {
-            reason for reason, results in findings.items() if all(one.verdict is Verdict.OK for one in results)
+            reason for reason, results in findings.items() if all(one.verdict is Severity.OK for one in results)
         }
         previous, self.by_reason = self.by_reason, {}
         for reason in findings:

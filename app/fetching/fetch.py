@@ -74,7 +74,7 @@ class Unwatched(FetchDeferred):
     """Upstream did not complete a chunk in UNWATCHED_ATTEMPTS_MAX requests, and no client waits for it."""
 
 
-class Tally(Protocol):
+class FetchCounter(Protocol):
     """Counts the results of fetches by the kind of source."""
 
     def count_received(self, kind: SourceKind, count: int) -> None:
@@ -103,7 +103,7 @@ class Supply:
     limits: Limits
     hosts: Hosts
     background: Background
-    tally: Tally
+    tally: FetchCounter
     from_upstream: Callable[[Content, ByteRange], None]
     suspects: MutableMapping[ContentKey, None]
 

@@ -26,7 +26,7 @@ from app.errors import ContentChanged, FetchDeferred, PeerdError, SourceLied, Un
 from app.fetching import lengths
 from app.fetching.background import Background
 from app.fetching.cursors import Cursor, Cursors
-from app.fetching.fetch import Supply, Tally, is_lost
+from app.fetching.fetch import FetchCounter, Supply, is_lost
 from app.fetching.fill import Fill, FillSink
 from app.fetching.hosts import Hosts
 from app.fetching.limit import Limits, no_limits
@@ -68,7 +68,7 @@ class Flights:
         asker: Asker,
         *,
         tasks: Tasks,
-        tally: Tally,
+        tally: FetchCounter,
         on_committed: Callable[[Content, Fill], None],
         on_changed: Callable[[Content], Awaitable[None]],
         from_upstream: Callable[[Content, ByteRange], None] = lambda _content, _span: None,

@@ -75,7 +75,7 @@ class Schedule:
         return Booking(max(0.0, self._booked_until - now), is_granted=True)
 
 
-class Keeper(Protocol):
+class Scheduler(Protocol):
     """Keeps the schedule of a link."""
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
@@ -83,13 +83,13 @@ class Keeper(Protocol):
 
 
 class OwnSchedule:
-    """A `Keeper` in this process."""
+    """A `Scheduler` in this process."""
 
     def __init__(self) -> None:
         self._schedule = Schedule()
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
-        """See `Keeper`."""
+        """See `Scheduler`."""
         return self._schedule.book(seconds, asyncio.get_running_loop().time(), is_urgent=is_urgent)
 
 
@@ -106,10 +106,15 @@ class Limit:
     """
 
     def __init__(
-        self, rate: int | None, keeper: Keeper, tasks: Tasks, *, waited: Callable[[float], None] = lambda _seconds: None
+        self,
+        rate: int | None,
+        scheduler: Scheduler,
+        tasks: Tasks,
+        *,
+        waited: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
         self.rate = rate
-        self._keeper = keeper
+        self._scheduler = scheduler
         self._tasks = tasks
         self._waited = waited
         self._waiting: dict[Want, _Waiting] = {}
@@ -174,7 +179,7 @@ class Limit:
                 counts = [self._waiting[want].count for want in wants]
                 count = max(counts[0], min(sum(counts), int(rate * BATCH_SECONDS))) - self._credit
                 count = min(count, int(rate * BOOKING_SECONDS_MAX))
-                booking = await self._keeper.book(count / rate, is_urgent=wants[0].is_urgent)
+                booking = await self._scheduler.book(count / rate, is_urgent=wants[0].is_urgent)
                 if booking.is_granted:
                     await asyncio.sleep(booking.wait_seconds)
                     self._add(count)

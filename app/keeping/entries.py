@@ -24,7 +24,7 @@ _Texts = Annotated[tuple[str, ...], BeforeValidator(lambda value: [value] if isi
 
 
 @dataclass(frozen=True)
-class Entry:
+class ListEntry:
     """A goal, and where it is kept.
 
     Attributes:
@@ -61,7 +61,7 @@ class _Written(BaseModel):
     unpack: bool = False
 
 
-def parse_list(text: bytes) -> tuple[tuple[Entry, ...], str | None]:
+def parse_list(text: bytes) -> tuple[tuple[ListEntry, ...], str | None]:
     """The valid entries of a file, and the fault of the first other one. Raises ValueError if the file has no list.
 
     Both messages are for the operator, and quote no secret of a URL.
@@ -90,9 +90,9 @@ def parse_list(text: bytes) -> tuple[tuple[Entry, ...], str | None]:
     return tuple(entries), next(iter(faults), None)
 
 
-def _entry(value: object) -> Entry:
+def _entry(value: object) -> ListEntry:
     if isinstance(value, str):
-        return Entry(Goal(parse_reference(value), "kept"))
+        return ListEntry(Goal(parse_reference(value), "kept"))
     written = _Written.model_validate(value if isinstance(value, dict) else {})
     named = [(kind, text) for kind in _KINDS if (text := getattr(written, kind)) is not None]
     if len(named) != 1:
@@ -106,4 +106,4 @@ def _entry(value: object) -> Entry:
     if (written.include or written.exclude) and kind != "model":
         raise ValueError("include and exclude are only for models")
     goal = Goal(reference, "kept", written.unpack, Selection(written.include, written.exclude))
-    return Entry(goal, tuple(sorted(written.selector.items())), written.copies)
+    return ListEntry(goal, tuple(sorted(written.selector.items())), written.copies)

@@ -11,7 +11,7 @@ from pathlib import Path
 from app.consent.access import scope_of
 from app.content.names import Name
 from app.content.reference import ImageReference
-from app.keeping.entries import Entry, parse_list
+from app.keeping.entries import ListEntry, parse_list
 from app.keeping.facts import Facts, Statement
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
@@ -47,7 +47,7 @@ class KeptList:
     """
 
     def __init__(self, facts: Facts, holdings: Holdings, labels: Mapping[str, str], *, grace_seconds: float) -> None:
-        self.entries: Sequence[Entry] | None = None
+        self.entries: Sequence[ListEntry] | None = None
         self.spare: dict[str, Goal] = {}
         self.faults: dict[str, str] = {}
         self.facts = facts
@@ -60,7 +60,7 @@ class KeptList:
         self._started_at = self._due_at = asyncio.get_running_loop().time()
         self._is_settled = False
         self._is_complete = False
-        self._by_goal: dict[str, list[Entry]] = {}
+        self._by_goal: dict[str, list[ListEntry]] = {}
         self._images: dict[Name, list[tuple[Goal, ImageReference]]] = {}
         self._list_id, self._older_list_id, self._spread_at = "", "", 0.0
         self._lately_changed: set[str] = set()
@@ -109,7 +109,7 @@ class KeptList:
         """The goals of all entries, whichever nodes they are for."""
         return [entries[0].goal for entries in self._by_goal.values()]
 
-    def entries_of(self, goal_id: str) -> list[Entry]:
+    def entries_of(self, goal_id: str) -> list[ListEntry]:
         """The entries with one goal, which may have several selectors."""
         return self._by_goal.get(goal_id, [])
 
@@ -129,7 +129,7 @@ class KeptList:
         """Whether this node comes first among the holders."""
         return ranked(goal.id, self.holders(goal))[:1] == (self.facts.me,)
 
-    def _statements(self, entries: Sequence[Entry], now: float) -> Iterator[str]:
+    def _statements(self, entries: Sequence[ListEntry], now: float) -> Iterator[str]:
         for identity in self._lately_changed if now < self._spread_at else ():
             yield from self._changes(identity)
         if entries:
@@ -140,10 +140,10 @@ class KeptList:
             if entry.copies and entry.matches(self._labels or {}):
                 yield Statement.CANDIDATE.about(entry.id)
 
-    def _can_decide(self, entry: Entry) -> bool:
+    def _can_decide(self, entry: ListEntry) -> bool:
         return self._is_settled and not (entry.selector and self._labels is None)
 
-    def _is_mine(self, entry: Entry, now: float) -> bool:
+    def _is_mine(self, entry: ListEntry, now: float) -> bool:
         goal, facts = entry.goal, self.facts
         is_held = self.holdings.get(goal.id) is not None
         if not self._can_decide(entry):
@@ -162,7 +162,7 @@ class KeptList:
         self._due_at += len(view.candidates) / LOOKUPS_PER_SECOND
         return self._placements[entry.id].is_mine(entry.copies, view, now=now)
 
-    def set_entries(self, entries: Sequence[Entry], *, is_complete: bool = True) -> None:
+    def set_entries(self, entries: Sequence[ListEntry], *, is_complete: bool = True) -> None:
         """Replace the list. Unless it `is_complete`, an invalid entry may stand for any goal that is missing now."""
         now = asyncio.get_running_loop().time()
         before, still_new = self._by_goal, self._lately_changed if now < self._spread_at else set()

@@ -21,7 +21,7 @@ from app.consent.rule import PUBLIC
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference
-from app.keeping.entries import Entry
+from app.keeping.entries import ListEntry
 from app.keeping.facts import Statement
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
@@ -163,7 +163,7 @@ class Overview:
             return PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
         return not (isinstance(reference, FileReference) and "?" in reference.url)
 
-    def _name(self, entries: Sequence[Entry], by_node: Mapping[str, GoalReport]) -> str | None:
+    def _name(self, entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport]) -> str | None:
         if not entries:
             names = (report.name for report in by_node.values() if self._consent is not Mode.UPSTREAM)
             return next(filter(None, names), None)
@@ -189,7 +189,7 @@ def _secret_part(reference: Reference) -> str:
 def _row(
     identity: str,
     name: str | None,
-    entries: Sequence[Entry],
+    entries: Sequence[ListEntry],
     by_node: Mapping[str, GoalReport],
     undecided: frozenset[str],
 ) -> GoalStatus:

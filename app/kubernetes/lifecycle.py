@@ -48,7 +48,7 @@ class Occurrence:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class NodeState:
     """The node's current state.
 
     Attributes:
@@ -93,14 +93,14 @@ class Lifecycle:
         """The event for a node that is starting."""
         return Occurrence(Reason.INITIALIZING, "Normal", "")
 
-    def observe(self, facts: Facts, *, now: float) -> list[Occurrence]:
+    def observe(self, facts: NodeState, *, now: float) -> list[Occurrence]:
         """The events that are due for a serving node, in order."""
         if self._state in (_State.LEFT, _State.FAILED):
             return []
         due = (self._connects(facts, now), self._becomes_active(facts), self._disconnects(facts), self._mirrors(facts))
         return [one for one in (*due, self._finds_unmirrored(facts)) if one is not None]
 
-    def _connects(self, facts: Facts, now: float) -> Occurrence | None:
+    def _connects(self, facts: NodeState, now: float) -> Occurrence | None:
         if self._state is _State.CONNECTED:
             return None
         if connected_nodes := facts.exchanged & facts.alive:
@@ -122,19 +122,19 @@ class Lifecycle:
             f"no other node found within {ALONE_SECONDS:.0f} s; serving alone until one joins",
         )
 
-    def _becomes_active(self, facts: Facts) -> Occurrence | None:
+    def _becomes_active(self, facts: NodeState) -> Occurrence | None:
         if self._active or self._state is not _State.CONNECTED or facts.from_peers <= 0:
             return None
         self._active = True
         return Occurrence(Reason.ACTIVE, "Normal", "a client has received bytes from a peer")
 
-    def _disconnects(self, facts: Facts) -> Occurrence | None:
+    def _disconnects(self, facts: NodeState) -> Occurrence | None:
         if self._state is not _State.CONNECTED or facts.alive:
             return None
         self._state = _State.DISCONNECTED
         return Occurrence(Reason.DISCONNECTED, "Warning", "all other nodes are gone; serving alone until one joins")
 
-    def _mirrors(self, facts: Facts) -> Occurrence | None:
+    def _mirrors(self, facts: NodeState) -> Occurrence | None:
         before, self._mirror_fault = self._mirror_fault, facts.mirror_fault
         if before == facts.mirror_fault:
             return None
@@ -144,7 +144,7 @@ class Lifecycle:
             Reason.MIRROR, "Warning", f"containerd does not use this node as a mirror: {facts.mirror_fault}"
         )
 
-    def _finds_unmirrored(self, facts: Facts) -> Occurrence | None:
+    def _finds_unmirrored(self, facts: NodeState) -> Occurrence | None:
         before, self._unmirrored = self._unmirrored, facts.unmirrored
         if facts.unmirrored_text is None or facts.unmirrored <= before:
             return None
@@ -163,7 +163,7 @@ class Lifecycle:
         return None if previous is _State.FAILED else Occurrence(Reason.FAILED, "Warning", why)
 
 
-def is_taint_removal_due(facts: Facts, *, serving_seconds: float) -> bool:
+def is_taint_removal_due(facts: NodeState, *, serving_seconds: float) -> bool:
     """Whether the first pull would come from peers, or the node has waited long enough for that."""
     if facts.mirror_fault is not None:
         return serving_seconds >= MIRROR_SECONDS

@@ -19,7 +19,7 @@ from app.concurrency.tasks import Tasks
 from app.doctor.checks import unmirrored_text
 from app.keeping.kept_list import ReadLabels
 from app.kubernetes.events import Event, EventQueue, Unavailable
-from app.kubernetes.lifecycle import Facts, Lifecycle, Occurrence, is_taint_removal_due
+from app.kubernetes.lifecycle import Lifecycle, NodeState, Occurrence, is_taint_removal_due
 from app.kubernetes.pod import pod_of
 from app.observability.logs import remove_secrets
 from app.operations.loads import load_of
@@ -196,16 +196,16 @@ def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None
     return None
 
 
-def _facts(node: Node) -> Facts:
+def _facts(node: Node) -> NodeState:
     mirror_fault = node.mirroring.first if node.mirroring else None
     unmirrored = frozenset(one.registry for one in node.store.unmirrored)
     text = unmirrored_text(node.store.unmirrored, node.settings.hosts)
     if node.gossip is None:
-        return Facts(frozenset(), frozenset(), 0, mirror_fault, unmirrored, text)
+        return NodeState(frozenset(), frozenset(), 0, mirror_fault, unmirrored, text)
     _, *others = node.gossip.members()
     alive = frozenset(member.name for member, state in others if state is MemberState.ALIVE)
     exchanged = node.gossip.statistics().exchanged_with
-    return Facts(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault, unmirrored, text)
+    return NodeState(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault, unmirrored, text)
 
 
 async def _labels(server: "ApiServer") -> Mapping[str, str]:

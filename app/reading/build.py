@@ -12,7 +12,7 @@ from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDelegate, Upstream
-from app.fetching.fetch import Tally
+from app.fetching.fetch import FetchCounter
 from app.fetching.flights import Flights
 from app.fetching.limit import Limits
 from app.fetching.paced import PacedUpstream
@@ -52,7 +52,7 @@ class Core:
         sources: Sources,
         *,
         names: HeldListener,
-        tally: Tally,
+        tally: FetchCounter,
         from_upstream: Callable[[Content, ByteRange], None],
         threads: Threads,
         tasks: Tasks,

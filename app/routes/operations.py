@@ -27,9 +27,9 @@ from app.content.reference import Selection, parse_reference
 from app.errors import TooManyJobs
 from app.operations.loads import load_of
 from app.operations.targets import parse_target
+from app.routes.documents import content_of, images_of, members_of, preheat_of, purge_of, status_of, transfers_of
 from app.routes.error_responses import problem
 from app.routes.node import Node, node_of
-from app.routes.snapshots import content_of, images_of, members_of, preheat_of, purge_of, status_of, transfers_of
 from peerd_gossip import MemberState
 
 EVENT_SECONDS = 1.0

@@ -21,7 +21,7 @@ from app.fetching.scattered import CHUNKS_WITHOUT_PARTS
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
-from app.swarm.policy import Answer, Ask, HeldBy, Leases, Postpone, Role, Roster, SourceSelector, chunk_hash
+from app.swarm.policy import Ask, HeldBy, Leases, Postpone, ReplyKind, Role, Roster, SourceSelector, chunk_hash
 from app.swarm.policy.ranking import FIRST_SHARE
 from peerd_gossip import Member, MemberState, key_hash
 
@@ -100,7 +100,7 @@ class Swarm:
                 continue
             yield offer
             # A busy node has the chunk and is alive, which is better for the client than falling back to upstream.
-            want.elsewhere = max(want.elsewhere, offer.reply.received) + (offer.reply.answer is Answer.BUSY)
+            want.elsewhere = max(want.elsewhere, offer.reply.received) + (offer.reply.answer is ReplyKind.BUSY)
             selector.answered(step.member, offer.reply)
         roster = self.roster()
 

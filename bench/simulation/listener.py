@@ -7,7 +7,7 @@ from functools import partial
 from app.server.for_peers import TAKE_SECONDS
 from app.swarm.policy.admission import SENDING_AT_ONCE, Admission
 from app.swarm.policy.leases import Granted, HeldBy, Leases
-from app.swarm.policy.source_selection import Answer, Role
+from app.swarm.policy.source_selection import ReplyKind, Role
 from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
@@ -63,9 +63,9 @@ class Listener:
             if request.is_awaited and flight.is_in_progress and not request.held_seconds:
                 self._hold(request, flight)
             else:
-                self._answer(request, Answer.COMING, bits=bits, received=self._progress(holding))
+                self._answer(request, ReplyKind.COMING, bits=bits, received=self._progress(holding))
         elif request.role is Role.HOLDER:
-            self._answer(request, Answer.LACKS, bits=bits)
+            self._answer(request, ReplyKind.LACKS, bits=bits)
         else:
             self._lease(request, bits)
 
@@ -101,26 +101,26 @@ class Listener:
             if request.transfer is not None:
                 self._up.abort(request.transfer)
             if not without_power:
-                self._events.after(LATENCY_SECONDS, request.asker.hear, request, Answer.FAILED)
+                self._events.after(LATENCY_SECONDS, request.asker.hear, request, ReplyKind.FAILED)
 
     def _lease(self, request: Request, bits: int | None) -> None:
         """Handle a request to this node as the chunk's home, which does not have the chunk."""
         if not self._choices.leases:
             self._fetch(request.flight.holding.content, request.flight.chunk)
-            self._answer(request, Answer.COMING, bits=bits)
+            self._answer(request, ReplyKind.COMING, bits=bits)
             return
         name, chunk, asker = request.flight.holding.content.name, request.flight.chunk, request.asker.member
         same_zone = asker.zone == self._member.zone
         match self._leases.ask(name, chunk, asker.name, same_zone=same_zone, without=request.without):
             case HeldBy(lease_holder):
-                self._answer(request, Answer.TAKEN, [lease_holder], bits)
+                self._answer(request, ReplyKind.TAKEN, [lease_holder], bits)
             case Granted(ahead):
-                self._answer(request, Answer.LEASE, [ahead] if ahead else [], bits)
+                self._answer(request, ReplyKind.LEASE, [ahead] if ahead else [], bits)
 
     def _answer(
         self,
         request: Request,
-        answer: Answer,
+        answer: ReplyKind,
         alternates: Sequence[str] = (),
         bits: int | None = None,
         received: int = 0,
@@ -136,7 +136,7 @@ class Listener:
         name, chunk, asker = holding.content.name, request.flight.chunk, request.asker
         if not self._admission.admit(name, chunk, CHUNK_SIZE_BYTES, is_awaited=request.is_awaited):
             alternates = self._admission.alternates(name, chunk, asker.member.name)
-            self._answer(request, Answer.BUSY, alternates, holding.bits)
+            self._answer(request, ReplyKind.BUSY, alternates, holding.bits)
             return
         self._admission.add_receiver(name, chunk, asker.member.name)
         status = self._status(holding.bits)

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from cachetools import TTLCache
 
 from app.calls.delegate import ASK_AGAIN_SECONDS, REMEMBERED_SECONDS, NameDelegate
+from app.calls.table import RESOLVE_PATH
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
 from app.swarm.client.peer_client import CONNECT_SECONDS, QUESTION_SECONDS, Declined, PeerClient, Unreachable
-from app.swarm.policy import Answer, Delays, Reply
-from app.swarm.protocol import RESOLVE_PATH
+from app.swarm.policy import Delays, Reply, ReplyKind
 from bench.simulation.interface import ClusterInterface
 from bench.simulation.network import LATENCY_SECONDS
 from peerd_gossip import Member
@@ -94,7 +94,7 @@ class Names:
         if not server.alive:
             raise SourceUnavailable("closed the connection")
         if not work.done():
-            raise Declined(Reply(Answer.COMING))
+            raise Declined(Reply(ReplyKind.COMING))
         return read(work.result())
 
     def _work(self, path: str, hops: int) -> asyncio.Task[bytes]:

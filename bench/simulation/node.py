@@ -26,8 +26,8 @@ from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster
 from app.swarm.policy.ranking import FIRST_SHARE, Ranking
-from app.swarm.policy.source_selection import Answer, Ask, Postpone, Reply, Role, SourceSelector
-from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, Verdict, Watch
+from app.swarm.policy.source_selection import Ask, Postpone, Reply, ReplyKind, Role, SourceSelector
+from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, RequestState, Watch
 from app.swarm.protocol import WAIT_SECONDS_MAX
 from app.swarm.swarm import LEASES_AT_ONCE, LEASES_SECONDS
 from bench.simulation.choices import Choices
@@ -366,7 +366,7 @@ class Node:
             self._cluster.asked()
             request = self._begin(flight, self._cluster.node(step.member), step.role, without)
             if request.server.without_power and request.server not in self._contacts:
-                self._events.after(CONNECT_SECONDS, self.hear, request, Answer.FAILED)
+                self._events.after(CONNECT_SECONDS, self.hear, request, ReplyKind.FAILED)
             else:
                 self.send(request.server, partial(request.server._serve, request))
 
@@ -408,22 +408,22 @@ class Node:
         if received and request.watch.waited >= CHECK_SECONDS_MAX:
             self._delays.sending(request.server.member.name, request.watch.waited * CHUNK_SIZE_BYTES / received)
         match request.watch.check(received, self._events.now, self._delays.timeout(), held):
-            case Verdict.STALLED:
-                self.hear(request, Answer.FAILED)
-            case Verdict.SLOW:
+            case RequestState.STALLED:
+                self.hear(request, ReplyKind.FAILED)
+            case RequestState.SLOW:
                 self.ranking.lags(request.server.member, request.received(self._events.now), request.watch.waited)
                 selector = flight.selector if self._choices.leaving else None
                 if selector is not None and (other := selector.instead_of(request.server.member.name)) is not None:
                     self._cluster.left()
                     self._is_over(request)
-                    self._go_on(request, Reply(Answer.BUSY, [other]))
-            case Verdict.ON_TIME:
+                    self._go_on(request, Reply(ReplyKind.BUSY, [other]))
+            case RequestState.ON_TIME:
                 pass
 
     def hear(
         self,
         request: Request,
-        answer: Answer,
+        answer: ReplyKind,
         alternates: Sequence[str] = (),
         status: NodeStatus | None = None,
         received: int = 0,
@@ -444,7 +444,7 @@ class Node:
             self.ranking.reported_load(member, uploads)
             if bits is not None:
                 self.bitfields.learn(name, member.name, bits)
-            elif answer is Answer.LACKS:
+            elif answer is ReplyKind.LACKS:
                 self.ranking.denied(member, name)
         self._go_on(request, Reply(answer, alternates, received, request.held_seconds))
 
@@ -490,7 +490,7 @@ class Node:
                 self.bitfields.learn(theirs.content.name, request.asker.member.name, theirs.bits)
             self.listener.receive(request)
         elif not self.without_power:  # Its machine refuses the connection.
-            self._events.after(LATENCY_SECONDS, request.asker.hear, request, Answer.FAILED)
+            self._events.after(LATENCY_SECONDS, request.asker.hear, request, ReplyKind.FAILED)
 
     # Failure
 

@@ -20,10 +20,10 @@ from peerd_gossip.membership.serf_rpc import (
     IPC_VERSION,
     Body,
     Coordinate,
-    Record,
     Response,
     SerfConnection,
     SerfMember,
+    StreamItem,
     coordinate_in,
     join_count_in,
     members_in,
@@ -171,13 +171,13 @@ class SerfClient:
             self._events.get_nowait()
         self._events.put_nowait(None)
 
-    def _dispatch(self, message: Response | Record) -> None:
+    def _dispatch(self, message: Response | StreamItem) -> None:
         match message:
             case Response(seq):
                 answer = self._waiting.get(seq)
                 if answer is not None and not answer.done():
                     answer.set_result(message)
-            case Record(_, body):
+            case StreamItem(_, body):
                 if self._events.full():
                     raise SerfError(f"more than {EVENTS_MAX} events of the Serf agent are waiting to be processed")
                 self._events.put_nowait(members_in(body))

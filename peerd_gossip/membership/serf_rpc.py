@@ -88,7 +88,7 @@ class Response:
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class StreamItem:
     """A record of the stream that request `seq` opened."""
 
     seq: int
@@ -106,7 +106,7 @@ class SerfConnection:
         self._waiting: dict[int, str] = {}
         self._streams: set[int] = set()
         self._refused = 0  # the last request that was answered with an error
-        self._body_of: Response | Record | None = None  # the last header, if its body has not arrived yet
+        self._body_of: Response | StreamItem | None = None  # the last header, if its body has not arrived yet
         self._body_may_come = False  # a body may follow a response that was returned without one
 
     def request(self, command: str, body: Mapping[str, object] | None = None) -> tuple[int, bytes]:
@@ -118,9 +118,9 @@ class SerfConnection:
             data += self._packer.pack(body)
         return self._seq, data
 
-    def receive(self, data: bytes) -> list[Response | Record]:
+    def receive(self, data: bytes) -> list[Response | StreamItem]:
         """Return the messages that these bytes complete. After a SerfError the connection is unusable."""
-        out: list[Response | Record] = []
+        out: list[Response | StreamItem] = []
         try:
             self._unpacker.feed(data)
             self._fed += len(data)
@@ -137,7 +137,7 @@ class SerfConnection:
             self._unpacker, self._fed = _new_unpacker(), 0
         return out
 
-    def _message(self, message: object) -> Response | Record | None:
+    def _message(self, message: object) -> Response | StreamItem | None:
         if not isinstance(message, dict):
             raise SerfError(f"the agent sent a {type(message).__name__} instead of a map")
         if message.keys() == {"Seq", "Error"}:
@@ -167,16 +167,16 @@ class SerfConnection:
             raise SerfError(f"the agent answered request {seq}, which was never sent")
         if error:
             raise SerfError(f"the agent ended a stream: {error}")
-        self._body_of = Record(seq, {})
+        self._body_of = StreamItem(seq, {})
         return None
 
-    def _body(self, body: Body) -> Response | Record | None:
+    def _body(self, body: Body) -> Response | StreamItem | None:
         header, self._body_of = self._body_of, None
         match header:
             case Response(seq, error):
                 return Response(seq, error, body)
-            case Record(seq):
-                return Record(seq, body)
+            case StreamItem(seq):
+                return StreamItem(seq, body)
             case None if self._body_may_come:
                 self._body_may_come = False
                 return None

@@ -16,7 +16,7 @@ from app.containerd.config.config_toml import (
 from app.containerd.config.version import Release
 from app.containerd.mirrors import install
 from app.containerd.mirrors.install import mirror_folder
-from app.doctor import Verdict
+from app.doctor import Severity
 from app.doctor.mirroring import check_config
 from app.doctor.observe_mirroring import observe_config
 from app.settings import load_settings
@@ -142,7 +142,7 @@ def test_settings_are_those_of_containerd(
         "`peerd hosts` writes to the folder that containerd reads"
     )
     version = ".".join(map(str, programs.release))
-    is_ok = check_config(observe_config(options, version), version).verdict is Verdict.OK
+    is_ok = check_config(observe_config(options, version), version).verdict is Severity.OK
     is_read = bool(config.config_path) and not config.is_joined
     assert is_ok == (is_read and not mirrors and not config.tls), "`peerd doctor` reports what containerd reads"
 

@@ -58,7 +58,7 @@ def pattern(size: int, seed: int = 0) -> bytes:
 
 @dataclass
 class Counts:
-    """Counts received, corrupt and uncached chunks. See `Tally`."""
+    """Counts received, corrupt and uncached chunks. See `FetchCounter`."""
 
     received: dict[SourceKind, int] = field(default_factory=lambda: dict.fromkeys(SourceKind, 0))
     corrupt: dict[SourceKind, int] = field(default_factory=lambda: dict.fromkeys(SourceKind, 0))

@@ -16,11 +16,11 @@ from app.fetching.limit import (
     TICK_BYTES,
     YIELD_SECONDS,
     Booking,
-    Keeper,
     Limit,
     Limits,
     OwnSchedule,
     Schedule,
+    Scheduler,
 )
 from tests.content.core import CHUNK, Behaviour, FakeSource, ignores_ranges, pattern, running_core
 from tests.support.virtual_time import in_virtual_time
@@ -128,7 +128,7 @@ class Gate:
 
 
 @asynccontextmanager
-async def limited(which: str, keeper: Keeper) -> AsyncIterator[Limits]:
+async def limited(which: str, keeper: Scheduler) -> AsyncIterator[Limits]:
     async with Tasks() as tasks, asyncio.timeout(30):
         yield Limits(*(Limit(MIB if name == which else None, keeper, tasks) for name in ("download", "upstream")))
 

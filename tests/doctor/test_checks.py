@@ -12,9 +12,9 @@ from app.doctor.checks import (
     ClockFacts,
     DiskFacts,
     EndpointFacts,
-    Facts,
     ListenerFacts,
     NodeFacts,
+    Observations,
     examine,
 )
 from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts
@@ -36,7 +36,7 @@ CERTIFICATE = CertificateFacts(
     valid_until=NOW + dt.timedelta(days=300),
 )
 DISK = DiskFacts(Path("/var/lib/peerd"), free_bytes=50 << 30, used_bytes=4 << 30, quota_bytes=10 << 30)
-GOOD = Facts(
+GOOD = Observations(
     containerd=ContainerdFacts(SOCKET, "1.7.12"),
     config=CONFIG,
     mirrors=(MIRROR,),
@@ -64,7 +64,7 @@ def read_golden() -> dict[str, list[str]]:
 GOLDEN = read_golden()
 
 
-def report(facts: Facts) -> str:
+def report(facts: Observations) -> str:
     return "".join(f"{finding}\n" for finding in examine(facts))
 
 

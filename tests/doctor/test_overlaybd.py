@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.doctor import Finding, Verdict, observe
+from app.doctor import Finding, Severity, observe
 from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
 from app.settings import Address
 
@@ -37,7 +37,7 @@ def with_address(address: object, **more: str) -> str:
     ],
 )
 def test_address_of_this_node_is_ok(address: str, listener: str) -> None:
-    assert check(with_address(address), listener).verdict is Verdict.OK
+    assert check(with_address(address), listener).verdict is Severity.OK
 
 
 @pytest.mark.parametrize(
@@ -55,15 +55,15 @@ def test_address_of_this_node_is_ok(address: str, listener: str) -> None:
 )
 def test_other_address_fails_with_the_fix(address: object, listener: str) -> None:
     finding = check(with_address(address), listener)
-    assert (finding.verdict, finding.lines) == (Verdict.FAILED, (FIX,))
+    assert (finding.verdict, finding.lines) == (Severity.FAILED, (FIX,))
     assert finding.seen.endswith("is not this node's")
 
 
 def test_scheme_is_needed_except_with_registry_fs_v1() -> None:
     finding = check(with_address("localhost:30000/blobs"))
-    assert (finding.verdict, finding.lines) == (Verdict.FAILED, (FIX,))
+    assert (finding.verdict, finding.lines) == (Severity.FAILED, (FIX,))
     assert "lacks http://" in finding.seen
-    assert check(with_address("localhost:30000/blobs", registryFsVersion="v1")).verdict is Verdict.OK
+    assert check(with_address("localhost:30000/blobs", registryFsVersion="v1")).verdict is Severity.OK
 
 
 @pytest.mark.parametrize(
@@ -79,12 +79,12 @@ def test_scheme_is_needed_except_with_registry_fs_v1() -> None:
 )
 def test_disabled_proxy_is_a_warning(content: str) -> None:
     finding = check(content)
-    assert (finding.verdict, finding.lines) == (Verdict.WARNING, (FIX,))
+    assert (finding.verdict, finding.lines) == (Severity.WARNING, (FIX,))
 
 
 @pytest.mark.parametrize("content", [GOOD.replace("\n", "\r\n"), f'{{"userAgent": "é", {FIX}}}'.encode("latin-1")])
 def test_files_that_overlaybd_accepts(content: str | bytes) -> None:
-    assert check(content).verdict is Verdict.OK
+    assert check(content).verdict is Severity.OK
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_files_that_overlaybd_accepts(content: str | bytes) -> None:
 )
 def test_files_that_overlaybd_rejects(content: str | bytes, reason: str) -> None:
     finding = check(content)
-    assert (finding.verdict, finding.seen) == (Verdict.FAILED, f"overlaybd cannot start with overlaybd.json: {reason}")
+    assert (finding.verdict, finding.seen) == (Severity.FAILED, f"overlaybd cannot start with overlaybd.json: {reason}")
 
 
 def test_machine_without_overlaybd_has_no_facts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from app.containerd.mirrors import install
 from app.doctor import watch
-from app.doctor.finding import Finding, Verdict
+from app.doctor.finding import Finding, Severity
 from app.doctor.mirroring import examine_mirroring
 from app.doctor.watch import MirroringFaults, watched_mirroring
 from app.observability.metrics import MIRROR_FAULTS, Metrics
@@ -28,7 +28,7 @@ CHECKS = {
 @pytest.mark.parametrize(("verdicts", "expected"), CHECKS.values(), ids=CHECKS.keys())
 def test_when_faults_are_reported(verdicts: str, expected: str) -> None:
     faults = MirroringFaults()
-    kinds = {"O": Verdict.OK, "W": Verdict.WARNING, "F": Verdict.FAILED}
+    kinds = {"O": Severity.OK, "W": Severity.WARNING, "F": Severity.FAILED}
     reported = ""
     for verdict in verdicts:
         faults.check({"containerd": [], "config_path": [Finding("config_path", kinds[verdict], "not set")]})

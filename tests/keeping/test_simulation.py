@@ -13,7 +13,7 @@ import pytest
 from app.calls.documents import GoalQuestion
 from app.concurrency.tasks import Tasks
 from app.errors import ContentError
-from app.keeping.entries import Entry, parse_list
+from app.keeping.entries import ListEntry, parse_list
 from app.keeping.facts import SETTLE_SECONDS
 from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holding
@@ -29,7 +29,7 @@ GOSSIP_SECONDS, DOWNLOAD_SECONDS, GRACE_SECONDS, INTERVAL_SECONDS = 1.0, 2.0, 8.
 HELD = Holding("1", 0.0, {})
 
 
-def listed(*entries: str) -> Sequence[Entry]:
+def listed(*entries: str) -> Sequence[ListEntry]:
     return parse_list(f"keep: [{', '.join(entries)}]".encode())[0]
 
 

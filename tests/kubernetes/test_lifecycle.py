@@ -6,17 +6,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.kubernetes.lifecycle import ALONE_SECONDS, Facts, Lifecycle, Occurrence, Reason
+from app.kubernetes.lifecycle import ALONE_SECONDS, Lifecycle, NodeState, Occurrence, Reason
 
 NAMES = ("a", "b", "c", "d", "e")
 
 
-def facts(alive: str = "", exchanged: str = "", from_peers: int = 0) -> Facts:
-    return Facts(frozenset(alive), frozenset(exchanged), from_peers)
+def facts(alive: str = "", exchanged: str = "", from_peers: int = 0) -> NodeState:
+    return NodeState(frozenset(alive), frozenset(exchanged), from_peers)
 
 
 def reported(
-    lifecycle: Lifecycle, *observations: Facts, interval_seconds: float = 1.0, start: float = 100.0
+    lifecycle: Lifecycle, *observations: NodeState, interval_seconds: float = 1.0, start: float = 100.0
 ) -> list[str]:
     """The events for these observations, `interval_seconds` apart."""
     return [
@@ -102,11 +102,11 @@ def test_failure_is_reported_once() -> None:
 
 
 @st.composite
-def observations(draw: st.DrawFn) -> tuple[float, Facts]:
+def observations(draw: st.DrawFn) -> tuple[float, NodeState]:
     """Seconds since the last observation, and the state. There may be a filter of a node that has just failed."""
     members = st.frozensets(st.sampled_from(NAMES), max_size=3)
     alive = draw(st.one_of(st.just(frozenset()), members))
-    return draw(st.floats(0.0, 40.0)), Facts(alive, draw(members), draw(st.sampled_from([0, 0, 1])))
+    return draw(st.floats(0.0, 40.0)), NodeState(alive, draw(members), draw(st.sampled_from([0, 0, 1])))
 
 
 class Model:
@@ -117,7 +117,7 @@ class Model:
         self.active = 0
         self.alone_since: float | None = None
 
-    def check(self, one: Occurrence, observed: Facts, now: float) -> None:
+    def check(self, one: Occurrence, observed: NodeState, now: float) -> None:
         """Check an event that was reported for this observation."""
         match one.reason:
             case Reason.CONNECTED if observed.exchanged & observed.alive:
@@ -141,7 +141,7 @@ class Model:
             case _:
                 pytest.fail(f"unexpected event of a serving node: {one.reason}")
 
-    def check_nothing_is_missing(self, observed: Facts, now: float) -> None:
+    def check_nothing_is_missing(self, observed: NodeState, now: float) -> None:
         """Check that all events that are due after this observation were reported."""
         assert self.has_peers >= bool(observed.exchanged & observed.alive)
         assert not (self.has_peers and not observed.alive)
@@ -155,7 +155,7 @@ class Model:
 
 
 @given(history=st.lists(observations(), max_size=40))
-def test_events_match_model(history: list[tuple[float, Facts]]) -> None:
+def test_events_match_model(history: list[tuple[float, NodeState]]) -> None:
     lifecycle, model, now = Lifecycle(), Model(), 0.0
     for seconds, observed in history:
         now += seconds
@@ -168,7 +168,7 @@ def test_events_match_model(history: list[tuple[float, Facts]]) -> None:
 
 
 @given(history=st.lists(observations(), max_size=20), is_shutdown=st.booleans())
-def test_no_events_after_end(history: list[tuple[float, Facts]], is_shutdown: bool) -> None:
+def test_no_events_after_end(history: list[tuple[float, NodeState]], is_shutdown: bool) -> None:
     lifecycle = Lifecycle()
     for number, (_, observed) in enumerate(history):
         lifecycle.observe(observed, now=float(number))

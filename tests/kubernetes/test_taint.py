@@ -11,7 +11,7 @@ import pytest
 from app.cli.overdue import release
 from app.kubernetes import api as api_module
 from app.kubernetes.api import ApiServer
-from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, Facts, is_taint_removal_due
+from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, NodeState, is_taint_removal_due
 from app.kubernetes.pod import Pod
 from app.kubernetes.reporting import keep_untainted
 from tests.helm.chart import render
@@ -43,7 +43,7 @@ def add_node(server: Server, name: str, *taints: str) -> None:
     ],
 )
 def test_time_until_removal(alive: str, exchanged: str, fault: str | None, seconds: float) -> None:
-    facts = Facts(frozenset(alive), frozenset(exchanged), 0, fault)
+    facts = NodeState(frozenset(alive), frozenset(exchanged), 0, fault)
     assert next(waited for waited in range(300) if is_taint_removal_due(facts, serving_seconds=waited)) == seconds
 
 

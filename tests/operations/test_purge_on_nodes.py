@@ -11,11 +11,11 @@ from urllib.parse import quote
 
 import pytest
 
+from app.calls.table import INSTRUCTION_SIZE_MAX
 from app.client import api
 from app.client.node import Node as NodeClient
 from app.client.node import NodeRefused
 from app.demo.image import Document, Image
-from app.swarm.protocol import INSTRUCTION_SIZE_MAX
 from tests.operations.images import NAME, GatedRegistry, image, layer
 from tests.support.blob_store import BlobStore
 from tests.support.made import write

@@ -15,7 +15,7 @@ from app.cli import main
 from app.containerd.config.version import Release
 from app.containerd.mirrors import install
 from app.containerd.mirrors.watcher import MirrorKeeper
-from app.doctor import Finding, Verdict, observe_mirroring
+from app.doctor import Finding, Severity, observe_mirroring
 from app.doctor.mirroring import examine_mirroring
 from app.settings import load_settings
 from tests.containerd.releases import containerd_1, containerd_2
@@ -130,7 +130,7 @@ def test_containerd_reads_folder_with_mirrors(platform: Platform, node: Machine)
 
 def test_doctor_reports_no_problem_after_install(platform: Platform, node: Machine) -> None:
     node.run(lambda: peerd("hosts", "install", "--hosts", "docker.io"))
-    assert finding(node) == Finding("config_path", Verdict.OK, f"containerd reads {platform.mirrors}")
+    assert finding(node) == Finding("config_path", Severity.OK, f"containerd reads {platform.mirrors}")
 
 
 @pytest.mark.parametrize("platform", WITHOUT_CONFIG_PATH, ids=name_of, indirect=True)
@@ -144,7 +144,7 @@ def test_configuration_works_with_lines_from_doctor(platform: Platform, node: Ma
             file.writelines(f"{line}\n" for line in missing.lines)
 
     node.run(apply_advice)
-    assert finding(node) == Finding("config_path", Verdict.OK, f"containerd reads {platform.mirrors}")
+    assert finding(node) == Finding("config_path", Severity.OK, f"containerd reads {platform.mirrors}")
     assert folders_of_containerd(platform, node) == platform.mirrors
 
 

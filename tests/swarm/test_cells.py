@@ -15,7 +15,7 @@ from app.content.digest import Digest
 from app.content.names import Resolution
 from app.content.source import Want
 from app.swarm.client import PeerClient
-from app.swarm.policy import Answer, Ask, Delays, Postpone, Reply, Role, Roster, chunk_hash
+from app.swarm.policy import Ask, Delays, Postpone, Reply, ReplyKind, Role, Roster, chunk_hash
 from app.swarm.policy.home import Rendezvous
 from peerd_gossip import Member
 from tests.swarm.members import members
@@ -65,7 +65,7 @@ def test_a_node_with_the_zones_lease_does_not_return_to_its_cell() -> None:
     assert len(homes) == 2
     for home in homes:
         assert asking.next() == Ask(home.name, Role.HOME)
-        asking.answered(home.name, Reply(Answer.LEASE))
+        asking.answered(home.name, Reply(ReplyKind.LEASE))
     view.failed = frozenset([homes[0].name])
     assert not isinstance(asking.next(), Ask), "the next home's lease holder would wait for it"
 
@@ -81,7 +81,7 @@ def test_a_cells_home_does_not_wait_for_its_own_lease_holder() -> None:
 def test_a_prefetch_is_postponed_with_the_lease_of_the_smallest_cell(leases: int, is_postponed: bool) -> None:
     roster = rosters(600)["node-0"]
     asking = selector(FakeView(roster), awaited=False)
-    for home, answer in zip(roster.homes(HASH), [*[Answer.LEASE] * leases, Answer.BUSY], strict=False):
+    for home, answer in zip(roster.homes(HASH), [*[ReplyKind.LEASE] * leases, ReplyKind.BUSY], strict=False):
         assert asking.next() == Ask(home.name, Role.HOME)
         asking.answered(home.name, Reply(answer))
     assert (asking.next() == Postpone()) == is_postponed

@@ -3,7 +3,7 @@
 import pytest
 
 from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, Delays
-from app.swarm.policy.watch import ANSWER_SECONDS, CHECK_SECONDS, Verdict, Watch
+from app.swarm.policy.watch import ANSWER_SECONDS, CHECK_SECONDS, RequestState, Watch
 from tests.swarm.members import Clock
 
 
@@ -13,7 +13,7 @@ def given_up_after(delays: list[float], *, age: float = 0.0) -> float:
     for delay in delays:
         recent.add(delay)
     clock.now += age
-    while watch.check(None, now, recent.timeout()) is not Verdict.STALLED:
+    while watch.check(None, now, recent.timeout()) is not RequestState.STALLED:
         now += CHECK_SECONDS
     return now
 

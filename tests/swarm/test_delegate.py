@@ -27,7 +27,7 @@ from app.reading.manifests import Manifests as RealManifests
 from app.swarm.client.peer_client import Declined, PeerClient
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
-from app.swarm.policy.source_selection import Answer, Reply
+from app.swarm.policy.source_selection import Reply, ReplyKind
 from peerd_gossip import Member
 from tests.support.virtual_time import in_virtual_time
 
@@ -114,7 +114,7 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
             if asked > answers_after:
                 return b"type\nmanifest"
             now += delegate.ASK_AGAIN_SECONDS
-            raise Declined(Reply(Answer.COMING))
+            raise Declined(Reply(ReplyKind.COMING))
 
     names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", Waiting()))
     for began, times in ((0.0, 4), (10.0, 2), (30.0, 2), (35.0, 4)):

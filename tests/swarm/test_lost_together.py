@@ -10,10 +10,10 @@ import pytest
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm.client.peers import ASKED_MAX, Peers
-from app.swarm.policy import Answer, Ask, Delays, Reply
+from app.swarm.policy import Ask, Delays, Reply, ReplyKind
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
-from app.swarm.policy.watch import ANSWER_SECONDS, Verdict, Watch
+from app.swarm.policy.watch import ANSWER_SECONDS, RequestState, Watch
 from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.swarm.members import Clock, Gossip, members
@@ -43,11 +43,11 @@ def test_frozen_holders_share_one_time_out(count: int, seconds: float, usual: fl
         reply = None
         while reply is None:
             clock.now += watch.interval
-            if (verdict := watch.check(None, clock.now)) is Verdict.STALLED:
+            if (verdict := watch.check(None, clock.now)) is RequestState.STALLED:
                 ranking.silent(by_name[step.member])
                 reply = Reply()
-            elif verdict is Verdict.SLOW and (other := asking.instead_of(step.member)):
-                reply = Reply(Answer.BUSY, [other], silent_seconds=watch.waited)
+            elif verdict is RequestState.SLOW and (other := asking.instead_of(step.member)):
+                reply = Reply(ReplyKind.BUSY, [other], silent_seconds=watch.waited)
         asking.answered(step.member, reply)
         assert clock.now - began <= seconds
 

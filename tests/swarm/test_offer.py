@@ -16,7 +16,7 @@ from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
 from app.swarm.client.peer_client import Lane
-from app.swarm.policy import Answer, Bitfields, Delays, Ranking, Reply
+from app.swarm.policy import Bitfields, Delays, Ranking, Reply, ReplyKind
 from app.swarm.policy.watch import SLOW_SECONDS_MIN
 from tests.swarm.members import BufferSink, Gossip, members
 
@@ -75,7 +75,7 @@ async def test_a_slow_node_is_left_for_another(script: Script, span: ByteRange, 
     offer = offer_of(script)
     with pytest.raises(SourceUnavailable, match="is slow"):
         await offer.fetch(span, BufferSink())
-    assert (offer.reply.answer, offer.reply.alternates) == (Answer.BUSY, [OTHER.name])
+    assert (offer.reply.answer, offer.reply.alternates) == (ReplyKind.BUSY, [OTHER.name])
     assert bool(offer.reply.silent_seconds) is was_silent
     assert offer.peers.ranking.order([ASKED, OTHER], "content", zone="") == [OTHER, ASKED], "slow is not dead"
 
@@ -95,7 +95,7 @@ async def test_a_stalled_node_is_dropped_even_without_another() -> None:
     offer = offer_of(sends(1, hangs), None)
     with pytest.raises(SourceUnavailable, match="sent no data"):
         await offer.fetch(CHUNK, BufferSink())
-    assert (offer.reply.answer, offer.peers.ranking.failing()) == (Answer.FAILED, {ASKED.name})
+    assert (offer.reply.answer, offer.peers.ranking.failing()) == (ReplyKind.FAILED, {ASKED.name})
 
 
 async def test_a_node_is_not_slow_while_this_one_does_not_read() -> None:

@@ -8,7 +8,7 @@ from app.content.byte_range import ByteRange
 from app.content.source import RunSink, Want
 from app.swarm.client.offer import PeerOffer
 from app.swarm.client.peer_client import ChunkRequest
-from app.swarm.policy.source_selection import Answer, Reply
+from app.swarm.policy.source_selection import Reply, ReplyKind
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import members
 from tests.swarm.test_joining_nodes import CHUNK_SIZE, CONTENT, SwarmSetup
@@ -58,5 +58,5 @@ async def test_in_a_large_zone_the_first_runs_have_one_piece(
 async def fetch_with_lease(setup: SwarmSetup, want: Want, run: WholeFile) -> None:
     offers = setup.swarm.offers(CONTENT, 0, want)
     while isinstance(offer := next(offers), PeerOffer):
-        offer.reply = Reply(Answer.LACKS if offer.request.without is None else Answer.LEASE)
+        offer.reply = Reply(ReplyKind.LACKS if offer.request.without is None else ReplyKind.LEASE)
     await offer.fetch(ByteRange(0, CHUNK_SIZE), run)

@@ -15,7 +15,7 @@ from app.errors import SourceUnavailable
 from app.fetching.limit import Limit, OwnSchedule
 from app.swarm.client.peer_client import Declined
 from app.swarm.policy.home import Rendezvous, Roster
-from app.swarm.policy.source_selection import Answer, Reply
+from app.swarm.policy.source_selection import Reply, ReplyKind
 from peerd_gossip import Member
 from tests.content.test_limit import MIB, now, receive_many
 from tests.support.virtual_time import in_virtual_time
@@ -51,7 +51,7 @@ class Cluster:
         if member in self.dead:
             raise SourceUnavailable("connection refused")
         if member in self.older:
-            raise Declined(Reply(Answer.LACKS))
+            raise Declined(Reply(ReplyKind.LACKS))
         return read((await post_to(self.schedules[member], body)).content)
 
     async def rate(self, fetching: int, *, awaited: bool = True) -> float:

@@ -11,10 +11,10 @@ from app.swarm.policy import Reply
 from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.source_selection import (
     NO_PROGRESS_SECONDS,
-    Answer,
     Ask,
     AskUpstream,
     Postpone,
+    ReplyKind,
     Role,
     SourceSelector,
 )
@@ -84,10 +84,10 @@ ME = any_node(FIVE)
 def test_the_first_asker_gets_the_lease_and_asks_upstream() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
-    asking.answered(HOME.name, Reply(Answer.LEASE))
+    asking.answered(HOME.name, Reply(ReplyKind.LEASE))
     while isinstance(step := asking.next(), Ask):
         assert step.role is Role.HOLDER, "with the lease, it first asks nodes that may still have the chunk"
-        asking.answered(step.member, Reply(Answer.LACKS))
+        asking.answered(step.member, Reply(ReplyKind.LACKS))
     assert step == AskUpstream()
 
 
@@ -95,7 +95,7 @@ def test_the_second_asker_is_referred_to_the_lease_holder() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     first = next(one.name for one in FIVE if one not in (ME, HOME))
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [first]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [first]))
     assert asking.next() == Ask(first, Role.HOLDER)
 
 
@@ -103,9 +103,9 @@ def test_a_failed_lease_holder_is_reported_to_the_home() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     asking.next()
     first = next(one.name for one in FIVE if one not in (ME, HOME))
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [first]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [first]))
     asking.next()
-    asking.answered(first, Reply(Answer.FAILED))
+    asking.answered(first, Reply(ReplyKind.FAILED))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     assert asking.without() == {first}
 
@@ -130,7 +130,7 @@ def test_alternates_of_busy_nodes_are_asked_and_then_the_chunk_is_postponed() ->
     asked = []
     while isinstance(step, Ask):
         asked.append(step.member)
-        asking.answered(step.member, Reply(Answer.BUSY, others[1:]))
+        asking.answered(step.member, Reply(ReplyKind.BUSY, others[1:]))
         step = asking.next()
     assert step == Postpone()
     assert len(asked) == len(set(asked)) <= 8
@@ -146,18 +146,18 @@ def test_the_asker_waits_for_a_holder_that_hashes_a_large_blob(hashes: bool) -> 
         rounds += step.member == holder
         match step:
             case Ask(member=member) if member == holder:
-                asking.answered(member, Reply(Answer.BUSY, received=rounds if hashes else 1))
+                asking.answered(member, Reply(ReplyKind.BUSY, received=rounds if hashes else 1))
             case Ask(role=Role.HOME):
-                asking.answered(step.member, Reply(Answer.LEASE))
+                asking.answered(step.member, Reply(ReplyKind.LEASE))
             case _:
-                asking.answered(step.member, Reply(Answer.LACKS))
+                asking.answered(step.member, Reply(ReplyKind.LACKS))
     assert isinstance(step, Ask) is hashes
 
 
 def test_a_chunk_for_a_client_is_requested_again_after_a_pause() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
-    asking.answered(HOME.name, Reply(Answer.COMING))
+    asking.answered(HOME.name, Reply(ReplyKind.COMING))
     again = asking.next()
     assert isinstance(again, Ask)
     assert again.member == HOME.name
@@ -176,7 +176,7 @@ def test_the_home_over_all_zones_asks_upstream_if_no_node_has_the_chunk() -> Non
     step = asking.next()
     while isinstance(step, Ask):
         assert step.role is Role.HOLDER
-        asking.answered(step.member, Reply(Answer.LACKS))
+        asking.answered(step.member, Reply(ReplyKind.LACKS))
         step = asking.next()
     assert step == AskUpstream()
 
@@ -186,7 +186,7 @@ def test_homes_are_not_asked_if_upstream_is_not_allowed() -> None:
     step = asking.next()
     while isinstance(step, Ask):
         assert step.role is Role.HOLDER
-        asking.answered(step.member, Reply(Answer.LACKS))
+        asking.answered(step.member, Reply(ReplyKind.LACKS))
         step = asking.next()
     assert step == AskUpstream()
 
@@ -200,12 +200,12 @@ def test_the_lease_of_a_zone_leads_to_the_home_over_all_zones() -> None:
     zone_home = seen_from(me, nodes).homes(HASH)[0]
     asking = selector(FakeView(seen_from(me, nodes)))
     assert asking.next() == Ask(zone_home.name, Role.HOME)
-    asking.answered(zone_home.name, Reply(Answer.LEASE))
+    asking.answered(zone_home.name, Reply(ReplyKind.LEASE))
     assert asking.next() == Ask(all_home.name, Role.HOME)
 
 
-ANSWERS = [Answer.BUSY, Answer.COMING, Answer.LACKS, Answer.FAILED]
-OF_A_HOME = [*ANSWERS, Answer.LEASE, Answer.TAKEN]
+ANSWERS = [ReplyKind.BUSY, ReplyKind.COMING, ReplyKind.LACKS, ReplyKind.FAILED]
+OF_A_HOME = [*ANSWERS, ReplyKind.LEASE, ReplyKind.TAKEN]
 
 
 @settings(max_examples=300, deadline=None)
@@ -253,7 +253,7 @@ def coming(asking: SourceSelector, member: str, received: list[int]) -> bool:
         step = asking.next()
         if not isinstance(step, Ask) or step.member != member:
             return False
-        asking.answered(member, Reply(Answer.COMING, (), count))
+        asking.answered(member, Reply(ReplyKind.COMING, (), count))
     step = asking.next()
     return isinstance(step, Ask) and step.member == member
 
@@ -267,7 +267,7 @@ def referred_to(lease_holder: str) -> SourceSelector:
     """Return a selector that the chunk's home has referred to the lease holder."""
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [lease_holder]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [lease_holder]))
     return asking
 
 
@@ -277,7 +277,7 @@ def test_a_fetch_without_progress_is_finally_given_to_another_node() -> None:
     asking = referred_to(first)
     assert not coming(asking, first, [7] * 20)
     assert asking.without() == {first}
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [second]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [second]))
     assert coming(asking, second, [7] * 5), (
         "the next lease holder gets the same time, even with the same number of bytes"
     )
@@ -296,12 +296,12 @@ def test_a_slow_node_is_left_once_for_another_holder() -> None:
     assert isinstance(slow, Ask)
     other = str(asking.instead_of(slow.member))
     assert {slow.member, other} == set(others)
-    asking.answered(slow.member, Reply(Answer.BUSY, [other], silent_seconds=0.5))
+    asking.answered(slow.member, Reply(ReplyKind.BUSY, [other], silent_seconds=0.5))
     assert asking.next() == Ask(other, Role.HOLDER)
     assert asking.instead_of(other) is None, "the only other holder was slow too"
     assert asking.instead_of(slow.member) is None
     assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0.5)
-    asking.answered(other, Reply(Answer.COMING))
+    asking.answered(other, Reply(ReplyKind.COMING))
     assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0)
 
 
@@ -318,7 +318,7 @@ def test_a_slow_node_is_left_for_a_holder_that_was_busy() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE), known=others))
     first = asking.next()
     assert isinstance(first, Ask)
-    asking.answered(first.member, Reply(Answer.BUSY))
+    asking.answered(first.member, Reply(ReplyKind.BUSY))
     slow = asking.next()
     assert isinstance(slow, Ask)
     assert asking.instead_of(slow.member) == first.member
@@ -339,20 +339,20 @@ def test_a_home_that_names_no_useful_node_is_not_asked_for_ever(named: list[str]
     while isinstance(step := asking.next(), Ask) and len(asked) < 100:
         asked.append(step.member)
         if step.member == HOME.name:
-            asking.answered(HOME.name, Reply(Answer.TAKEN, named))
+            asking.answered(HOME.name, Reply(ReplyKind.TAKEN, named))
         else:
-            asking.answered(step.member, Reply(Answer.FAILED if step.member in named else Answer.LACKS))
+            asking.answered(step.member, Reply(ReplyKind.FAILED if step.member in named else ReplyKind.LACKS))
     assert isinstance(step, AskUpstream)
     assert asked.count(HOME.name) <= 2
 
 
 def seconds_with(asking: SourceSelector, holder: str, bytes_per_s: int) -> int:
     """Return for how long a node waits for a lease holder that holds each request for a second; at most a minute."""
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [holder]))
     for seconds in range(60):
         if asking.next().member != holder:
             return seconds
-        asking.answered(holder, Reply(Answer.COMING, received=seconds * bytes_per_s, held_seconds=1.0))
+        asking.answered(holder, Reply(ReplyKind.COMING, received=seconds * bytes_per_s, held_seconds=1.0))
     return 60
 
 
@@ -386,7 +386,7 @@ def test_prefetching_in_a_crowd_does_not_take_the_lease_of_a_silent_node(
     asking.others = lambda: int(is_crowd)
     assert asking.next() == Ask(HOME.name, Role.HOME)
     assert (holder not in asking.without()) is is_postponed
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [holder]))
     assert (asking.next() == Postpone()) is is_postponed
 
 
@@ -396,7 +396,7 @@ def test_only_a_waiting_client_justifies_a_further_request_to_an_occupied_lease_
     asking = selector(FakeView(seen_from(ME, FIVE)), awaited=awaited)
     asking.is_occupied = lambda _member: True
     assert asking.next() == Ask(HOME.name, Role.HOME), "nothing suggests a crowd yet"
-    asking.answered(HOME.name, Reply(Answer.TAKEN, [holder]))
+    asking.answered(HOME.name, Reply(ReplyKind.TAKEN, [holder]))
     assert asking.next() == (Ask(holder, Role.HOLDER) if awaited else Postpone())
 
 

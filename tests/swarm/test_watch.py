@@ -13,7 +13,7 @@ from app.swarm.policy.watch import (
     STALL_SECONDS,
     STALL_SECONDS_MAX,
     TRICKLE_SECONDS,
-    Verdict,
+    RequestState,
     Watch,
 )
 
@@ -23,45 +23,51 @@ TRICKLE_BYTES = 7_000
 """Bytes between two checks, slightly more than the limit for stalled requests."""
 
 
-def looked_at(watch: Watch, received: Sequence[int | None], *, every: float = CHECK_SECONDS) -> list[Verdict]:
+def looked_at(watch: Watch, received: Sequence[int | None], *, every: float = CHECK_SECONDS) -> list[RequestState]:
     """Return the verdict of each check; `received` has the number of bytes at each."""
     return [watch.check(count, (number + 1) * every) for number, count in enumerate(received)]
 
 
 def test_a_node_that_stalls_within_a_chunk_is_dropped_within_1_5_seconds() -> None:
     verdicts = looked_at(Watch(SIZE, None, 0.0), [*range(1, 21), *[20] * 15])
-    silent = (verdicts.index(Verdict.STALLED) + 1 - 20) * CHECK_SECONDS
+    silent = (verdicts.index(RequestState.STALLED) + 1 - 20) * CHECK_SECONDS
     assert STALL_SECONDS * 0.9 <= silent <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_node_that_stalls_after_the_header_is_dropped_within_1_5_seconds() -> None:
     verdicts = looked_at(Watch(SIZE, None, 0.0), [*[None] * 15, *[0] * 15])
-    silent = (verdicts.index(Verdict.STALLED) + 1 - 15) * CHECK_SECONDS
+    silent = (verdicts.index(RequestState.STALLED) + 1 - 15) * CHECK_SECONDS
     assert STALL_SECONDS * 0.9 <= silent <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_node_may_take_twice_as_long_to_respond() -> None:
     verdicts = looked_at(Watch(SIZE, None, 0.0), [None] * 30)
-    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
+    assert (verdicts.index(RequestState.STALLED) + 1) * CHECK_SECONDS == pytest.approx(
+        ANSWER_SECONDS, abs=CHECK_SECONDS
+    )
 
 
 @pytest.mark.parametrize(("usual", "after"), [(0.1, STALL_SECONDS), (1.0, SLOW_TIMES), (60.0, STALL_SECONDS_MAX)])
 def test_on_slow_links_a_node_may_be_silent_for_longer_within_a_chunk(usual: float, after: float) -> None:
     verdicts = looked_at(Watch(SIZE, usual, 0.0), [10**6] * 100)
-    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(after, abs=2 * CHECK_SECONDS)
+    assert (verdicts.index(RequestState.STALLED) + 1) * CHECK_SECONDS == pytest.approx(after, abs=2 * CHECK_SECONDS)
     verdicts = looked_at(Watch(SIZE, usual, 0.0), [None] * 100)
-    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
+    assert (verdicts.index(RequestState.STALLED) + 1) * CHECK_SECONDS == pytest.approx(
+        ANSWER_SECONDS, abs=CHECK_SECONDS
+    )
 
 
 def test_a_node_that_sends_little_but_often_is_slow_and_not_stalled() -> None:
     verdicts = looked_at(Watch(SIZE, 0.1, 0.0), range(TRICKLE_BYTES, 300 * TRICKLE_BYTES, TRICKLE_BYTES))
-    assert Verdict.STALLED not in verdicts
-    assert verdicts[-1] is Verdict.SLOW
+    assert RequestState.STALLED not in verdicts
+    assert verdicts[-1] is RequestState.SLOW
 
 
 def test_a_node_that_sends_almost_nothing_counts_as_stalled() -> None:
     verdicts = looked_at(Watch(SIZE, 0.1, 0.0), range(0, 300 * TRICKLE_BYTES // 2, TRICKLE_BYTES // 2))
-    assert (verdicts.index(Verdict.STALLED) + 1) * CHECK_SECONDS == pytest.approx(TRICKLE_SECONDS, abs=CHECK_SECONDS)
+    assert (verdicts.index(RequestState.STALLED) + 1) * CHECK_SECONDS == pytest.approx(
+        TRICKLE_SECONDS, abs=CHECK_SECONDS
+    )
 
 
 @pytest.mark.parametrize(
@@ -69,16 +75,16 @@ def test_a_node_that_sends_almost_nothing_counts_as_stalled() -> None:
 )
 def test_a_request_is_slow_after_several_times_the_usual_duration(usual: float | None, after: float) -> None:
     verdicts = looked_at(Watch(SIZE, usual, 0.0), list(range(1, 30)))
-    assert (verdicts.index(Verdict.SLOW) + 1) * CHECK_SECONDS == pytest.approx(after, abs=CHECK_SECONDS)
+    assert (verdicts.index(RequestState.SLOW) + 1) * CHECK_SECONDS == pytest.approx(after, abs=CHECK_SECONDS)
 
 
 def test_a_delay_of_the_own_event_loop_does_not_count_against_the_node() -> None:
     watch = Watch(SIZE, 0.05, 0.0)
-    assert watch.check(0, 30.0) is not Verdict.STALLED, "there was no check for half a minute"
+    assert watch.check(0, 30.0) is not RequestState.STALLED, "there was no check for half a minute"
     assert watch.waited <= CHECK_SECONDS_MAX + CHECK_SECONDS
 
 
-def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float, Verdict]]:
+def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float, RequestState]]:
     """Check a request when its watch asks for it, until it is complete or has stalled.
 
     `share_at` is its progress by time.
@@ -87,18 +93,20 @@ def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float
     results = []
     while share_at(now := now + watch.interval) < 1 and now < 60:
         results.append((now, watch.check(int(SIZE * share_at(now)), now)))
-        if results[-1][1] is Verdict.STALLED:
+        if results[-1][1] is RequestState.STALLED:
             break
     return results
 
 
 @pytest.mark.parametrize(("seconds", "is_slow"), [(2, False), (4, False), (6, True), (30, True)])
 def test_a_late_request_is_slow_only_if_its_end_is_far(seconds: float, is_slow: bool) -> None:
-    assert any(verdict is Verdict.SLOW for _, verdict in checks(1.0, lambda now: now / seconds)) is is_slow
+    assert any(verdict is RequestState.SLOW for _, verdict in checks(1.0, lambda now: now / seconds)) is is_slow
 
 
 def test_a_request_that_stops_near_its_end_is_slow_before_it_stalls() -> None:
-    assert next(now for now, verdict in checks(0.01, lambda _: 0.99) if verdict is Verdict.SLOW) < STALL_SECONDS / 2
+    assert (
+        next(now for now, verdict in checks(0.01, lambda _: 0.99) if verdict is RequestState.SLOW) < STALL_SECONDS / 2
+    )
 
 
 def test_a_healthy_request_is_checked_twice_a_second() -> None:
@@ -108,17 +116,19 @@ def test_a_healthy_request_is_checked_twice_a_second() -> None:
 @pytest.mark.parametrize("stops_at", [0.01, 0.49, 0.51, 0.9])
 def test_a_stall_between_rare_checks_is_found_in_time(stops_at: float) -> None:
     now, verdict = checks(0.33, lambda now: min(now, stops_at) / 2)[-1]
-    assert verdict is Verdict.STALLED
+    assert verdict is RequestState.STALLED
     assert STALL_SECONDS * 0.9 <= now - stops_at <= REPLACED_WITHIN_SECONDS
 
 
 def test_a_request_that_slows_down_near_its_end_is_slow() -> None:
-    assert next(now for now, verdict in checks(0.01, lambda now: 0.99 + now / 500) if verdict is Verdict.SLOW) <= 0.5
+    assert (
+        next(now for now, verdict in checks(0.01, lambda now: 0.99 + now / 500) if verdict is RequestState.SLOW) <= 0.5
+    )
 
 
 def test_checks_are_rarer_where_time_outs_have_grown() -> None:
     watch, timeout, now, checks = Watch(SIZE, None, 0.0), 20.0, 0.0, 1
-    while watch.check(None, now := now + watch.interval, timeout) is not Verdict.STALLED and checks < 1000:
+    while watch.check(None, now := now + watch.interval, timeout) is not RequestState.STALLED and checks < 1000:
         checks += 1
     assert timeout <= now <= 1.2 * timeout
     assert checks <= 12

@@ -11,13 +11,13 @@ from app.cli.help import ExampleCommand
 from app.cli.node_option import configured_node_option, json_option, node_at
 from app.cli.settings_options import settings_options
 from app.client.node import Node
-from app.doctor import Verdict
+from app.doctor import Severity
 from app.doctor.checks import examine
 from app.doctor.observe import observe
 from app.doctor.overlaybd import USUAL_CONFIG
 from app.settings import Settings
 
-_COLOURS = {Verdict.OK: "green", Verdict.WARNING: "yellow", Verdict.FAILED: "red"}
+_COLOURS = {Severity.OK: "green", Severity.WARNING: "yellow", Severity.FAILED: "red"}
 
 
 @click.command(
@@ -62,5 +62,5 @@ def command(*, settings: Settings, node: Node | None, overlaybd_config: Path, as
         for finding in findings:
             verdict, line = finding.verdict, str(finding)
             click.echo(click.style(verdict, fg=_COLOURS[verdict]) + line.removeprefix(verdict))
-    if any(finding.verdict is Verdict.FAILED for finding in findings):
+    if any(finding.verdict is Severity.FAILED for finding in findings):
         sys.exit(1)

@@ -18,7 +18,7 @@ from app.containerd.mirrors import (
 )
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import Snapshots
-from app.doctor import Verdict
+from app.doctor import Severity
 from app.doctor.mirroring import check_config, examine_mirroring
 from app.doctor.observe_mirroring import observe_config, observe_containerd, observe_mirroring
 from app.errors import BadRequest, PeerdError
@@ -56,7 +56,7 @@ def install(*, settings: Settings) -> None:
     results = install_mirrors(settings, folder)
     if settings.hosts_dir is None:
         for finding in examine_mirroring(observe_mirroring(settings))["config_path"]:
-            if finding.verdict is Verdict.FAILED:
+            if finding.verdict is Severity.FAILED:
                 click.echo(finding, err=True)
     _report((folder, one) for one in results)
 

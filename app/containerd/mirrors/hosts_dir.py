@@ -47,7 +47,7 @@ _FOLDER_MODE = 0o755
 _FILE_MODE = 0o644
 
 
-class Record(StrEnum):
+class Before(StrEnum):
     """Whether a file, only a folder, or neither existed before peerd. The value is the name of the record's file."""
 
     FILE = "hosts.toml.before-peerd"
@@ -159,7 +159,7 @@ class HostsDir:
         with self._reporting("all registries"):
             found = dict.fromkeys(registry for root in self.later for registry in entries(root))
             here = {registry: self.folder(registry) for registry in found if registry.text != DEFAULT}
-            return [one for one, folder in here.items() if folder is None or _record_of(folder) is Record.NO_FOLDER]
+            return [one for one, folder in here.items() if folder is None or _record_of(folder) is Before.NO_FOLDER]
 
     def folder(self, registry: RegistryName) -> Path | None:
         """The registry's own folder, as containerd would find it."""
@@ -172,7 +172,7 @@ class HostsDir:
             return self._install_folder(registry, mirror)
         if self._is_shared(folder):
             mirror = Mirror(mirror.url, server=None)
-        if _record_of(folder) is not Record.NO_FOLDER:
+        if _record_of(folder) is not Before.NO_FOLDER:
             return _install_file(folder, mirror, None)
         # If links make this the folder of several registries, the one that peerd made it for decides.
         owner = RegistryName.of_folder(folder.resolve().name) or registry
@@ -183,7 +183,7 @@ class HostsDir:
         hidden = self._hidden_settings(registry)
         new = self.path / _NEW_FOLDER
         new.mkdir(_FOLDER_MODE)
-        _write(new / Record.NO_FOLDER, hidden.text)
+        _write(new / Before.NO_FOLDER, hidden.text)
         _write(new / FILE, hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client)))
         _sync(new)
         new.rename(self.path / registry.new_folder)
@@ -243,13 +243,13 @@ class HostsDir:
             before.unlink()
             _sync(folder)
             return Outcome.BLOCK_REMOVED if is_marked else Outcome.LEFT
-        if record is Record.NO_FOLDER and {entry.name for entry in folder.iterdir()} <= {FILE, record}:
+        if record is Before.NO_FOLDER and {entry.name for entry in folder.iterdir()} <= {FILE, record}:
             # The folder itself, not an administrator's link to it. A folder with additional files stays.
             folder.resolve().rename(self.path / _OLD_FOLDER)
             _sync(self.path)
             self._remove_leftovers(None)
             return Outcome.RESTORED
-        if record is Record.FILE:
+        if record is Before.FILE:
             _restore_original(before, file)
         else:
             file.unlink(missing_ok=True)
@@ -301,7 +301,7 @@ class HostsDir:
 
 def _is_made_by_peerd(folder: Path) -> bool:
     """Whether peerd made the folder, and its file was not edited since."""
-    record, file = folder / Record.NO_FOLDER, folder / FILE
+    record, file = folder / Before.NO_FOLDER, folder / FILE
     return record.exists() and file.exists() and not _is_edited(file, record)
 
 
@@ -329,7 +329,7 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
     current = _read(file) if file.exists() else None
     base = hosts_toml.remove(current or "")
     record = _record_of(folder)
-    if record is Record.FILE and current is None:
+    if record is Before.FILE and current is None:
         (folder / record).unlink()  # Another program has deleted the file, so there is nothing to restore.
         record = None
     if record is not None and current is not None:
@@ -338,7 +338,7 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
         else:
             base = hosts_toml.remove(_read(folder / record))
     # The file was not edited, but the settings that it hides may have been.
-    is_outdated = hidden is not None and record is Record.NO_FOLDER and base != hidden.text
+    is_outdated = hidden is not None and record is Before.NO_FOLDER and base != hidden.text
     if hidden is not None and is_outdated:
         base = hidden.text
     if not hosts_toml.has_hosts(base):
@@ -347,7 +347,7 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
         mirror = replace(mirror, ca=certificates.ca, client=certificates.client)
     new_text = hosts_toml.install(base, mirror)
     if is_outdated:
-        _write(folder / Record.NO_FOLDER, base)
+        _write(folder / Before.NO_FOLDER, base)
     if new_text == current:
         return Outcome.UNCHANGED
     if record is None:
@@ -356,24 +356,24 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
     return Outcome.INSTALLED
 
 
-def _record_of(folder: Path) -> Record | None:
+def _record_of(folder: Path) -> Before | None:
     """The record in a folder, if any."""
-    return next((before for before in Record if os.path.lexists(folder / before)), None)
+    return next((before for before in Before if os.path.lexists(folder / before)), None)
 
 
-def _replace_record(folder: Path, record: Record, base: str) -> Record:
+def _replace_record(folder: Path, record: Before, base: str) -> Before:
     """Let `restore` put back the text of an edited file, without peerd's block."""
-    _write(folder / Record.FILE, base, like=folder / FILE)
-    if record is not Record.FILE:
+    _write(folder / Before.FILE, base, like=folder / FILE)
+    if record is not Before.FILE:
         (folder / record).unlink()
-    return Record.FILE
+    return Before.FILE
 
 
 def _record_original(folder: Path, current: str | None) -> None:
     """Record what is there before the file is changed for the first time."""
-    file, record = folder / FILE, folder / Record.FILE
+    file, record = folder / FILE, folder / Before.FILE
     if current is None:
-        _write(folder / Record.NO_FILE, "")
+        _write(folder / Before.NO_FILE, "")
     elif hosts_toml.is_installed(current):
         # peerd's block is in the file, but the record was lost.
         _write(record, hosts_toml.remove(current), like=file)

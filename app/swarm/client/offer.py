@@ -14,8 +14,8 @@ from app.content.source import RunSink, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.swarm.client.peer_client import ChunkRequest, Declined, Lane
 from app.swarm.client.peers import Peers
-from app.swarm.policy import Answer, Reply
-from app.swarm.policy.watch import CHECK_SECONDS, Verdict, Watch, first_check_seconds
+from app.swarm.policy import Reply, ReplyKind
+from app.swarm.policy.watch import CHECK_SECONDS, RequestState, Watch, first_check_seconds
 
 
 @dataclass(slots=True)
@@ -92,15 +92,15 @@ class PeerOffer:
         self._chunks, received = chunks, self._arrived - chunks * size if lane.has_answered else None
         held = request.wait_seconds if received is None else 0.0
         verdict = self._watch.check(received, now, peers.delays.timeout(), held)
-        if verdict is Verdict.STALLED:
+        if verdict is RequestState.STALLED:
             peers.ranking.silent(request.member)
             peers.bitfields.forget(request.content, self.name)
-        if verdict is not Verdict.SLOW:
-            return verdict is Verdict.STALLED
+        if verdict is not RequestState.SLOW:
+            return verdict is RequestState.STALLED
         # A node that still waits for the chunk itself is not a slow one.
         if not (held and self.name in peers.bitfields.lacking(request.content, request.index)):
             peers.ranking.lags(request.member, received or 0, self._watch.waited)
         if (other := self.another()) is not None:
             peers.metrics.hedged.inc()
-            self.reply = Reply(Answer.BUSY, [other], silent_seconds=self._watch.waited if received is None else 0.0)
+            self.reply = Reply(ReplyKind.BUSY, [other], silent_seconds=self._watch.waited if received is None else 0.0)
         return other is not None

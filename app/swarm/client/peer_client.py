@@ -25,7 +25,7 @@ from app.errors import SourceLied, SourceUnavailable
 from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
-from app.swarm.policy import Answer, Delays, Reply
+from app.swarm.policy import Delays, Reply, ReplyKind
 from app.swarm.policy.watch import ANSWER_SECONDS
 from peerd_gossip import Member
 
@@ -60,7 +60,13 @@ PROGRESS_SECONDS = 1.0
 
 _IDLE_MAX = 512
 _JSON = {"Content-Type": "application/json"}
-_ANSWERS = {202: Answer.COMING, 404: Answer.LACKS, 409: Answer.LEASE, 423: Answer.TAKEN, 503: Answer.BUSY}
+_ANSWERS = {
+    202: ReplyKind.COMING,
+    404: ReplyKind.LACKS,
+    409: ReplyKind.LEASE,
+    423: ReplyKind.TAKEN,
+    503: ReplyKind.BUSY,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,7 +285,7 @@ def _reply_in(response: Response) -> Reply:
         protocol.parse_count(response.headers.get(name))
         for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER, protocol.RUN_HEADER)
     )
-    answer, names = _ANSWERS.get(response.status, Answer.FAILED), response.headers.get(protocol.ALTERNATES_HEADER)
+    answer, names = _ANSWERS.get(response.status, ReplyKind.FAILED), response.headers.get(protocol.ALTERNATES_HEADER)
     alternates = names.split(",") if names else ()
     return Reply(answer, alternates, received or 0, _held_seconds(response), chunks, uploads, leased or 0)
 

@@ -21,7 +21,7 @@ from app.errors import SourceError, SourceLied
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client.peer_client import ChunkRequest, Declined, Lane, PeerClient
-from app.swarm.policy import Answer, Bitfields, Ranking, Reply
+from app.swarm.policy import Bitfields, Ranking, Reply, ReplyKind
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -133,7 +133,7 @@ class Peers:
         try:
             await self.ask(request, request.chunk, Lane(None))
         except Declined as declined:
-            if declined.reply.answer is Answer.LEASE and not declined.reply.alternates:
+            if declined.reply.answer is ReplyKind.LEASE and not declined.reply.alternates:
                 return max(request.chunk.stop, declined.reply.leased_until)
         except SourceError as error:
             log.debug("%s: %s", request.member.name, error)
@@ -207,7 +207,9 @@ class Peers:
             self.ranking.served(member)
         except Declined as declined:
             self.ranking.served(member)
-            if declined.reply.answer is Answer.LACKS and declined.reply.chunks is None:  # It sent no bit field either.
+            if (
+                declined.reply.answer is ReplyKind.LACKS and declined.reply.chunks is None
+            ):  # It sent no bit field either.
                 self.ranking.denied(member, what)
                 self.metrics.false_positives.inc()
             raise

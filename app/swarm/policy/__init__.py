@@ -6,11 +6,10 @@ from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.leases import Granted, HeldBy, Leases
 from app.swarm.policy.ranking import Ranking
-from app.swarm.policy.source_selection import Answer, Ask, Postpone, Reply, Role, SourceSelector
+from app.swarm.policy.source_selection import Ask, Postpone, Reply, ReplyKind, Role, SourceSelector
 
 __all__ = [
     "Admission",
-    "Answer",
     "Ask",
     "Bitfields",
     "Delays",
@@ -20,6 +19,7 @@ __all__ = [
     "Postpone",
     "Ranking",
     "Reply",
+    "ReplyKind",
     "Role",
     "Roster",
     "SourceSelector",

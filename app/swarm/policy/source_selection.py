@@ -102,7 +102,7 @@ class Postpone:
 Step = Ask | AskUpstream | Postpone
 
 
-class Answer(Enum):
+class ReplyKind(Enum):
     """The answer of a node that did not send the chunk."""
 
     BUSY = "busy"
@@ -129,7 +129,7 @@ class Reply:
         silent_seconds: how long it had been silent when this node left it for another.
     """
 
-    answer: Answer = Answer.FAILED
+    answer: ReplyKind = ReplyKind.FAILED
     alternates: Sequence[str] = ()
     received: int = 0
     held_seconds: float = 0.0
@@ -290,10 +290,10 @@ class SourceSelector:
             self._paused, self._rounds = self._paused + reply.held_seconds, 0
         self._note_silence(member, reply)
         match reply.answer:
-            case Answer.LEASE:
+            case ReplyKind.LEASE:
                 self._leases_of.add(member)
                 self._far_lease_holder = next(iter(alternates), None)
-            case Answer.TAKEN:
+            case ReplyKind.TAKEN:
                 lease_holder = next(iter(alternates), "")
                 if lease_holder in {"", member, self._lease_holders.get(member)} | self._failed:
                     # The home names no other node, although it was sent the names of the failed ones.
@@ -302,23 +302,23 @@ class SourceSelector:
                 self._is_coming = True
                 self._lease_holders[member] = lease_holder
                 del self._asked[member]  # The home is asked again as soon as the lease holder fails.
-            case Answer.BUSY:
+            case ReplyKind.BUSY:
                 self._is_held = True
                 self._alternates = list(alternates)
                 self._note_progress(received)
-            case Answer.COMING:
+            case ReplyKind.COMING:
                 self._is_coming = True
                 self._check_progress(member, received)
-            case Answer.LACKS if self._asked.get(member) is Role.HOLDER and not self._is_lease_holder(member):
+            case ReplyKind.LACKS if self._asked.get(member) is Role.HOLDER and not self._is_lease_holder(member):
                 pass  # It may have it by the next round.
-            case Answer.LACKS | Answer.FAILED:
+            case ReplyKind.LACKS | ReplyKind.FAILED:
                 self.failed(member)
 
     def _note_silence(self, member: str, reply: Reply) -> None:
         if reply.silent_seconds:
             self._left[member] = reply.silent_seconds
             self._silence += reply.silent_seconds
-        elif reply.answer is not Answer.FAILED:
+        elif reply.answer is not ReplyKind.FAILED:
             self._silence = 0.0
 
     def _note_progress(self, received: int) -> None:

@@ -53,7 +53,7 @@ REST_SHARE = 2 / 3
 After twice the limit it always is, because the node may have slowed down near the end."""
 
 
-class Verdict(Enum):
+class RequestState(Enum):
     """The state of a request."""
 
     ON_TIME = "on time"
@@ -94,7 +94,7 @@ class Watch:
     def __post_init__(self) -> None:
         self.interval = first_check_seconds(self.usual, self.answer_seconds)
 
-    def check(self, received: int | None, now: float, timeout_min: float = 0.0, held: float = 0.0) -> Verdict:
+    def check(self, received: int | None, now: float, timeout_min: float = 0.0, held: float = 0.0) -> RequestState:
         """Check the request; must be called again after `interval`.
 
         `received` is the total number of bytes, or None before the response begins. `timeout_min`: `Delays.timeout`.
@@ -115,9 +115,9 @@ class Watch:
         trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < least * self._sending
         stall_after = max(stall_after, timeout_min + held)
         if self._silent >= stall_after - CHECK_SECONDS / 2 or trickles:
-            return Verdict.STALLED
+            return RequestState.STALLED
         rest = self.waited * (self.size - received) / received if received else math.inf
         late = max(slow_after, timeout_min / SLOW_TIMES)
         is_slow = self.waited >= late and max(rest, self._silent) >= REST_SHARE * late
         is_slow |= self._silent >= stall_after / 2  # Also if no usual duration is known yet.
-        return Verdict.SLOW if is_slow or self.waited >= 2 * late else Verdict.ON_TIME
+        return RequestState.SLOW if is_slow or self.waited >= 2 * late else RequestState.ON_TIME

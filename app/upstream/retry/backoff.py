@@ -26,7 +26,7 @@ from app.errors import (
     anew,
 )
 from app.upstream.messages import Answer, Hop, Send
-from app.upstream.retry.rate_limits import Gates, Pause
+from app.upstream.retry.rate_limits import Embargo, Gates
 
 # Statuses for a failure of this one request. A retry often succeeds. Cloudflare answers 520 to 524 if the server behind
 # it fails.
@@ -150,7 +150,7 @@ class RetryBudget:
         await self._back_off(hop, None)
         return None
 
-    async def _wait_for(self, pause: Pause, hop: Hop) -> None:
+    async def _wait_for(self, pause: Embargo, hop: Hop) -> None:
         """Sleep until the host accepts requests again; raises at once if that is too late for this operation."""
         if pause.error is not None:
             raise anew(pause.error)

@@ -28,7 +28,7 @@ _FAILURE_SECONDS, _FAILURES_MAX = 2.0, 4096
 
 
 @dataclass(slots=True)
-class Pause:
+class Embargo:
     """A time without requests, after a 429 or an untrusted certificate. A 503 causes none: it may be about one file.
 
     Attributes:
@@ -55,7 +55,7 @@ class Gates:
     """
 
     def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
-        self.pauses: LRUCache[Hashable, Pause] = LRUCache(_QUOTAS_MAX)
+        self.pauses: LRUCache[Hashable, Embargo] = LRUCache(_QUOTAS_MAX)
         self._clock = clock
         self._rng = rng
         self._failures: TTLCache[Hashable, PeerdError] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
@@ -70,12 +70,12 @@ class Gates:
             seconds = min(retry_after_seconds, _RETRY_AFTER_SECONDS_MAX)
         else:
             seconds = min(_PAUSE_SECONDS * 2 ** min(count, 10), _PAUSE_SECONDS_MAX) * self._rng.uniform(0.5, 1)
-        self.pauses[quota] = Pause(since, now + seconds, bool(retry_after_seconds), count=count)
+        self.pauses[quota] = Embargo(since, now + seconds, bool(retry_after_seconds), count=count)
 
     def untrusted(self, quota: Hashable, error: UpstreamUntrusted) -> None:
         """Pause after an untrusted certificate, and log the error if it is new."""
         now, before = self._clock(), self.pauses.get(quota)
-        self.pauses[quota] = Pause(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
+        self.pauses[quota] = Embargo(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
         if before is None or str(before.error) != str(error):
             log.warning("%s", error)
 

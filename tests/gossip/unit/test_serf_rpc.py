@@ -21,10 +21,10 @@ from peerd_gossip.membership.serf_rpc import (
     MESSAGE_BYTES_MAX,
     STRING_BYTES_MAX,
     Coordinate,
-    Record,
     Response,
     SerfConnection,
     SerfMember,
+    StreamItem,
     coordinate_in,
     join_count_in,
     members_in,
@@ -108,7 +108,7 @@ def test_stream_records_between_other_responses() -> None:
     tags, _ = connection.request("tags", {})
     record = {"Event": "member-join", "Members": [MEMBER]}
     out = connection.receive(packed(header(stream), header(stream), record, header(tags), header(stream), record))
-    assert [type(message) for message in out] == [Response, Record, Response, Record]
+    assert [type(message) for message in out] == [Response, StreamItem, Response, StreamItem]
     assert members_in(out[1].body) == (SEEN,)
 
 
@@ -227,7 +227,7 @@ def test_corrupt_responses_are_parsed_or_refused(kind: str) -> None:
         connection.request(kind, {})
         try:
             for message in connection.receive(mutated(data, rng)):
-                if isinstance(message, Record) or (kind not in ("stream", "tags") and not message.error):
+                if isinstance(message, StreamItem) or (kind not in ("stream", "tags") and not message.error):
                     member_of_all(read(message.body))
             outcomes["understood"] += 1
         except SerfError:
