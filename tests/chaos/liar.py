@@ -2,7 +2,7 @@
 
 The proxy has the node's certificate, forwards requests, and falsifies the responses. Wrong bytes do not match the
 checksums in the response: ranges of a node with a valid certificate that also forges checksums cannot be detected
-(docs/design.md, "Trust").
+(docs/security.md, "Not protected").
 """
 
 import contextlib

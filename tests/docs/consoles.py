@@ -16,11 +16,11 @@ _RUN_BY = {
     r"README\.md make .*": "tests/docs/test_consoles.py",
     r"docs/first-steps\.md peerd .*": "tests/docs/test_consoles.py",
     r"docs/operations\.md (peerd|promtool) .*": "tests/docs/test_consoles.py",
-    r"docs/kubernetes\.md peerd hosts restore": "tests/docs/test_consoles.py",
+    r"docs/uninstall\.md peerd hosts restore": "tests/docs/test_consoles.py",
     r"docs/first-steps\.md (docker-compose|skopeo) .*": "tests/compose/test_compose.py",
     r"(README|docs/(build|kubernetes))\.md docker(-compose)? .*": "tests/compose/test_compose.py",
-    r"(README|docs/(kubernetes|monitoring|platforms|registries))\.md (helm|kubectl) .*": "tests/helm/test_commands.py",
-    r"docs/kubernetes\.md peerd certs init --out ca": "tests/helm/test_commands.py",
+    r"(README|docs/[a-z-]+)\.md (helm|kubectl) .*": "tests/helm/test_commands.py",
+    r"docs/gitops\.md peerd certs init --out ca": "tests/helm/test_commands.py",
 }
 
 

@@ -1,18 +1,42 @@
-"""Checks the values and the script in docs/kubernetes.md."""
+"""Checks the Helm values in the manual, and its script for moving from Azure/peerd."""
 
 import re
 import subprocess
 from pathlib import Path
+from typing import Any
 
-from tests.docs.markdown import Page
+import pytest
+
+from tests.docs.markdown import ROOT, Page, pages
+from tests.helm.chart import CHART, environment, render
 from tests.helm.test_schema import SCHEMA, VALUES
+from tests.support import yaml_texts
 
-PAGE = Page.named("docs/kubernetes.md")
+BLOCKS = {
+    f"{page.path.relative_to(ROOT)} {number}": yaml_texts.parse(block)
+    for page in pages()
+    for number, block in enumerate(page.blocks("yaml"), 1)
+}
+# Two files for `--config`, and a container's environment.
+NOT_VALUES = {"docs/configuration.md 1", "docs/platforms.md 1", "docs/models.md 2"}
+
+
+@pytest.mark.parametrize("name", sorted(BLOCKS.keys() - NOT_VALUES))
+def test_block_of_values_renders(name: str) -> None:
+    """Helm checks the values against the chart's schema."""
+    values: dict[str, Any] = BLOCKS[name]
+    assert list(values) == ["peerd"]
+    assert environment(render(values))
+
+
+def test_no_block_of_values_is_left_out() -> None:
+    assert not [name for name in NOT_VALUES if "peerd" in BLOCKS[name]]
 
 
 def test_documented_values_exist() -> None:
-    named = set(re.findall(r"\bpeerd(?:\.[A-Za-z0-9]+)+", " ".join([*PAGE.code, *PAGE.blocks("console")])))
-    assert len(named) > 30
+    code = " ".join(text for page in pages() for text in (*page.code, *page.blocks("console")))
+    named = set(re.findall(r"(?<![\w/.-])peerd(?:\.[A-Za-z0-9]+)+", code))
+    assert len(named) > 60
     for value in named:
         schema = SCHEMA
         for part in value.split("."):
@@ -20,10 +44,20 @@ def test_documented_values_exist() -> None:
             schema = schema["properties"][part]
 
 
+def test_options_name_the_values_that_set_them() -> None:
+    """Covers the options to which the chart passes a value unchanged."""
+    rows = re.findall(
+        r"^\| `--([a-z-]+).*? \| `peerd\.([\w.]+)`", Page.named("docs/configuration.md").text, re.MULTILINE
+    )
+    passed = re.findall(r'"PEERD_(\w+)" \$p\.([\w.]+)', (CHART / "templates" / "_helpers.tpl").read_text())
+    assert len(passed) > 25
+    assert {(name.lower().replace("_", "-"), value) for name, value in passed} <= set(rows)
+
+
 def test_documented_memory() -> None:
     resources = VALUES["peerd"]["resources"]
     assert (resources["requests"]["memory"], resources["limits"]["memory"]) == ("256Mi", "1Gi")
-    assert "request 256 MiB, limit 1 GiB" in Page.named("docs/operations.md").text
+    assert "request 256 MiB, limit 1 GiB" in Page.named("docs/sizing.md").text
 
 
 def test_restore_backup_of_azure_peerd(tmp_path: Path) -> None:
@@ -34,7 +68,7 @@ def test_restore_backup_of_azure_peerd(tmp_path: Path) -> None:
     for registry in ("docker.io", "ghcr.io"):
         (tmp_path / registry).mkdir()
         (tmp_path / registry / "hosts.toml").write_text("https://localhost:30001")
-    (block,) = PAGE.blocks("sh")
+    (block,) = Page.named("docs/migrating.md").blocks("sh")
     for _ in range(2):  # The second run must change nothing.
         subprocess.run(["sh", "-eu", "-c", block], check=True, env={"CERTS_D": str(tmp_path), "PATH": "/usr/bin:/bin"})
         files = {str(path.relative_to(tmp_path)): path for path in tmp_path.rglob("*") if path.is_file()}
