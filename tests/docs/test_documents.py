@@ -1,6 +1,7 @@
 """Links in the docs work, and the files, commands, options and make targets in them exist."""
 
 import importlib.util
+import pkgutil
 import re
 import shlex
 
@@ -66,7 +67,7 @@ def test_modules_and_benchmarks_exist(page: Page) -> None:
 def commands_in(page: Page) -> list[list[str]]:
     """The arguments of each `peerd …` command on a page."""
     lines = []
-    for block in (*page.blocks("sh"), *page.blocks("console")):
+    for block in (*page.blocks("sh"), *page.blocks("bash"), *page.blocks("console")):
         lines += [line.strip().removeprefix("$ ") for line in block.replace("\\\n", " ").splitlines()]
     lines += page.code
     found = []
@@ -118,6 +119,17 @@ def test_options_in_text_exist(page: Page) -> None:
     }  # Options of pytest, benchmarks, docker-compose and Docker.
     # `--tls-*` stands for several options.
     assert not {name for name in named if name not in known | others and not name.endswith("*")}
+
+
+def test_index_lists_every_page() -> None:
+    listed = {link.partition("#")[0] for link in PAGES["docs/README.md"].links}
+    assert {path.name for path in ROOT.glob("docs/*.md")} - listed == {"README.md"}
+
+
+def test_steps_of_a_request_are_functions() -> None:
+    steps = re.findall(r"^\d+\. `?([^`\n]+)", PAGES["docs/design.md"].prose, re.MULTILINE)
+    assert 1 <= len(steps) <= 12
+    assert all(callable(pkgutil.resolve_name(step)) for step in steps)
 
 
 def test_all_decisions_are_listed() -> None:
