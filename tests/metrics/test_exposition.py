@@ -9,7 +9,7 @@ from prometheus_client.core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as open_metrics
 from prometheus_client.parser import text_string_to_metric_families as text_format
 
-from app.keeping.goal import Reason, State
+from app.calls.documents import GoalReason, GoalState
 from app.observability.metrics import FILTER_REFUSALS, MIRROR_FAULTS, UPSTREAM_REFUSALS
 from tests.conftest import Cluster
 from tests.metrics.prometheus import ROOT, promtool
@@ -58,7 +58,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     ),
     "peerd_stale_responses": ("counter", {"kind": {"file", "model", "tag"}}),
     "peerd_certificate_expiry_timestamp_seconds": ("gauge", {}),
-    "peerd_goals": ("gauge", {"reason": set(get_args(Reason)), "state": set(get_args(State))}),
+    "peerd_goals": ("gauge", {"reason": set(get_args(GoalReason)), "state": set(get_args(GoalState))}),
     "peerd_kept_bytes": ("gauge", {}),
     "peerd_kept_missing_copies": ("gauge", {}),
     "peerd_kept_only_in_cluster": ("gauge", {}),
