@@ -200,8 +200,8 @@ class CacheOptions(Options):
     cache_dir: Directory = _option("/var/lib/peerd", "Folder of the chunk cache, on a local disk.")
     cache_size: Bytes = _option(
         "10GiB",
-        "Maximum size of the cache; less if the disk is smaller or full. It should hold the images that start together. "
-        "Each blob or file counts with 16 KiB more than its size.",
+        "Maximum size of the cache; less if the disk is smaller or full. It should hold twice the images that start "
+        "together, and all kept content. Each blob or file counts with 16 KiB more than its size.",
         gt=0,
     )
     cache_min_free: FreeSpace = _option(
