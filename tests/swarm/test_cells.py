@@ -70,6 +70,19 @@ def test_a_node_with_the_zones_lease_does_not_return_to_its_cell() -> None:
     assert not isinstance(asking.next(), Ask), "the next home's lease holder would wait for it"
 
 
+def test_a_whole_blob_in_another_cell_is_requested_only_with_the_cells_lease() -> None:
+    roster = rosters(100)["node-0"]
+    homes = roster.homes(HASH)
+    others = [one for one in roster.members.members if one not in (roster.me, *homes)]
+    far, *_, near = (one.name for one in sorted(others, key=roster.cells[0].members.__contains__))
+    assert selector(FakeView(roster, whole=[far, near])).next() == Ask(near, Role.HOLDER)
+    assert selector(FakeView(roster, whole=[far]), upstream=False).next() == Ask(far, Role.HOLDER)
+    asking = selector(FakeView(roster, whole=[far]))
+    assert asking.next() == Ask(homes[0].name, Role.HOME)
+    asking.answered(homes[0].name, Reply(ReplyKind.LEASE))
+    assert asking.next() == Ask(far, Role.HOLDER)
+
+
 def test_a_cells_home_does_not_wait_for_its_own_lease_holder() -> None:
     nodes = rosters(100)
     of_cell, of_zone = nodes["node-0"].homes(HASH)

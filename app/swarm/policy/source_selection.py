@@ -5,7 +5,7 @@ It does no I/O, and simulations use the same code.
 The steps, in the order of their cost for the cluster:
 
 1. Nodes of this zone that have the chunk: first those that reported it (`bitfields`), then those that may have the
-   whole blob according to their filters.
+   whole blob according to their filters. In a large zone, the latter must be of this cell until step 2 has passed it.
 2. The *home* of the chunk in this zone. A home does not download the chunk for others. It grants the first node that
    asks a *lease* for the next step, and refers all others to this *lease holder*. In a large zone, a node needs the
    leases of its cells' homes first.
@@ -197,6 +197,7 @@ class _Turn:
     member: str
     role: Role
     across: bool
+    is_in_cell: bool = False
 
 
 @dataclass(slots=True)
@@ -387,7 +388,7 @@ class SourceSelector:
         if (step := self._next_alternate(home, across=across)) is not None:
             return step
         for stage in (_NEAR, _FAR) if across else (_NEAR,):
-            for find in (view.known_holders, view.whole_holders):
+            for find in (view.known_holders, self._holders_in_cell if turn and turn.is_in_cell else view.whole_holders):
                 if (step := self._next_holder(find, stage, home)) is not None:
                     return step
         if turn is not None:
@@ -412,17 +413,23 @@ class SourceSelector:
             del homes[0]
         for home in homes:
             across = home.zone != me.zone
+            is_in_cell = bool(roster.cells) and home not in roster.homes(self.chunk_hash, without=gone, by_cells=False)
             lease_holder = view.lease_holder(self.chunk) if home.name == me.name else self._lease_holders.get(home.name)
             if lease_holder is not None and lease_holder not in gone:
-                return _Turn(lease_holder, Role.HOLDER, across)
+                return _Turn(lease_holder, Role.HOLDER, across, is_in_cell)
             if home.name != me.name:
-                return _Turn(home.name, Role.HOME, across)
+                return _Turn(home.name, Role.HOME, across, is_in_cell)
         if self._far_lease_holder is not None and self._far_lease_holder not in gone:
             return _Turn(self._far_lease_holder, Role.HOLDER, across=True)
         return None
 
     def _is_lease_holder(self, member: str) -> bool:
         return member == self._far_lease_holder or member in self._lease_holders.values()
+
+    def _holders_in_cell(self, chunk: int) -> Iterable[str]:
+        """All nodes see the same filters, so all would ask the first node that has the whole blob."""
+        names = {member.name for member in self.view.roster().cells[0].members}
+        return (name for name in self.view.whole_holders(chunk) if name in names)
 
     def _former_homes(self, _chunk: int) -> Iterable[str]:
         """The chunk's home before this node joined: it may have fetched the chunk, and its filter may be outdated."""
