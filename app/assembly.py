@@ -171,6 +171,7 @@ async def _build(
         threads=threads,
         tasks=tasks,
     )
+    store.follow(lambda _change: core.reader.proofs.catch_up())
     facts = GossipFacts(settings.node_name, gossip, base.advertiser.holder())
     keeping = Keeping(settings, base.holdings, facts, store, cluster.others, upstream, tasks=tasks)
     consent = Consent(

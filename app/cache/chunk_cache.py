@@ -430,12 +430,16 @@ class ChunkCache:
                 keys.append(advertised.whole(entry.meta.key))
             self._listener.held(keys)
 
+    def replaced_by(self, entry: Entry) -> list[Entry]:
+        """The entry with the same key, and the complete ones that would get that key if they were verified."""
+        same = self._by_content.get(entry.meta.content_id, ())
+        return [one for one in same if one.meta.key == entry.meta.key or (one.whole and one.meta.key.is_promoted)]
+
     def adopt(self, entry: Entry) -> None:
         """Serve a complete file of containerd's store; it does not count for the quota. Deletes our own copy."""
-        key = entry.meta.key
         if self.is_kept(entry):
             return
-        if (known := self._entries.get(key)) is not None:
+        for known in self.replaced_by(entry):
             self._remove(known)
         self._add(entry)
         self._listener.held(list(advertised.of(entry)))
@@ -639,14 +643,17 @@ class ChunkCache:
             self.forget(entry)
         return entry.has(index)
 
-    async def _verify_chunk(self, entry: Entry, index: int) -> bool:
+    async def _prepare(self, entry: Entry, *, has_mismatch: bool = False) -> bool:
         try:
-            await entry.prepare()
+            await entry.prepare(has_mismatch=has_mismatch)
         except SourceError as error:
             log.warning("%s is not served any more: %s", entry.meta.key, error)
             self.forget(entry)
             return False
-        if not self._has(entry, index):
+        return True
+
+    async def _verify_chunk(self, entry: Entry, index: int) -> bool:
+        if not (await self._prepare(entry) and self._has(entry, index)):
             return False
         now, span, file = self.clock(), entry.span(index), entry.file()
         with entry.pinned(index, index + 1):
@@ -660,7 +667,7 @@ class ChunkCache:
                     raise
                 found = None
         self._unreadable_since.pop((entry.meta.key, index), None)
-        if not entry.has(index):
+        if not (await self._prepare(entry, has_mismatch=found != entry.checksum(index)) and entry.has(index)):
             return False
         if found == entry.checksum(index):
             entry.checked_at[index] = now

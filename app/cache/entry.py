@@ -179,8 +179,8 @@ class Entry:
             return None
         return bytes(self.checksums[index * CHECKSUM_SIZE : (index + 1) * CHECKSUM_SIZE])
 
-    async def prepare(self) -> None:
-        """For subclasses that compute the checksums only when one is needed.
+    async def prepare(self, *, has_mismatch: bool = False) -> None:
+        """For subclasses that compute the checksums only when one is needed, or a chunk differs from an assumed one.
 
         Raises SourceError if the data is wrong.
         """

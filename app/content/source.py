@@ -61,6 +61,7 @@ class Content:
         size: in bytes.
         location: where upstream has it, with the client's credentials; None if upstream must not be asked.
         is_background: whether no client asks for it, but a list or a preheat. Its fetches give way to those of clients.
+        is_for_containerd: whether the client is containerd, and the node can read the file that it stores.
     """
 
     key: ContentKey
@@ -69,6 +70,7 @@ class Content:
     stat: Stat
     location: Location | None
     is_background: bool = False
+    is_for_containerd: bool = False
 
     @property
     def may_expire(self) -> bool:

@@ -7,6 +7,9 @@ a while.
 
 A client that will wait for the result keeps its chunks pinned until they are hashed (`keep_up`).
 
+containerd hashes each layer itself, and its file then replaces the cached one. So a layer that it is the first to read
+is *left* to it, and hashed here only if anybody else reads it, or it stays in the cache (decision 0007).
+
 A chunk may be evicted after it was hashed, and come back different. The entry counts such cases, and the hash then
 starts again, so that exactly the hashed bytes are marked as verified.
 """
@@ -25,9 +28,9 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
+from app.content.key import ContentKey
 from app.content.source import Content, SourceKind
 from app.errors import DigestMismatch, PeerdError, anew
-from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 
 if TYPE_CHECKING:
@@ -40,6 +43,9 @@ AT_ONCE = 8
 
 TOGETHER = 4
 """For the same reason, hashing waits until this number of chunks is available, or all up to the end."""
+
+LEFT_SECONDS = 30.0
+"""How long after its last read a layer is still left to containerd, which must unpack the image before it lists it."""
 
 
 class _Running:
@@ -72,6 +78,7 @@ class Proofs:
         self._threads = threads
         self._tasks = tasks
         self._running: weakref.WeakKeyDictionary[Entry, _Running] = weakref.WeakKeyDictionary()
+        self._left: dict[ContentKey, tuple[Content, Entry, asyncio.TimerHandle]] = {}
 
     def _of(self, entry: Entry, digest: Digest) -> _Running:
         running = self._running.get(entry)
@@ -79,13 +86,49 @@ class Proofs:
             running = self._running[entry] = _Running(digest, entry)
         return running
 
-    def follow(self, content: Content, fill: Fill) -> None:
+    def leave_to_client(self, content: Content, entry: Entry, wanted: ByteRange) -> bool:
+        """A client begins to read. Returns whether it may get the end of the blob without a proof."""
+        if content.key in self._left:
+            if not (content.is_for_containerd and wanted.start):  # Otherwise a parallel range of the same pull.
+                self._take_back(content.key)
+        elif content.is_for_containerd and len(wanted) == content.size and self._can_wait(entry):
+            self._leave(content, entry, LEFT_SECONDS)
+        return content.key in self._left
+
+    def _can_wait(self, entry: Entry) -> bool:
+        """Whether nobody else needs the proof, it takes noticeable time, and the chunks will be there for it later."""
+        is_new = entry.readers == 1 and not (entry.present or entry.verified)
+        is_needed = self._cache.is_kept(entry) or self._flights.is_suspect(entry.meta.key)
+        return is_new and not is_needed and entry.meta.chunks > AT_ONCE and self._flights.cursors.fits(entry)
+
+    def _leave(self, content: Content, entry: Entry, seconds: float) -> None:
+        timer = asyncio.get_running_loop().call_later(seconds, self._expire, content, entry)
+        self._left[content.key] = content, entry, timer
+
+    def _expire(self, content: Content, entry: Entry) -> None:
+        idle_seconds = 0.0 if entry.readers else self._cache.clock() - entry.last_read
+        if idle_seconds < LEFT_SECONDS:
+            self._leave(content, entry, LEFT_SECONDS - idle_seconds)
+        else:
+            self._take_back(content.key)
+
+    def catch_up(self) -> None:
+        """Hash the layers that containerd has read but not taken over, because it discards them or its pull failed."""
+        for key in [key for key, (_, entry, _) in self._left.items() if not entry.readers]:
+            self._take_back(key)
+
+    def _take_back(self, key: ContentKey) -> None:
+        content, entry, timer = self._left.pop(key)
+        timer.cancel()
+        if self._cache.get(key) is entry:
+            self.follow(content, entry)
+
+    def follow(self, content: Content, entry: Entry) -> None:
         """Continue the hash after a chunk was received, up to the next gap.
 
         Returns immediately. Called on the event loop.
         """
-        entry = fill.entry
-        if content.digest is None or entry.verified:
+        if content.digest is None or entry.verified or content.key in self._left:
             return
         running = self._of(entry, content.digest)
         last = min(running.next_chunk + TOGETHER, entry.meta.chunks) - 1

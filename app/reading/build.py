@@ -72,7 +72,7 @@ class Core:
             sources.asker,
             tasks=tasks,
             tally=tally,
-            on_committed=lambda content, fill: proofs.follow(content, fill),  # noqa: PLW0108 -- each needs the other
+            on_committed=lambda content, fill: proofs.follow(content, fill.entry),
             on_changed=replaced.changed,
             from_upstream=from_upstream,
             limits=sources.limits,

@@ -4,7 +4,7 @@ Each chunk comes from this node's cache or from a fetch that other clients may s
 continues at the same byte from the next one. The result is a sequence of slices of open files, each correct when it is
 returned. If bytes cannot be obtained, an error is raised and the route aborts the response. Nothing is padded, and an
 incomplete response never ends as if it were complete: for content with a digest, the last chunk is held back until the
-whole has been verified.
+whole has been verified, unless that is left to containerd (`proofs`).
 """
 
 import asyncio
@@ -79,12 +79,13 @@ class Reading:
         entry, content, reader, flights = self.entry, self.content, self._reader, self._reader.flights
         wanted = wanted or ByteRange(0, content.size)
         chunk_size = entry.meta.chunk_size
-        held_back, disagreements = self._held_back(wanted), entry.disagreements
+        is_left = reader.proofs.leave_to_client(content, entry, wanted)
+        held_back, disagreements = None if is_left else self._held_back(wanted), entry.disagreements
         streak = reader.note_read(entry, wanted.start, wanted.stop)
         filling = reader.prefetcher.read(
             content, entry, wanted.start // chunk_size, whole=_wants_the_rest(wanted, entry.meta), streak=streak
         )
-        is_scattered = not streak and held_back is None
+        is_scattered = not (streak or is_left) and held_back is None
         position = wanted.start
         with flights.cursors.open(content, entry, wanted.chunks(chunk_size)) as cursor:
             while position < wanted.stop:
@@ -145,12 +146,13 @@ class Reading:
 
         It is the last chunk, for clients that read to the end. A client that reads only the end, such as a footer, does
         not wait if that would mean fetching the whole. If the content recently failed verification, nothing is sent
-        before it is verified: the client is probably retrying the response that was aborted for that reason.
+        before it is verified: the client is probably retrying the response that was aborted for that reason. The
+        same holds if containerd asks again for a layer that was left to it.
         """
         entry = self.entry
         if self.content.digest is None or entry.verified or wanted.stop != entry.meta.size:
             return None
-        if self._reader.flights.is_suspect(self.content.key):
+        if self._reader.flights.is_suspect(self.content.key) or (self.content.is_for_containerd and entry.whole):
             return wanted.start // entry.meta.chunk_size
         if wanted.start and not all(map(entry.has, range(wanted.start // entry.meta.chunk_size))):
             return None

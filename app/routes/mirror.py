@@ -8,6 +8,7 @@ reports success only when it has the first bytes, and clients that can fall back
 import logging
 import time
 from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import replace
 from urllib.parse import urlencode
 
 from fastapi import Request
@@ -32,6 +33,7 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.observability.request import correlation_id
+from app.reading.library import Found
 from app.reading.manifests import FoundManifest
 from app.routes import reference as references
 from app.routes.error_responses import API_VERSION, oci_error
@@ -166,10 +168,21 @@ async def get_blob(
         )
     if request.method == "HEAD":
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
+    if is_pull := is_containerd(request.scope["headers"]):
+        found = _for_containerd(request, found)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
-    node.shortcut.remember(request, content)
+    if not is_pull:
+        node.shortcut.remember(request, content)
     requested = parse_range(range_) if if_range_holds(if_range, etag, None) else None
     return await content.respond(requested, request.scope, time.monotonic() - began)
+
+
+def _for_containerd(request: Request, found: Found) -> Found:
+    """Have even a freshly cached layer checked: containerd asks only once for it, unless its pull has failed."""
+    if found.entry is not None and found.entry.whole and falls_back(request.scope["headers"]):
+        found.entry.distrust(0, found.entry.meta.chunks)
+    has_files = node_of(request).settings.containerd_content_dir is not None
+    return replace(found, content=replace(found.content, is_for_containerd=has_files))
 
 
 async def list_referrers(

@@ -10,6 +10,7 @@ import pytest
 
 from app.cache.chunk_cache import TRUST_SECONDS
 from app.cache.entry import Entry
+from app.cache.hashing import checksum_of
 from app.concurrency.tasks import Tasks
 from app.containerd.store.content_store import ContainerdStore
 from app.containerd.store.image import ShareRule
@@ -152,6 +153,30 @@ async def test_blob_that_came_through_the_cache_keeps_its_checksums(
         entry = it.cache.get(first.meta.key)
         assert not entry.owned
         assert [await it.cache.check(entry, index) for index in (0, 1)] == [True, False]
+
+
+@pytest.mark.parametrize("wrong", ["neither", "the cached copy", "the file"])
+async def test_file_proves_the_checksums_of_an_unverified_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wrong: str
+) -> None:
+    data = pattern(2 * CHUNK)
+    digest, other = Digest.of(data), data[:-1] + b"?"
+    async with shared(tmp_path, data, verified=False) as (it, store, first, file):
+        inventory = Inventory({digest: store.shared(digest)})
+        store._set_shared(Inventory())
+        _, copy = it.content(data, digest=digest)
+        for index, chunk in enumerate((data[:CHUNK], (other if wrong == "the cached copy" else data)[CHUNK:])):
+            copy.file().write(chunk, index * CHUNK)
+            it.cache.commit(copy, index, checksum_of(chunk))
+        file.write_bytes(other if wrong == "the file" else data)
+        if wrong == "neither":
+            monkeypatch.setattr(store, "checksums", None)
+        store._set_shared(inventory)
+        entry = it.cache.get(first.meta.key)
+        assert list(it.cache) == [entry]
+        assert [await it.cache.check(entry, index) for index in (0, 1)] == [True, wrong != "the file"]
+        assert entry.checksum(1) == (None if wrong == "the file" else checksum_of(data[CHUNK:]))
+        assert (store.shared(digest) is None) == (wrong == "the file")
 
 
 async def test_chunks_are_offered_untrusted(tmp_path: Path) -> None:

@@ -181,7 +181,7 @@ async def running_core(
             asker,
             tasks=tasks,
             tally=counts,
-            on_committed=on_committed or (lambda content, fill: proofs.follow(content, fill)),  # noqa: PLW0108
+            on_committed=on_committed or (lambda content, fill: proofs.follow(content, fill.entry)),
             on_changed=ignore,
             from_upstream=counts.came_from_upstream,
             limits=limits,

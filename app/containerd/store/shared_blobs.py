@@ -9,7 +9,10 @@ demand and not cached. Clients of this node read through the cache.
 
 containerd verified a blob when it pulled it, but data on disks can become corrupt. So the whole blob is read once
 before its first chunk is sent. If it matches its digest, the checksums of its chunks are valid, and chunks are checked
-against these from then on. A blob that came through the cache has valid checksums already.
+against these from then on.
+
+A blob that came through the cache has checksums already. If that copy was not verified, each is proved by the chunk of
+containerd's file that matches it. After a mismatch, the whole blob is read to find out which of the two is wrong.
 """
 
 import asyncio
@@ -51,7 +54,7 @@ class StoreEntry(Entry):
         self._digest = blob.digest
         self._store = store
         self._shared_blobs = shared_blobs
-        self._is_verified = False
+        self._has_checksums = self._is_verified = False
         self.states = bytearray([PRESENT]) * self.meta.chunks
         self.bits = (1 << self.meta.chunks) - 1
         self.present = self.meta.chunks
@@ -82,7 +85,7 @@ class StoreEntry(Entry):
         self._lose_all()
 
     def _lose_all(self) -> None:
-        if not self._is_verified:  # The checksums were not computed yet, so other sources cannot be compared with them.
+        if not self._is_verified:  # Other sources must not be compared with checksums that may be wrong.
             self.states = bytearray(self.meta.chunks)
         super()._lose_all()
 
@@ -91,14 +94,14 @@ class StoreEntry(Entry):
         return SourceKind.CONTAINERD
 
     def inherit_checksums(self, cached: Entry) -> None:
-        """Take the checksums of the cache's copy, if that was verified. Then the blob need not be read for them."""
-        if cached.owned and cached.verified and cached.is_known and cached.meta.size == self.meta.size:
+        """Take the checksums of the cache's copy. Then the blob need not be read for them."""
+        if cached.owned and cached.is_known and cached.meta.size == self.meta.size and not self._is_verified:
             self.checksums[:] = cached.checksums
-            self._is_verified = True
+            self._has_checksums, self._is_verified = True, cached.verified
 
-    async def prepare(self) -> None:
-        """Read the whole blob once. Raises SourceError if it is corrupt."""
-        if not self._is_verified:
+    async def prepare(self, *, has_mismatch: bool = False) -> None:
+        """Read the whole blob once, if necessary. Raises SourceError if it is corrupt."""
+        if not self._is_verified and (has_mismatch or not self._has_checksums):
             self.checksums[:] = b"".join(await self._shared_blobs.verify(self._digest, self.meta.chunk_size))
             self._is_verified = True
 
@@ -144,7 +147,7 @@ class SharedBlobs:
         for blob in change.added:
             if self._store.open_file(blob.digest) is not None:
                 entry = StoreEntry(blob, self.chunk_size, self._store, self)
-                if (known := self._cache.get(entry.meta.key)) is not None:
+                for known in self._cache.replaced_by(entry):
                     entry.inherit_checksums(known)
                 self._cache.adopt(entry)
 
