@@ -30,6 +30,7 @@ BENCHMARKS = {
     "crowds": "up to 40 nodes that pull the same image, and are short of CPU time",
     "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
+    "pull_cpu": "the CPU time of both nodes while containerd pulls from a peer",
     "rollout": "a rolling update in which nodes unpack the next version in advance",
     "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
     "models": "eight nodes that load a model at the same time",
@@ -51,7 +52,7 @@ OPTIONS = {
 }
 """The part of the longest benchmarks that the page shows."""
 
-COMPARING = ("flashcrowd", "crowds", "cloud", "overlaybd", "topspeed", "dataplane")
+COMPARING = ("flashcrowd", "crowds", "cloud", "pull_cpu", "overlaybd", "topspeed", "dataplane")
 """The benchmarks that take `--against`."""
 
 SECONDS_MAX = 3600

@@ -28,7 +28,7 @@ from bench.client import Load, load
 from bench.dataplane import MIB, iter_once, make_file, prepare_memory
 from bench.long_link import long_link
 from bench.report import check, print_table
-from bench.servers import cpu_seconds, peak_mib, running_nginx, wait_for_gossip, written_bytes
+from bench.servers import cpu_seconds, loop_seconds, peak_mib, running_nginx, wait_for_gossip, written_bytes
 from tests.containerd.fleet import REGISTRY_NAME, HostedNode, certificates
 from tests.containerd.network import Host, network
 from tests.support.hosted import running_hosted_nodes
@@ -58,6 +58,7 @@ class Result(NamedTuple):
     mib_per_second: float
     receiver_cpu: float
     sender_cpu: float
+    loop_cpu: float
     both_cpu: float
     peak_mib: float
     requests: float
@@ -67,6 +68,7 @@ class Result(NamedTuple):
 COLUMNS = {
     "speed": "{0.mib_per_second:.0f} MiB/s",
     "receiver's CPU": "{0.receiver_cpu:.1f} s/GiB",
+    "of that, its event loop": "{0.loop_cpu:.2f} s/GiB",
     "sender's CPU": "{0.sender_cpu:.1f} s/GiB",
     "peak memory": "{0.peak_mib:.0f} MiB",
     "requests": "{0.requests:.0f}",
@@ -161,19 +163,25 @@ def measure(world: World, case: str, program: Path | None) -> Result:
         pid, sender = receiver.program.pid, peer.program.pid if peer else nginx.pid
 
         def counters() -> tuple[float, ...]:
-            return cpu_seconds(pid), cpu_seconds(sender), world.upstream_requests(), written_bytes(pid)
+            return (
+                cpu_seconds(pid),
+                cpu_seconds(sender),
+                loop_seconds(pid),
+                world.upstream_requests(),
+                written_bytes(pid),
+            )
 
         before = counters()
         pulled = world.pull(receiver)
         time.sleep(SETTLE_SECONDS)
-        receiver_cpu, sender_cpu, requests, written = (new - old for new, old in zip(counters(), before, strict=True))
+        *seconds, requests, written = (new - old for new, old in zip(counters(), before, strict=True))
         if peer:
             if receiver.metric("peerd_received_bytes_total", source="peer") < world.size:
                 raise SystemExit("some of the blob did not come from the peer")
             requests = receiver.metric("peerd_peer_response_speed_mib_per_second_count")
-        cpu = [seconds / world.size * (1 << 30) for seconds in (receiver_cpu, sender_cpu)]
+        own, sent, loop = (one / world.size * (1 << 30) for one in seconds)
         return Result(
-            pulled.gib_per_second * 1024, cpu[0], cpu[1], sum(cpu), peak_mib(pid), requests, written / world.size
+            pulled.gib_per_second * 1024, own, sent, loop, own + sent, peak_mib(pid), requests, written / world.size
         )
 
 
@@ -192,6 +200,7 @@ def print_rounds(title: str, results: dict[str, list[Result]]) -> None:
     for other in others:
         speed, cpu = ours.mib_per_second / other.mib_per_second, ours.both_cpu / other.both_cpu
         shares = f"CPU time of both sides {cpu:.2f}, of the sender {ours.sender_cpu / other.sender_cpu:.2f}"
+        shares += f", of the receiver's event loop {ours.loop_cpu / other.loop_cpu:.2f}"
         print(f"  relative to the other version: speed {speed:.2f}, {shares}", flush=True)
 
 

@@ -179,12 +179,13 @@ def running_fleet(
     by_api: Collection[str] = (),
     containerd: Callable[[Host, Path], Containerd] = Containerd,
     etc_hosts: Path | None = None,
+    peerd: Path | None = None,
 ) -> Iterator[Fleet]:
     """Run the machines a, b, … within this block. Yields when each node sees all others alive.
 
     `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only
     through its API. `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in
-    `Host`.
+    `Host`. `peerd` is the program of another version.
     """
     with ExitStack() as stack:
         net = stack.enter_context(network())
@@ -210,6 +211,7 @@ def running_fleet(
                         node_options,
                         by_api=name in by_api,
                         new_containerd=containerd,
+                        peerd=peerd,
                     )
                 )
             )
@@ -271,6 +273,7 @@ def _machine(
     *,
     by_api: bool,
     new_containerd: Callable[[Host, Path], Containerd],
+    peerd: Path | None,
 ) -> Iterator[Machine]:
     mirrors, plain = folder / "certs.d", folder / "plain"
     mirrors.mkdir(parents=True)
@@ -282,7 +285,7 @@ def _machine(
         stack.callback(containerd.close)
         containerd.start()
         command = host.command(
-            forked_peerd(),
+            peerd or forked_peerd(),
             "serve",
             *("--cache-min-free", "0"),
             *("--node-name", name),

@@ -1,0 +1,72 @@
+"""Measures the CPU time of both nodes while containerd pulls an image from a peer whose containerd has it.
+
+    python -m bench.pull_cpu [--size 512] [--rounds 3] [--against FILE] [--without-sha]
+
+Each measurement has new machines, with mutual TLS on links without a limit. It ends when containerd's files have
+replaced the cached layers, so no work is put off beyond it. `--against` measures another version in turn with this one.
+"""
+
+import argparse
+import os
+import statistics
+import tempfile
+import time
+from pathlib import Path
+
+from bench.containerd import LAYERS, MIB
+from bench.report import print_table
+from bench.servers import cpu_seconds
+from bench.topspeed import SETTLE_SECONDS
+from tests.containerd.fleet import Machine, running_fleet
+from tests.containerd.oci import OciImage, image_of, random_layer
+
+
+def main() -> None:
+    """Measure and print the table."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--size", type=int, default=512, help="image size in MiB")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--without-sha", action="store_true", help="hide x86's SHA instructions from OpenSSL")
+    arguments = parser.parse_args()
+    if arguments.without_sha:
+        os.environ["OPENSSL_ia32cap"] = "~0:~0x20000000"  # noqa: SIM112 -- OpenSSL spells it so
+    size = arguments.size * MIB // LAYERS
+    image = image_of([random_layer(f"bench/{number}", size) for number in range(LAYERS)], label="bench")
+    programs = [None, *filter(None, [arguments.against])]
+    rounds = [[measure(image, program) for program in programs] for _ in range(arguments.rounds)]
+    ours, *others = ([*map(statistics.median, zip(*one, strict=True))] for one in zip(*rounds, strict=True))
+    for other in others:
+        print(f"CPU time of both nodes relative to the other version: {sum(ours) / sum(other):.2f}")
+    cells = [f"{seconds * 1024 / arguments.size:.1f} s/GiB" for seconds in (*ours, sum(ours))]
+    print_table(("sender", "receiver", "both"), [cells])
+
+
+def measure(image: OciImage, program: Path | None) -> list[float]:
+    """Return the CPU seconds of the sender and of the receiver."""
+    with (
+        tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder,
+        running_fleet(Path(folder), 2, peerd=program) as fleet,
+    ):
+        (sender, receiver), name = fleet.machines, fleet.registry.publish(image, "bench/app")
+        pull(sender, name)
+        fleet.wait_until_advertised()
+        before = {one.node.program.pid: cpu_seconds(one.node.program.pid) for one in fleet.machines}
+        pull(receiver, name)
+        seconds = [cpu_seconds(pid) - earlier for pid, earlier in before.items()]
+        if receiver.served()["upstream"] > MIB:
+            raise SystemExit("some of the image did not come from the peer")
+        print(f"{program or 'peerd'}: sender {seconds[0]:.2f} s, receiver {seconds[1]:.2f} s", flush=True)
+        return seconds
+
+
+def pull(machine: Machine, name: str) -> None:
+    """Pull an image, and wait until the node has nothing left to do for it."""
+    os.sync()
+    machine.pull(name)
+    time.sleep(SETTLE_SECONDS)
+    machine.node.program.wait_until(lambda: all(one["verified"] for one in machine.contents()), "done with the layers")
+
+
+if __name__ == "__main__":
+    main()
