@@ -3,7 +3,10 @@
 import random
 from collections.abc import Callable, Mapping
 
+from starlette.routing import Route
+
 from app.cache.chunk_cache import ChunkCache
+from app.calls.documents import PulledImage
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS, PULLED
 from app.concurrency.tasks import Tasks
@@ -48,7 +51,7 @@ class Keeping:
         self.versions = KeptVersions(kept, others, upstream if settings.pull_through else None)
         self._next = NextVersions(settings.prepare, store.images, facts, others, tasks=tasks)
         store.follow(self._next.changed)
-        self.routes = [PULLED.served_by(lambda notice: self._next.receive(ImageReference.parse(notice.image)))]
+        self.routes: list[Route] = []
 
     def start(
         self,
@@ -99,5 +102,10 @@ class Keeping:
         tasks.create_task(unpacker.run(), name="leases of snapshots")
         tasks.create_task(keeper.run(), name="goals")
         overview = Overview(keeper, self.versions, self._others, consent.records, consent=Mode(settings.consent))
-        self.routes.append(GOALS.served_by(overview.answer))
+
+        def receive(notice: PulledImage) -> None:
+            self._next.receive(ImageReference.parse(notice.image))
+            keeper.wake()
+
+        self.routes += [GOALS.served_by(overview.answer), PULLED.served_by(receive)]
         return overview

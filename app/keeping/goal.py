@@ -82,8 +82,8 @@ class Unpacker(Protocol):
     def holds(self, goal: Goal, image: ImageReference) -> bool:
         """Whether a pull of the image would have nothing to unpack. From memory: the keeper asks every second."""
 
-    async def unpack(self, goal: Goal, image: ImageReference) -> None:
-        """Unpack an image with the blobs of this node and others, and give up the goal's previous image."""
+    async def unpack(self, goal: Goal, image: ImageReference) -> bool:
+        """Unpack an image from this node and others, and give up the goal's previous one. False: a pull came first."""
 
     async def release(self, goal: Goal) -> None:
         """Give up the snapshots of a goal, if it has any. Raises no errors."""

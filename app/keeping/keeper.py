@@ -73,6 +73,10 @@ class Keeper:
                 progress.state, progress.due_at = "waiting", 0.0
         return found
 
+    def wake(self) -> None:
+        """Ask the sources now."""
+        self._woken.set()
+
     async def run(self) -> None:
         """Run until cancelled."""
         clock = asyncio.get_running_loop().time
@@ -138,17 +142,18 @@ class Keeper:
             self._woken.set()
 
     async def _reach(self, progress: Progress) -> None:
-        goal = progress.goal
+        goal, is_in_time = progress.goal, False
         if goal.reason == "kept":
             await self._fetch(progress)
         if (image := self._to_unpack(progress)) is not None and not self._unpacker.holds(goal, image):
             progress.state, progress.unsuitable = "unpacking", None
             try:
-                await self._unpacker.unpack(goal, image)
+                is_in_time = await self._unpacker.unpack(goal, image)
             except Unsuitable as error:
                 progress.unsuitable = image, f"not unpacked: {error}"
         progress.state = "skipped" if progress.unsuitable and goal.reason == "prepared" else "ready"
-        progress.why = progress.unsuitable[1] if progress.unsuitable else _NOTES.get(progress.upstream)
+        note = _NOTES.get("pulled" if goal.reason == "prepared" and not is_in_time else progress.upstream)
+        progress.why = progress.unsuitable[1] if progress.unsuitable else note
 
     def _statements(self) -> Iterable[str]:
         if self._progress:
@@ -168,6 +173,7 @@ class Keeper:
 
 
 _NOTES = {
+    "pulled": "containerd had to pull it before it was prepared",
     "deleted": "upstream has deleted it, so it exists only in the cluster",
     "unavailable": "upstream does not answer, so a newer version would not be noticed",
 }

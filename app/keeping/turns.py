@@ -11,8 +11,8 @@ from typing import Any
 
 POLL_SECONDS = 0.2
 
-QUIET_SECONDS = 2.0
-"""How long no pull must be seen before work begins. Gossip reports those of other nodes within this time."""
+QUIET_SECONDS = 0.4
+"""How long no pull must be seen before work goes on. It bridges the gaps between a pull's layers."""
 
 YIELD_SECONDS_MAX = 30.0
 """How long the download of an image yields to others than containerd, in all."""
@@ -35,8 +35,8 @@ class Turns:
     yield_seconds_left: float = YIELD_SECONDS_MAX
 
     async def wait(self, *, downloads: bool) -> None:
-        """Return when no pull has been seen for a while."""
-        quiet_seconds = 0.0
+        """Return at once if there is no pull, and otherwise a moment after its end."""
+        quiet_seconds = 0.0 if await self._must_yield(downloads=downloads) else QUIET_SECONDS
         while quiet_seconds < QUIET_SECONDS:
             quiet_seconds = 0.0 if await self._must_yield(downloads=downloads) else quiet_seconds + POLL_SECONDS
             await asyncio.sleep(POLL_SECONDS)

@@ -142,7 +142,7 @@ class LeasingUnpacker:
         self._plans.pop(goal, None)
         self._give_up(lambda one: one.goal == goal)
 
-    async def unpack(self, goal: Goal, image: ImageReference) -> None:
+    async def unpack(self, goal: Goal, image: ImageReference) -> bool:
         """See `Unpacker`."""
         pulled_by = f"pulling {image.digest}"
         async with self._one_at_a_time, self._connect() as containerd:
@@ -163,6 +163,7 @@ class LeasingUnpacker:
             finally:
                 turns.publish(False)
                 self._give_up(lambda one: not one.is_complete)
+        return not self._is_taken_over(goal, image)
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
         if (plan := self._plans.get(goal)) is None or plan.image != image:
@@ -206,7 +207,7 @@ class LeasingUnpacker:
             for layer in await self._missing(containerd, plan):
                 async with aclosing(self._pieces(plan.image, layer.blob)) as pieces:
                     await containerd.write(layer.blob, pieces, work)
-                await containerd.unpack(layer, work)
+                await containerd.unpack(layer, work, flushes=layer is plan.layers[-1])
         finally:
             self._discard(work)
 

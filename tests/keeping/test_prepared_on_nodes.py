@@ -1,5 +1,6 @@
 """A private image is prepared on machines with containerd 1.6 and 2, which pull like kubelets."""
 
+import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -82,6 +83,9 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
         node.program.wait_until(lambda c=containerd, left=left: c.blobs() & new_layers == left, "with these layers")
         assert containerd.ctr("snapshots", "ls").stdout.count("Committed") == 3
     assert others[0].containerd.ctr("images", "check", f"name=={name}").stdout.count("complete (4/4)") == 1
+    goals = json.loads(first.node.ask("/api/v1/goals").body)["goals"]
+    (remarks,) = (goal["remarks"] for goal in goals if goal["version"] == str(image.target))
+    assert [one["names"] for one in remarks if "had to pull" in (one["why"] or "")] == [[first.node.name]]
 
 
 def test_a_manifest_cannot_bring_the_layer_of_another_repository_to_a_node(fleet: Fleet) -> None:

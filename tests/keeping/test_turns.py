@@ -6,7 +6,7 @@ import math
 import pytest
 
 from app.errors import Unobtainable
-from app.keeping.turns import QUIET_SECONDS, YIELD_SECONDS_MAX, Turns
+from app.keeping.turns import YIELD_SECONDS_MAX, Turns
 from tests.support.virtual_time import in_virtual_time
 
 NEVER = (0.0, 0.0)
@@ -42,7 +42,7 @@ class Node:
 async def test_a_pull_stops_the_work_for_as_long_as_it_takes(downloads: bool) -> None:
     node = Node(pull=(3, 100))
     await node.turns.run(node.work, downloads=downloads)
-    assert node.runs == [(0, 3), (102, 112)]
+    assert node.runs == [(0, 3), (100, 110)]
     assert node.published == set(range(3, 100))
 
 
@@ -50,9 +50,16 @@ async def test_a_pull_stops_the_work_for_as_long_as_it_takes(downloads: bool) ->
 async def test_a_download_yields_to_other_clients_for_a_limited_time() -> None:
     node = Node(busy=(3, math.inf))
     await node.turns.run(node.work, downloads=True)
-    again = 3 + YIELD_SECONDS_MAX + QUIET_SECONDS
+    again = round(3 + YIELD_SECONDS_MAX)
     assert node.runs == [(0, 3), (again, again + 10)]
     assert not node.published
+
+
+@in_virtual_time
+async def test_work_begins_at_once_without_a_pull() -> None:
+    node = Node()
+    await node.turns.wait(downloads=True)
+    assert node.now() == 0
 
 
 @in_virtual_time

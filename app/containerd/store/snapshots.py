@@ -170,8 +170,10 @@ class Snapshots:
         finally:
             call.cancel()
 
-    async def unpack(self, layer: Layer, lease: str) -> None:
+    async def unpack(self, layer: Layer, lease: str, *, flushes: bool = True) -> None:
         """Create the snapshot of a stored layer, as a pull does (`core/unpack/unpacker.go`), unless it exists.
+
+        `flushes`: write the whole file system to disk before the snapshot gets its name.
 
         Raises:
             DigestMismatch: the layer is not what the configuration claims. Every image with that `chain_id` would use
@@ -189,7 +191,7 @@ class Snapshots:
         with suppress(_AlreadyExists):
             prepare = snapshots_pb2.PrepareSnapshotRequest(parent=str(layer.parent or ""), **common)
             mounts = (await self._call(snapshots_pb2, "Snapshots", "Prepare", prepare, lease)).mounts
-            apply = diff_pb2.ApplyRequest(diff=blob, mounts=mounts, sync_fs=True)
+            apply = diff_pb2.ApplyRequest(diff=blob, mounts=mounts, sync_fs=flushes)
             found = (await self._call(diff_pb2, "Diff", "Apply", apply, lease)).applied.digest
             if found != str(layer.diff_id):
                 raise DigestMismatch(f"layer {blob.digest} unpacks to {found}, but its image claims {layer.diff_id}")
