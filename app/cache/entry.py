@@ -64,7 +64,7 @@ class Entry:
 
     `owned`: whether the cache owns the data, which then counts for its quota; if not, it is a file of another program.
     `bits` has bit i set for each cached chunk i.
-    `dropped_bytes` counts all bytes that were cached and then dropped.
+    `dropped_bytes` counts all bytes that were received and then dropped, or refused by the disk.
     `sources` has the sources of chunks that no client has read yet.
     `parts` has what scattered reads have fetched of missing chunks.
     `begun` has the chunks of which a failed fetch left the beginning.

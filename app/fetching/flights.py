@@ -447,6 +447,7 @@ class Flights:
         else:
             self.supply.tally.was_not_kept()
             fill.entry.record_checksum(fill.index, checksum)
+            fill.entry.dropped_bytes += len(fill.span)  # So that it is not prefetched again.
             for run in () if self._is_refused(fill.entry) else self._runs.get(fill.entry, ()):
                 run.wanted = min(run.wanted, run.next)  # Its lead was meant for the disk.
             self._aside[fill.entry, fill.index] = fill

@@ -84,6 +84,19 @@ def refuse_writes(_core: RunningCore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.fetching.flights.ASIDE_SECONDS", 0.05)
 
 
+async def test_refused_chunk_is_not_prefetched_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_core(tmp_path, [InRuns(FakeSource(DATA[:CHUNK]))], prefetch=True) as core:
+        refuse_writes(core, monkeypatch)
+        content, entry = core.content(DATA[:CHUNK])
+        with core.reader.reading(content, entry), monkeypatch.context() as waiting:
+            waiting.setattr(core.flights.cursors, "has_room", lambda _: False)  # Other clients have it all.
+            await core.read(content, entry)
+            await core.flights.at_rest(entry)
+            waiting.undo()
+            await core.settled()
+    assert received(core) == CHUNK
+
+
 async def test_chunks_stay_until_they_are_hashed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     may_hash, update = threading.Event(), proofs._update
     monkeypatch.setattr(proofs, "_update", lambda *args: may_hash.wait(20) and update(*args))
