@@ -14,6 +14,7 @@ def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost
     direct, servers, changes = without.traffic.cost, situation.servers, situation.changes_before(number)
     hosts = len(servers) + sum(5 if status == 429 else 1 for status in situation.broken_mirrors)
     fails = without.got is None or any(change.kind != "moved" for change in changes)
+    fails |= situation.has_configured_password and any(server.is_private for server in servers)  # For the node.
     is_plain = not fails and not any(server.is_private for server in servers)
     statuses = {*situation.broken_mirrors, *(change.status for change in changes)} if fails else set()
     has_outage = bool(statuses & {429, 500, 503})

@@ -141,7 +141,8 @@ def _was_public(one: Difference) -> bool:
 
 def _is_down(one: Difference) -> bool:
     is_missing = any(c.kind == "deleted" or c.status == 404 for c in one.changes)
-    if is_missing and not {0, 429, 500, 502, 503}.isdisjoint(one.situation.broken_mirrors):
+    is_untrusted = one.situation.mirror is not None and any(server.tls == "unknown" for server in one.servers)
+    if is_missing and (is_untrusted or not {0, 429, 500, 502, 503}.isdisjoint(one.situation.broken_mirrors)):
         return True
     return any(c.kind in ("refuses", "no name") or c.status in (429, 500, 503) for c in one.changes)
 
@@ -154,9 +155,10 @@ def _outage(one: Difference) -> bool:
 
 
 def _no_secret_in_outage(one: Difference) -> bool:
-    wants_password = any(server.is_private and server.login == "basic" for server in one.servers)
-    reads_missing = one.aspect == "cause" and causes(one.with_peerd.error) == {"missing"}
-    return reads_missing and wants_password and one.pull.password is None and _is_down(one)
+    logins = {server.login for server in one.servers if server.is_private}
+    named = causes(one.with_peerd.error)
+    names_login = bool(logins) and (named == {"denied"} or (named == {"missing"} and "basic" in logins))
+    return one.aspect == "cause" and names_login and one.pull.password is None and _is_down(one)
 
 
 def _blocked_later(one: Difference) -> bool:
