@@ -45,7 +45,7 @@ class Cluster:
     def limit_of(self, me: Member) -> Limit:
         return Limit(RATE, SharedSchedule(lambda: Roster(me, self.members), self, self.schedules[me]), self._tasks)
 
-    async def call(self, member: Member, _path: str, read: Callable[[bytes], object], body: bytes) -> object:
+    async def call(self, member: Member, _path: str, read: Callable[[bytes], object], body: bytes, _: float) -> object:
         self.asked[member] += 1
         await asyncio.sleep(0.002)
         if member in self.dead:
