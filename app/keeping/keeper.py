@@ -22,8 +22,8 @@ log = logging.getLogger(__name__)
 ROUND_SECONDS = 1.0
 """How often the sources are asked and the goals are looked at. A round reads only memory."""
 
-RETRY_SECONDS = 2.0
-"""The pause after a failure. It doubles with each further one."""
+RETRY_SECONDS = {"kept": 2.0, "prepared": 0.25}
+"""The pause after a failure. It doubles with each further one. A notice can arrive before its sender's filter."""
 
 SLOW_INTERVALS = 5
 """The longest pause, in intervals: after failures, and between the checks of a deleted image. Nodes do not share
@@ -129,10 +129,11 @@ class Keeper:
             if not isinstance(error, PeerdError | OSError):
                 log.exception("%s (%s) failed", goal.reference, goal.reason)
             progress.state, progress.why = "failed", str(error) or type(error).__name__
-            pause = min(RETRY_SECONDS * 2 ** min(progress.failures, 20), self._interval_seconds * SLOW_INTERVALS)
+            pause = RETRY_SECONDS[goal.reason] * 2 ** min(progress.failures, 20)
+            pause = min(pause, self._interval_seconds * SLOW_INTERVALS)
             progress.failures += 1
         progress.job, progress.due_at = None, asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
-        if (progress.state, progress.why) != said and progress.failures <= 1:
+        if (progress.state, progress.why) != said and (progress.failures <= 1 or goal.reason == "prepared"):
             # The web page shows warnings to all clients, and a prepared image may be private.
             level = logging.WARNING if progress.why and goal.reason == "kept" else logging.INFO
             why = f": {progress.why}" if progress.why else ""
