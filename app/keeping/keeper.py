@@ -132,6 +132,8 @@ class Keeper:
             pause = RETRY_SECONDS[goal.reason] * 2 ** min(progress.failures, 20)
             pause = min(pause, self._interval_seconds * SLOW_INTERVALS)
             progress.failures += 1
+            if pause < ROUND_SECONDS:
+                asyncio.get_running_loop().call_later(1.2 * pause, self.wake)  # Just after it is due.
         progress.job, progress.due_at = None, asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
         if (progress.state, progress.why) != said and (progress.failures <= 1 or goal.reason == "prepared"):
             # The web page shows warnings to all clients, and a prepared image may be private.

@@ -185,7 +185,7 @@ class LeasingUnpacker:
         turns.is_pulling = is_pulling
         try:
             await turns.run(partial(self._download, containerd, goal, plan), downloads=True)
-            await turns.run(partial(self._extract, containerd, plan), downloads=False)
+            await turns.run(partial(self._extract, containerd, goal, plan), downloads=False)
             await self._check_room()
         except (_DiskShort, ContainerdUnavailable) as error:
             if isinstance(error, _DiskShort) or (await self._room()).spare < 0:
@@ -201,13 +201,13 @@ class LeasingUnpacker:
         for error in job.errors.values():  # Even after wrong bytes, another attempt may succeed.
             raise Unobtainable(str(error)) from error
 
-    async def _extract(self, containerd: Snapshots, plan: _Plan) -> None:
+    async def _extract(self, containerd: Snapshots, goal: Goal, plan: _Plan) -> None:
         work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
         try:
             for layer in await self._missing(containerd, plan):
                 async with aclosing(self._pieces(plan.image, layer.blob)) as pieces:
                     await containerd.write(layer.blob, pieces, work)
-                await containerd.unpack(layer, work, flushes=layer is plan.layers[-1])
+                await containerd.unpack(layer, work, flushes=goal.reason == "kept" or layer is plan.layers[-1])
         finally:
             self._discard(work)
 
