@@ -29,7 +29,7 @@ from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.source import Content, SourceKind
+from app.content.source import Content, SourceKind, Stat
 from app.errors import DigestMismatch, PeerdError, anew
 from app.fetching.flights import Flights
 
@@ -79,6 +79,9 @@ class Proofs:
         self._tasks = tasks
         self._running: weakref.WeakKeyDictionary[Entry, _Running] = weakref.WeakKeyDictionary()
         self._left: dict[ContentKey, tuple[Content, Entry, asyncio.TimerHandle]] = {}
+        for entry in cache:  # An earlier process may have left some.
+            if (meta := entry.meta).digest is not None and entry.whole and not entry.verified:
+                self._leave(Content(meta.key, meta.digest, meta.size, Stat(meta.size, None), None), entry, LEFT_SECONDS)
 
     def _of(self, entry: Entry, digest: Digest) -> _Running:
         running = self._running.get(entry)

@@ -174,9 +174,13 @@ async def test_file_proves_the_checksums_of_an_unverified_copy(
         store._set_shared(inventory)
         entry = it.cache.get(first.meta.key)
         assert list(it.cache) == [entry]
+        _being_read = entry.file()
         assert [await it.cache.check(entry, index) for index in (0, 1)] == [True, wrong != "the file"]
         assert entry.checksum(1) == (None if wrong == "the file" else checksum_of(data[CHUNK:]))
         assert (store.shared(digest) is None) == (wrong == "the file")
+        store._set_shared(Inventory())
+        file.unlink()
+        assert await it.cache.check(entry, 0) == (wrong != "the file"), "a client finishes with the open file"
 
 
 async def test_chunks_are_offered_untrusted(tmp_path: Path) -> None:

@@ -60,3 +60,14 @@ async def test_layer_is_hashed_at_once(tmp_path: Path, cause: str) -> None:
             await it.settled()
         with pytest.raises(DigestMismatch):
             await it.read(replace(content, is_for_containerd=True), entry)
+
+
+async def test_left_layer_is_hashed_after_a_restart(tmp_path: Path) -> None:
+    async with running_core(tmp_path, [FakeSource(DATA)]) as it:
+        content, entry = it.content(DATA, digest=Digest.of(DATA))
+        await it.read(replace(content, is_for_containerd=True), entry)
+        await it.settled()
+    async with running_core(tmp_path, []) as it:
+        it.proofs.catch_up()
+        await it.settled()
+        assert [entry.verified for entry in it.cache] == [True]

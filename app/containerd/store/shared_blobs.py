@@ -79,7 +79,7 @@ class StoreEntry(Entry):
     def detach(self) -> None:
         """Let clients that read this entry finish: with the file if it is still open, otherwise from other sources."""
         with suppress(OSError):
-            if self._is_verified:  # Otherwise, the store would have to hash it, and does not share it any more.
+            if self._has_checksums:  # Otherwise, the store would have to hash it, and does not share it any more.
                 self._kept_open = self.file()
                 return
         self._lose_all()
@@ -102,8 +102,14 @@ class StoreEntry(Entry):
     async def prepare(self, *, has_mismatch: bool = False) -> None:
         """Read the whole blob once, if necessary. Raises SourceError if it is corrupt."""
         if not self._is_verified and (has_mismatch or not self._has_checksums):
-            self.checksums[:] = b"".join(await self._shared_blobs.verify(self._digest, self.meta.chunk_size))
-            self._is_verified = True
+            try:
+                self.checksums[:] = b"".join(await self._shared_blobs.verify(self._digest, self.meta.chunk_size))
+            except SourceError:
+                self._has_checksums = False
+                if self._kept_open is not None:  # Otherwise the cache detaches it now.
+                    self._lose_all()
+                raise
+            self._has_checksums = self._is_verified = True
 
     def drop(self, chunks: range) -> None:
         """Stop sharing containerd's blob, because a chunk is corrupt. Its file stays as it is.
