@@ -60,7 +60,7 @@ def test_make_targets_exist(page: Page) -> None:
 def test_modules_and_benchmarks_exist(page: Page) -> None:
     text = "\n".join([page.text, *page.code])
     modules = re.findall(r"python3? -m ([a-z_][a-z_.]*)", text)
-    modules += [f"bench.{name}" for names in re.findall(r'BENCH="?([a-z ]+)', text) for name in names.split()]
+    modules += [f"bench.{name}" for names in re.findall(r'BENCH="?([a-z_ ]+)', text) for name in names.split()]
     assert not [name for name in modules if importlib.util.find_spec(name) is None]
 
 
