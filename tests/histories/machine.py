@@ -192,9 +192,12 @@ class Machine:
         return _data_file(self.layout.root, digest)
 
     def has(self, image: Image) -> bool:
-        """Whether the cache has all the right bytes."""
+        """Whether the cache has all the right bytes, and the descriptions without which a start drops them."""
+        files = {self.data_file(digest): data for digest, data in image.parts.items()}
         try:
-            return all(self.data_file(digest).read_bytes() == data for digest, data in image.parts.items())
+            return all(
+                one.read_bytes() == data and one.with_name("meta.json").stat().st_size for one, data in files.items()
+            )
         except FileNotFoundError:
             return False
 
