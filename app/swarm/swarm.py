@@ -7,7 +7,7 @@ its decisions to offers.
 import asyncio
 import random
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import partial
 
 from app.cache import advertised
@@ -249,11 +249,13 @@ class _ClusterView:
         return self._peers.bitfields.holders(self.name, chunk)
 
     def whole_holders(self, chunk: int) -> Iterator[str]:
-        return self._holders(chunk, [advertised.whole(key) for key in keys_of(self.content)])
+        return self._holders(advertised.whole, self._peers.bitfields.lacking(self.name, chunk))
 
     def near_holders(self, chunk: int) -> Iterator[str]:
-        offset = chunk * self._chunk_size
-        return self._holders(chunk, [advertised.stretch(key, offset) for key in keys_of(self.content)])
+        offset, lacking = chunk * self._chunk_size, self._peers.bitfields.lacking(self.name, chunk)
+        yield from self._holders(lambda key: advertised.stretch(key, offset), lacking)
+        # A report is usually newer than the filter. But it may be from a download that has ended long ago.
+        yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:
@@ -294,10 +296,9 @@ class _ClusterView:
         held = protocol.write_bits(self._want.held(), chunk_count(size, self._chunk_size), chunk)
         return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk, held=held)
 
-    def _holders(self, chunk: int, texts: Sequence[str]) -> Iterator[str]:
-        lacking = self._peers.bitfields.lacking(self.name, chunk)  # More recent than a node's filter.
-        for text in texts:
-            for member in self._peers.gossip.holders(key_hash(text)):
+    def _holders(self, text_of: Callable[[ContentKey], str], lacking: Container[str]) -> Iterator[str]:
+        for key in keys_of(self.content):
+            for member in self._peers.gossip.holders(key_hash(text_of(key))):
                 if member.name not in lacking:
                     yield member.name
 

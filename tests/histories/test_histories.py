@@ -33,6 +33,12 @@ def test_old_fault_is_found() -> None:
     assert (ran.returncode, ran.stdout[:7]) == (1, "rule 5:"), ran.stdout + ran.stderr
 
 
+@pytest.mark.slow
+def test_only_holder_is_asked_although_it_once_lacked_the_chunk() -> None:
+    ran = play("--seed", "277024319", "--no-shrinking")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
 @pytest.mark.parametrize("name", FAULTS)
 def test_old_fault_still_fits_the_code(name: str) -> None:
     for path, text, _ in FAULTS[name].changes:

@@ -155,7 +155,7 @@ class ClusterView(Protocol):
         """Return nodes that may have the whole blob according to their filters, and have not reported otherwise."""
 
     def near_holders(self, chunk: int) -> Iterable[str]:
-        """Return nodes whose filters suggest neighbouring chunks, and that have not reported otherwise."""
+        """Return nodes that are less likely to have it, such as those whose filters suggest neighbouring chunks."""
 
     def lease_holder(self, chunk: int) -> str | None:
         """Return the live node to which this node, as the chunk's home, has granted the lease.
