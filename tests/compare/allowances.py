@@ -14,7 +14,8 @@ def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost
     direct, servers, changes = without.traffic.cost, situation.servers, situation.changes_before(number)
     hosts = len(servers) + sum(5 if status == 429 else 1 for status in situation.broken_mirrors)
     fails = without.got is None or any(change.kind != "moved" for change in changes)
-    fails |= situation.has_configured_password and any(server.is_private for server in servers)  # For the node.
+    node_is_refused = situation.has_configured_password and any(server.is_private for server in servers)
+    fails, logins = fails or node_is_refused, 2 if node_is_refused else 1
     is_plain = not fails and not any(server.is_private for server in servers)
     statuses = {*situation.broken_mirrors, *(change.status for change in changes)} if fails else set()
     has_outage = bool(statuses & {429, 500, 503})
@@ -22,8 +23,8 @@ def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost
     return Cost(
         sent_bytes=max(direct.sent_bytes, copies * CONTENT_BYTES * 1.03),  # With the archive's headers and the config.
         requests=direct.requests + hosts * (12 if is_plain else 80 if has_outage else 40 if fails else 24),
-        challenges=direct.challenges + len(servers) * (len(MACHINES) if is_plain else 20),
-        tokens=1 if is_plain else 6,
+        challenges=direct.challenges + len(servers) * (len(MACHINES) if is_plain else 20 * logins),
+        tokens=1 if is_plain else 6 * logins,
         silence=direct.silence + (60 if 503 in statuses else 15 if fails else 8),
     )
 
