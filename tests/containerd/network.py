@@ -10,7 +10,7 @@ import os
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -113,7 +113,8 @@ def network() -> Iterator[Network]:
     installed("ip", "iproute2")
     for leftover in _NAMESPACES.glob(f"{_PREFIX}-*"):
         if not Path("/proc", leftover.name.removeprefix(f"{_PREFIX}-").partition("-")[0]).exists():
-            _ip("netns", "delete", leftover.name)
+            with suppress(AssertionError):  # Another test may be deleting it too.
+                _ip("netns", "delete", leftover.name)
     with ExitStack() as stack:
         yield Network(stack)
 
