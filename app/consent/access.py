@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from enum import Enum, auto
+from functools import partial
 from typing import TypeVar
 from urllib.parse import urlsplit
 
@@ -222,8 +223,9 @@ class Access:
         scope = scope_of(tag)
         # Other nodes would only be refused too, and registries count the 401s of an address.
         is_private = self.gate.ledger.record(scope).is_refused and await self._upstream.node_secret(tag) is None
+        watched = replace(tag, on_refusal=partial(self._refuse, tag, Identity(tag.authorization)))
         try:
-            return await self._manifests.resolve(tag, NoDelegate() if is_private else None)
+            return await self._manifests.resolve(watched, NoDelegate() if is_private else None)
         except (UpstreamRefused, UpstreamRejected, ContentUnknown, SourceLied) as answer:
             if tag.authorization is None and isinstance(answer, UpstreamRefused):
                 self.gate.ledger.record_closed(scope, answer)
@@ -235,12 +237,15 @@ class Access:
         """Upstream got the client's credential, and this node's if there was none or it was refused."""
         client, node = Identity(tag.authorization), await self._sources.node_identity(tag)
         if reach_of(answer) is Reach.SCOPE:
-            subject: Subject[None] = Subject(location=tag, scope=scope_of(tag), client=client, identities=[client])
             for identity in filter(None, {client, node} - {ANONYMOUS}):
-                await self.gate.refuse(subject, identity)
+                await self._refuse(tag, identity)
         # Perhaps only the tag was deleted. Consent is for the manifest that it stood for, so that decides.
         elif (asked := node if client == ANONYMOUS else client) and (known := await self.last_seen(tag)):
             await self.gate.ask_again(*self._manifest(replace(tag, reference=known.digest or "")), asked)
+
+    async def _refuse(self, tag: ManifestInRegistry, identity: Identity) -> None:
+        subject: Subject[None] = Subject(location=tag, scope=scope_of(tag), client=identity, identities=[identity])
+        await self.gate.refuse(subject, identity)
 
     async def _last_known(self, location: ManifestInRegistry, tag: Name) -> Resolution | None:
         found = await asyncio.gather(self._manifests.last_known(location), self.gate.kept.resolution(tag))

@@ -3,6 +3,7 @@
 They include the clients' credentials, which are held only in memory and do not appear in `repr`.
 """
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Literal
@@ -39,7 +40,8 @@ class ManifestInRegistry:
     """A manifest or an image index, by tag or by digest.
 
     `tag` may accompany a digest that it was resolved to. Some registries serve a manifest only by its tag, others by
-    its digest only after a request for the tag. `peers_only` is as for a blob.
+    its digest only after a request for the tag. `peers_only` is as for a blob. `on_refusal` is called if upstream
+    refuses `authorization`, before the request is repeated without it, which may fail or hang.
     """
 
     registry: str
@@ -48,6 +50,7 @@ class ManifestInRegistry:
     authorization: str | None = field(default=None, repr=False, compare=False)
     tag: str | None = field(default=None, repr=False, compare=False)
     peers_only: bool = False
+    on_refusal: Callable[[], Awaitable[None]] | None = field(default=None, repr=False, compare=False)
 
     @property
     def host(self) -> str:

@@ -347,6 +347,8 @@ class Registry:
             return await ask_as_client()
         except UpstreamRefused:
             if location.authorization is not None and not client_only:
+                if isinstance(location, ManifestInRegistry) and location.on_refusal is not None:
+                    await location.on_refusal()
                 with contextlib.suppress(UpstreamRefused):
                     return await self._ask_as(replace(scope, client_credential=None), send, budget)
             raise

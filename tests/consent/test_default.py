@@ -121,6 +121,23 @@ def test_refused_tag_ends_all_consent_in_its_repository_until_the_next(world: Wo
         assert {target: gets(node, target, ALICE) for target in private} == private
 
 
+@pytest.mark.parametrize("status", [429, 503])
+def test_refusal_of_a_tag_counts_although_the_anonymous_request_after_it_fails(
+    world: World, tmp_path: Path, status: int
+) -> None:
+    async def script(asked: Asked, wire: Wire) -> None:
+        await wire.send(response(401 if asked.authorization == ALICE else status))
+
+    private = image(world, "alice/app")
+    with local_node(tmp_path, *world.options, *NOW) as node:
+        assert {target: gets(node, target, ALICE) for target in private} == private
+        world.origin.at("/v2/alice/app/manifests/v2", script)
+        assert gets(node, "/v2/alice/app/manifests/v2?ns=reg.test", ALICE) is None
+        world.cause("500")
+        node.restart()
+        assert not any(gets(node, target, ALICE) for target in private)
+
+
 @pytest.mark.parametrize("consent", ["auto", "cluster"])
 def test_slow_or_limited_login_is_no_outage(world: World, tmp_path: Path, consent: str) -> None:
     manifest, path = world.images["alice/app"].manifest, "/v2/locked/manifests/"

@@ -21,7 +21,7 @@ FAULTS = {
         1, ("consent/rule.py", "(self.is_in_scope or is_marked)", "(self.is_in_scope or is_marked or self.is_from_host)")
     ),
     "refused-tag-is-ignored": _fault(
-        2, ("consent/access.py", "await self._take_back(tag, answer)", "pass")
+        2, ("consent/access.py", "await self.gate.refuse(subject, identity)", "pass")
     ),
     "refusal-covers-one-digest": _fault(2, ("consent/rule.py", "answer.status in (401, 403, 404)", "False")),
     "kept-content-yields-to-the-disk": _fault(
