@@ -90,14 +90,14 @@ def test_a_cells_home_does_not_wait_for_its_own_lease_holder() -> None:
     assert asking.next() == Ask(of_zone.name, Role.HOME)
 
 
-@pytest.mark.parametrize(("leases", "is_postponed"), [(1, True), (2, False)])
-def test_a_prefetch_is_postponed_with_the_lease_of_the_smallest_cell(leases: int, is_postponed: bool) -> None:
+@pytest.mark.parametrize("leases", [1, 2])
+def test_a_prefetch_is_postponed_with_the_leases_of_cells(leases: int) -> None:
     roster = rosters(600)["node-0"]
     asking = selector(FakeView(roster), awaited=False)
     for home, answer in zip(roster.homes(HASH), [*[ReplyKind.LEASE] * leases, ReplyKind.BUSY], strict=False):
         assert asking.next() == Ask(home.name, Role.HOME)
         asking.answered(home.name, Reply(answer))
-    assert (asking.next() == Postpone()) == is_postponed
+    assert asking.next() == Postpone()
 
 
 @pytest.mark.parametrize(

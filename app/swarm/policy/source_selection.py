@@ -261,7 +261,7 @@ class SourceSelector:
             has_hope = self._is_held or (self._is_coming and not own_turn)
             if not has_hope or waited >= NO_PROGRESS_SECONDS + 2 * self.timeout_min():
                 return AskUpstream()
-            if not self.awaited() and (not self._leases_of or self._has_only_lease_of_cell()):
+            if not self.awaited() and (not self._leases_of or self._has_only_leases_of_cells()):
                 return Postpone()
             self._begin_round()
 
@@ -345,11 +345,11 @@ class SourceSelector:
         """Return the nodes that failed, for a home that may have granted one of them the lease."""
         return self._failed - self.view.failing() if self._may_wait() else self._failed | self.view.failing()
 
-    def _has_only_lease_of_cell(self) -> bool:
+    def _has_only_leases_of_cells(self) -> bool:
         """These are so many that waiting with each would stop a node's prefetching. The next asker takes it over."""
         roster = self.view.roster()
-        first = roster.homes(self.chunk_hash)[0]
-        return self._leases_of == {first.name} and first not in roster.homes(self.chunk_hash, by_cells=False)
+        of_cells = {*roster.homes(self.chunk_hash)} - {*roster.homes(self.chunk_hash, by_cells=False)}
+        return self._leases_of <= {home.name for home in of_cells}
 
     def _may_wait(self) -> bool:
         return not (self.awaited() or self._leases_of) and self.others() > 0
