@@ -1,14 +1,19 @@
-"""Fixtures with real servers, and the hooks of the whole suite. The code that runs the servers is in tests/support."""
+"""Shared fixtures, and the hooks of the whole suite. The code that runs the servers is in tests/support."""
 
+import errno
 import gc
+import os
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from app.cache import folios
+from app.cache.open_file import OpenFile
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.markers import needs_system
 from tests.support.needs import print_skipped
@@ -90,6 +95,40 @@ def cluster(new_folder: Callable[[], Path]) -> Iterator[Cluster]:
     """`cluster(3, "--no-prefetch")`: starts three nodes as one cluster. They stop after the module's tests."""
     with ExitStack() as stack:
         yield lambda count, *options, **more: stack.enter_context(running_nodes(new_folder(), count, *options, **more))
+
+
+@pytest.fixture
+def executor() -> Iterator[ThreadPoolExecutor]:
+    """Threads in which fake sources send."""
+    with ThreadPoolExecutor(8) as executor:
+        yield executor
+
+
+@pytest.fixture
+def small_folios(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For caches of a few KiB: with normal folios, all chunks of a file would be evicted together."""
+    monkeypatch.setattr(folios, "FOLIO_BYTES", 1024)
+
+
+@pytest.fixture
+def no_holes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A file system that cannot free or find unused parts of a file, such as vfat (fallocate(2), lseek(2))."""
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+
+    def next_data(file: OpenFile, offset: int) -> int | None:
+        return offset if offset < os.fstat(file.fileno()).st_size else None
+
+    monkeypatch.setattr(OpenFile, "_fallocate", fail)
+    monkeypatch.setattr(OpenFile, "next_data", next_data)
+
+
+@pytest.fixture
+def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every run reaches its chunks in time, however busy the machine is."""
+    monkeypatch.setattr("app.fetching.runs.NEAR_SECONDS", 1e6)
+    monkeypatch.setattr("app.fetching.runs.SOON_SECONDS", 1e6)
 
 
 def pytest_configure(config: pytest.Config) -> None:

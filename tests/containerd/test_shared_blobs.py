@@ -1,27 +1,22 @@
 """The checksums of containerd's blobs in a node's memory."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from app.cache.chunk_cache import TRUST_SECONDS
-from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
 from app.concurrency.tasks import Tasks
-from app.containerd.store.content_store import ContainerdStore
-from app.containerd.store.image import ShareRule
 from app.containerd.store.inventory import Change, Inventory, SharedBlob
 from app.containerd.store.shared_blobs import SharedBlobs
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.key import ContentKey
 from app.content.source import Content, SourceKind, Stat
 from app.errors import Unobtainable
-from tests.content.core import CHUNK, UPSTREAM, FakeSource, RunningCore, pattern, read, running_core
+from tests.containerd.sharing import shared
+from tests.content.core import CHUNK, UPSTREAM, pattern, read
 
 MIB = 1 << 20
 
@@ -51,37 +46,6 @@ async def test_checksums_are_dropped_with_blob() -> None:
             await shared_blobs.verify(blob.digest, MIB)
             shared_blobs.changed(Change(removed=(blob.digest,)))
     assert store.count == 2, "the blob is hashed once after each time that it was added"
-
-
-@asynccontextmanager
-async def shared(
-    folder: Path, data: bytes, *, verified: bool = True, upstream: bool = True
-) -> AsyncIterator[tuple[RunningCore, ContainerdStore, Entry, Path]]:
-    """A node that shares one blob of containerd, and can also get it from upstream; the blob's entry and file."""
-    blob = SharedBlob(Digest.of(data), len(data), "application/vnd.oci.image.layer.v1.tar+gzip")
-    file = folder / "content" / "blobs" / "sha256" / blob.digest.hex
-    file.parent.mkdir(parents=True)
-    file.write_bytes(data)
-    listener = SimpleNamespace(held=lambda _keys: None, gone=lambda _keys: None)
-    async with running_core(folder / "cache", [FakeSource(data)] if upstream else []) as it:
-        store = ContainerdStore(
-            socket=folder / "none.sock",
-            namespace="k8s.io",
-            rule=ShareRule(),
-            content_dir=folder / "content",
-            executor=it.threads.upstream,
-        )
-        blobs = SharedBlobs(it.cache, store, listener, tasks=it.tasks)
-        store.follow(blobs.changed)
-        store._set_shared(Inventory({blob.digest: blob}))
-        entry = it.cache.get(ContentKey.of_digest(blob.digest))
-        assert entry is not None
-        if verified:
-            assert await it.cache.check(entry, 0)
-            async with asyncio.timeout(10):
-                while entry._file is not None and entry._file() is not None:
-                    await asyncio.sleep(0.001)  # The thread that hashed the chunk closes the file a moment later.
-        yield it, store, entry, file
 
 
 async def test_blob_without_file_is_withdrawn(tmp_path: Path) -> None:

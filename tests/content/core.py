@@ -36,20 +36,11 @@ from app.fetching.scattered import Scattered
 from app.reading.reader import Reader, Reading
 from app.reading.replaced import Replaced
 from app.settings.values import Reserve
+from tests.support.clock import Clock
 
 CHUNK = 1024
 UPSTREAM = FileAtUrl("http://upstream.test/file")
 SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b&sig=abc")
-
-
-class Clock:
-    """A clock that advances only when a test changes `now`."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def pattern(size: int, seed: int = 0) -> bytes:

@@ -25,8 +25,9 @@ from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
-from tests.content.core import Clock, pattern
+from tests.content.core import pattern
 from tests.crash.disk import SECTOR_BYTES, Disk
+from tests.support.clock import Clock
 
 pytestmark = pytest.mark.slow
 

@@ -40,14 +40,6 @@ def get_chunk(client: PeerClient, member: Member, chunk: ByteRange, sink: Buffer
     asyncio.run(client.get_chunk(ChunkRequest(member, ContentKey("url:test"), "content", chunk), chunk, Lane(sink)))
 
 
-@dataclass(slots=True)
-class Clock:
-    now: float = 100.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
 class Gossip:
     """All nodes are alive, and all except this one have everything."""
 

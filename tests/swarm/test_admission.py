@@ -3,7 +3,7 @@
 import pytest
 
 from app.swarm.policy.admission import ALTERNATES_MAX, Admission
-from tests.swarm.members import Clock
+from tests.support.clock import Clock
 
 
 def of_other_chunks(admission: Admission) -> int:

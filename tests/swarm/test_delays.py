@@ -4,7 +4,7 @@ import pytest
 
 from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, Delays
 from app.swarm.policy.watch import ANSWER_SECONDS, CHECK_SECONDS, RequestState, Watch
-from tests.swarm.members import Clock
+from tests.support.clock import Clock
 
 
 def given_up_after(delays: list[float], *, age: float = 0.0) -> float:

@@ -21,7 +21,8 @@ from app.swarm.policy.leases import Leases
 from app.swarm.policy.ranking import Ranking
 from app.swarm.swarm import Swarm
 from peerd_gossip import Member, MemberState
-from tests.swarm.members import Clock, members
+from tests.support.clock import Clock
+from tests.swarm.members import members
 
 CHUNK_SIZE = 1 << 20
 SIZE = 8 * CHUNK_SIZE

@@ -16,7 +16,8 @@ from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
 from app.swarm.policy.watch import ANSWER_SECONDS, RequestState, Watch
 from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
-from tests.swarm.members import Clock, Gossip, members
+from tests.support.clock import Clock
+from tests.swarm.members import Gossip, members
 from tests.swarm.test_source_selection import FakeView, seen_from, selector
 
 

@@ -23,7 +23,8 @@ from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admissi
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.leases import Leases
 from app.swarm.server.peer_listener import PeerListener
-from tests.content.core import Clock, FakeSource, RunningCore, pattern, running_core
+from tests.content.core import FakeSource, RunningCore, pattern, running_core
+from tests.support.clock import Clock
 
 CHUNK = 4096
 """One disk block, the smallest unit that eviction can free."""

@@ -13,7 +13,8 @@ from app.swarm.policy.ranking import (
     SPEED_SECONDS,
     Ranking,
 )
-from tests.swarm.members import Clock, member
+from tests.support.clock import Clock
+from tests.swarm.members import member
 
 A, B, FAR = member("a", "here"), member("b", "here"), member("far", "there")
 

@@ -17,7 +17,7 @@ from app.swarm.client.peer_client import Declined
 from app.swarm.policy.home import Rendezvous, Roster
 from app.swarm.policy.source_selection import Reply, ReplyKind
 from peerd_gossip import Member
-from tests.content.test_limit import MIB, now, receive_many
+from tests.fetching.limited import MIB, now, receive_many
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import members
 

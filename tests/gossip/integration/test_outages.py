@@ -11,8 +11,8 @@ from peerd_gossip import PeerUnavailable
 from peerd_gossip.member import join_address
 from peerd_gossip.transport.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNINGS_MAX, Outages
 from tests.gossip.integration.test_transport import running_transport
+from tests.support.clock import Clock
 from tests.support.ports import free_port
-from tests.swarm.members import Clock
 
 Until = Callable[..., Awaitable[None]]
 

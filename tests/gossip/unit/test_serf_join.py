@@ -13,7 +13,7 @@ import pytest
 
 from peerd_gossip import SerfError
 from peerd_gossip.membership.serf_join import JOIN_AT_ONCE, PREVIOUS_PORT_NODES, JoinList
-from tests.swarm.members import Clock
+from tests.support.clock import Clock
 
 
 class Agent:

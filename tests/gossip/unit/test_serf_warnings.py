@@ -6,7 +6,7 @@ import pytest
 
 from peerd_gossip.membership.serf_agent import REPEAT_S, WARNINGS_MAX, log_line
 from peerd_gossip.throttle import Throttle
-from tests.swarm.members import Clock
+from tests.support.clock import Clock
 
 UDP = "[WARN] memberlist: Was able to connect to {} but other probes failed, network may be misconfigured"
 

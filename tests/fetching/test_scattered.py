@@ -18,7 +18,8 @@ from app.content.source import Content, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE_SECONDS, Pause
 from app.fetching.scattered import BATCH_PARTS_MAX, BATCH_PARTS_MIN, BLOCK_BYTES, TRIAL_CHUNKS, Distance
-from tests.content.core import Behaviour, Clock, FakeSource, RunningCore, ignores_ranges, pattern, running_core
+from tests.content.core import Behaviour, FakeSource, RunningCore, ignores_ranges, pattern, running_core
+from tests.support.clock import Clock
 
 CHUNK = 1 << 20
 DATA = pattern(6 * CHUNK + 100)

@@ -16,7 +16,7 @@ from app.errors import Unobtainable
 from app.reading.known_sizes import KnownSizes
 from app.reading.library import Library
 from app.reading.resolver import Resolver
-from tests.containerd.test_shared_blobs import shared
+from tests.containerd.sharing import shared
 from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, Sources, pattern
 from tests.content.faults import consistent_liar
 

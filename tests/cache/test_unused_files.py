@@ -9,7 +9,8 @@ import pytest
 
 from app.cache.chunk_cache import UNUSED_SECONDS
 from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
-from tests.content.core import Clock, running_core
+from tests.content.core import running_core
+from tests.support.clock import Clock
 
 
 @pytest.mark.parametrize(

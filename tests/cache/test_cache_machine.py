@@ -21,7 +21,8 @@ from app.cache.layout import Meta
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from tests.content.core import Clock, pattern
+from tests.content.core import pattern
+from tests.support.clock import Clock
 
 CHUNK = 512
 QUOTA = 8 * CHUNK

@@ -16,7 +16,8 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.source import Content, Stat
 from app.fetching import flights as flight
-from tests.content.core import UPSTREAM, Clock, FakeSource, RunningCore, pattern, running_core
+from tests.content.core import UPSTREAM, FakeSource, RunningCore, pattern, running_core
+from tests.support.clock import Clock
 from tests.support.disks import memory_disk
 
 CHUNK = 4096

@@ -1,0 +1,47 @@
+"""A node's core next to a content folder of containerd, without the daemon."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+from app.cache.entry import Entry
+from app.containerd.store.content_store import ContainerdStore
+from app.containerd.store.image import ShareRule
+from app.containerd.store.inventory import Inventory, SharedBlob
+from app.containerd.store.shared_blobs import SharedBlobs
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from tests.content.core import FakeSource, RunningCore, running_core
+
+
+@asynccontextmanager
+async def shared(
+    folder: Path, data: bytes, *, verified: bool = True, upstream: bool = True
+) -> AsyncIterator[tuple[RunningCore, ContainerdStore, Entry, Path]]:
+    """A node that shares one blob of containerd, and can also get it from upstream; the blob's entry and file."""
+    blob = SharedBlob(Digest.of(data), len(data), "application/vnd.oci.image.layer.v1.tar+gzip")
+    file = folder / "content" / "blobs" / "sha256" / blob.digest.hex
+    file.parent.mkdir(parents=True)
+    file.write_bytes(data)
+    listener = SimpleNamespace(held=lambda _keys: None, gone=lambda _keys: None)
+    async with running_core(folder / "cache", [FakeSource(data)] if upstream else []) as it:
+        store = ContainerdStore(
+            socket=folder / "none.sock",
+            namespace="k8s.io",
+            rule=ShareRule(),
+            content_dir=folder / "content",
+            executor=it.threads.upstream,
+        )
+        blobs = SharedBlobs(it.cache, store, listener, tasks=it.tasks)
+        store.follow(blobs.changed)
+        store._set_shared(Inventory({blob.digest: blob}))
+        entry = it.cache.get(ContentKey.of_digest(blob.digest))
+        assert entry is not None
+        if verified:
+            assert await it.cache.check(entry, 0)
+            async with asyncio.timeout(10):
+                while entry._file is not None and entry._file() is not None:
+                    await asyncio.sleep(0.001)  # The thread that hashed the chunk closes the file a moment later.
+        yield it, store, entry, file
