@@ -5,20 +5,19 @@ name containerd's configuration and the mirrored registry, and `peerd certs` cre
 All other options have their defaults.
 """
 
-import io
 import json
 import subprocess
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, redirect_stdout
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
-from app.cli.commands.certs import command as certs
 from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
 from tests.containerd.network import Host, network
 from tests.containerd.oci import OciImage
+from tests.support.certificates import certify
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
 from tests.support.nodes import Node, end_node, is_ready, wait_until_agreed
@@ -252,15 +251,7 @@ def running_registry_host(folder: Path, host: Host, *, with_password: bool = Fal
 
 def certificates(folder: Path, hosts: Mapping[str, Host]) -> dict[str, list[str]]:
     """Create certificates. Returns the TLS options of each machine's node."""
-    with redirect_stdout(io.StringIO()):  # The command prints which files it wrote.
-        certs.main(["init", "--out", str(folder)], standalone_mode=False)
-        for name, host in hosts.items():
-            certs.main(["issue", "--name", name, "--ip", host.address, "--out", str(folder)], standalone_mode=False)
-    files = {"--tls-ca": "ca.crt", "--tls-cert": "{name}.crt", "--tls-key": "{name}.key"}
-    return {
-        name: [part for option, file in files.items() for part in (option, str(folder / file.format(name=name)))]
-        for name in hosts
-    }
+    return certify(folder, {name: host.address for name, host in hosts.items()})
 
 
 @contextmanager

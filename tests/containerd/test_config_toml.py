@@ -1,6 +1,5 @@
 """The settings for mirror files in containerd's configuration, compared with `containerd config dump`."""
 
-import subprocess
 import tomllib
 from pathlib import Path
 
@@ -21,11 +20,11 @@ from app.doctor.mirroring import check_config
 from app.doctor.observe_mirroring import observe_config
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
+from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, dump_config
 from tests.containerd.releases import Programs, containerd_2, with_each_release
 
 CRI = 'plugins."io.containerd.grpc.v1.cri".registry'
 IMAGES = 'plugins."io.containerd.cri.v1.images".registry'
-CRI_PLUGIN, IMAGES_PLUGIN = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
 DEFAULT = "/etc/containerd/certs.d:/etc/docker/certs.d"
 A = 'config_path = "/etc/a"\n'
 B = 'config_path = "/etc/b"\n'
@@ -106,12 +105,6 @@ def write_files(folder: Path, files: dict[str, str]) -> Path:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text.replace("FOLDER", str(folder)), newline="")
     return folder / "config.toml"
-
-
-def dump_config(binary: str, path: Path) -> subprocess.CompletedProcess[str]:
-    """The settings that containerd reads from a file. It runs in /, like a service."""
-    command = [binary, "--config", path, "config", "dump"]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=30, cwd="/")
 
 
 @with_each_release

@@ -14,31 +14,16 @@ from hypothesis import strategies as st
 from app.containerd.mirrors import hosts_dir, hosts_toml
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFile, Outcome
 from app.containerd.mirrors.registry_name import RegistryName
+from tests.containerd.folders import snapshot
 from tests.containerd.hosts_texts import hosts_texts
 
 URL = "http://127.0.0.1:5000"
 REGISTRIES = ["ghcr.io", "docker.io", "registry.example:5000", "[2001:db8::1]:5000", "_default", "localhost:5000"]
 
-Tree = dict[str, tuple[int, bytes | str | None]]
-
 
 def first_asked(text: str) -> list[str]:
     """The hosts in the order in which containerd first asks them."""
     return list(dict.fromkeys(host.removesuffix("/v2") for host in hosts_toml.hosts(text)))
-
-
-def snapshot(root: Path) -> Tree:
-    """All files below a folder, with mode and bytes, or the target of a symbolic link."""
-    found: Tree = {}
-    for path in root.rglob("*"):
-        status = path.lstat()
-        content: bytes | str | None = None
-        if stat.S_ISLNK(status.st_mode):
-            content = str(path.readlink())
-        elif stat.S_ISREG(status.st_mode):
-            content = path.read_bytes()
-        found[str(path.relative_to(root))] = (status.st_mode, content)
-    return found
 
 
 @st.composite

@@ -11,19 +11,9 @@ from app.containerd.config.version import Release
 from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, restore_mirrors
 from app.doctor.observe_mirroring import observe_mirrors
-from app.settings import Settings, load_settings
+from tests.containerd.folders import mirrored, settings_for, two_folders
 
 ADMINISTRATORS = '# my own\nserver = "https://quay.example"\n'
-
-
-def settings_for(folder: Path, *hosts: str, config: Path = Path("/nonexistent"), **options: str) -> Settings:
-    """The settings of a node with this `--hosts-dir` and these `--hosts`, on a machine without containerd."""
-    paths = {"hosts_dir": str(folder), "containerd_config": str(config), "containerd_socket": "/nonexistent"}
-    return load_settings({"hosts": hosts, **paths, **options}, {})
-
-
-def mirrored(folder: Path) -> set[str]:
-    return {path.parent.name for path in folder.glob("*/hosts.toml") if "127.0.0.1:5000" in path.read_text()}
 
 
 @pytest.fixture
@@ -86,17 +76,6 @@ def test_mirror_in_symlinked_folder_is_kept(tmp_path: Path) -> None:
     (tmp_path / "docker.io").symlink_to("shared")
     assert keep_mirrors(settings_for(tmp_path, "docker.io")) == [MirrorResult("docker.io", Outcome.INSTALLED)]
     assert mirrored(tmp_path) == {"docker.io", "shared"}
-
-
-def two_folders(tmp_path: Path, *names: str) -> Settings:
-    """The options of a node whose containerd searches two empty folders, `first` and `second`."""
-    first, second, config = tmp_path / "first", tmp_path / "second", tmp_path / "config.toml"
-    first.mkdir()
-    second.mkdir()
-    config.write_text(
-        f'version = 2\n[plugins."io.containerd.grpc.v1.cri".registry]\nconfig_path = "{first}:{second}"\n'
-    )
-    return settings_for(first, *names, config=config)
 
 
 def test_byte_order_mark_is_reported_for_containerd_2(folder: Path) -> None:

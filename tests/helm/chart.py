@@ -2,6 +2,7 @@
 
 import importlib.metadata
 import io
+import json
 import subprocess
 import tarfile
 import tempfile
@@ -22,6 +23,8 @@ _SECONDS = 60
 
 Document = dict[str, Any]
 Values = Mapping[str, Any]
+SCHEMA: dict[str, Any] = json.loads((CHART / "values.schema.json").read_text())
+VALUES: dict[str, Any] = yaml_texts.parse((CHART / "values.yaml").read_text())
 
 
 def helm_program() -> Path:

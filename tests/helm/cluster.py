@@ -27,6 +27,7 @@ from tests.support.program import Program
 
 MISSING_NODE = "node-lost"
 _SECONDS = 120.0
+NODE_URL = "http://127.0.0.1:30000"
 
 
 class Cluster:
@@ -284,3 +285,10 @@ def becomes_true(condition: Callable[[], bool], seconds: float = 30.0) -> bool:
             return False
         time.sleep(0.1)
     return True
+
+
+def members(cluster: Cluster, node: str) -> set[str]:
+    """The names of all live members, according to this node."""
+    return {
+        one["name"] for one in cluster.ask(node, f"{NODE_URL}/api/v1/members")[1]["members"] if one["state"] == "alive"
+    }

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from tests.docs.markdown import ROOT, Page, pages
-from tests.helm.chart import CHART, environment, render
-from tests.helm.test_schema import SCHEMA, VALUES
+from tests.helm.chart import CHART, SCHEMA, VALUES, environment, render
 from tests.support import yaml_texts
 
 BLOCKS = {

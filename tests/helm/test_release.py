@@ -12,11 +12,10 @@ import click
 from app.cli import main
 from tests.helm.api_server import ADMINISTRATOR, Key
 from tests.helm.chart import CHART
-from tests.helm.cluster import MISSING_NODE, Cluster, becomes_true, running_cluster
+from tests.helm.cluster import MISSING_NODE, NODE_URL, Cluster, becomes_true, members, running_cluster
 from tests.helm.values import DEFAULT_HOSTS
 from tests.support.needs import installed
 
-NODE_URL = "http://127.0.0.1:30000"
 CA: Key = ("secrets", "peerd-ns", "peerd-ca")
 SERF: Key = ("secrets", "peerd-ns", "peerd-serf")
 CONTAINERD_CONFIG = """
@@ -29,13 +28,6 @@ ORIGINAL_FILE = '# my own\nserver = "https://ghcr.example"\n'
 
 def secrets(cluster: Cluster) -> list[object]:
     return [document["data"] for key in (CA, SERF) if (document := cluster.api.get(key))]
-
-
-def members(cluster: Cluster, node: str) -> set[str]:
-    """The names of all live members, according to this node."""
-    return {
-        one["name"] for one in cluster.ask(node, f"{NODE_URL}/api/v1/members")[1]["members"] if one["state"] == "alive"
-    }
 
 
 def test_install_upgrade_uninstall(tmp_path: Path) -> None:

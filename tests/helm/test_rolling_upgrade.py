@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.helm.chart import CHART, ROOT, Document, environment, helm, peerd_of
-from tests.helm.cluster import Cluster, becomes_true, running_cluster
-from tests.helm.test_release import members
+from tests.helm.cluster import Cluster, becomes_true, members, running_cluster
 from tests.support import yaml_texts
 from tests.support.needs import installed
 

@@ -1,6 +1,5 @@
 """Invalid values of the chart, and Helm's error messages."""
 
-import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,11 +9,8 @@ import pytest
 import yaml
 
 from app import __version__
-from tests.helm.chart import CHART, environment, helm, refusal
+from tests.helm.chart import CHART, SCHEMA, VALUES, environment, helm, refusal
 from tests.support import yaml_texts
-
-SCHEMA: dict[str, Any] = json.loads((CHART / "values.schema.json").read_text())
-VALUES: dict[str, Any] = yaml_texts.parse((CHART / "values.yaml").read_text())
 
 
 @pytest.mark.parametrize(

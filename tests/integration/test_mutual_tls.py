@@ -2,7 +2,6 @@
 
 import socket
 import ssl
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import quote
@@ -10,63 +9,27 @@ from urllib.parse import quote
 import pytest
 
 from tests.conftest import Cluster
+from tests.security.certificates import client_context
 from tests.support import made
-from tests.support.forked import forked_peerd
+from tests.support.certificates import certify, tls_options
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 
 SIZE = 5_000_000
 
 
-def certs(*arguments: str | Path) -> None:
-    peerd = forked_peerd()
-    run = subprocess.run([peerd, "certs", *arguments], check=False, capture_output=True, text=True)
-    assert run.returncode == 0, run.stderr
-
-
-@pytest.fixture(scope="module")
-def authority(new_folder: Callable[[], Path]) -> Path:
-    """The folder with the cluster's CA and the certificates of two nodes, created by `peerd certs`."""
-    folder = new_folder()
-    certs("init", "--out", folder)
-    for number in (1, 2):
-        certs("issue", "--name", f"node-{number}", "--ip", f"127.0.0.{number}", "--out", folder)
-    return folder
-
-
 @pytest.fixture(scope="module")
 def another_authority(new_folder: Callable[[], Path]) -> Path:
     """The folder of another CA, with a certificate for the same node name."""
     folder = new_folder()
-    certs("init", "--out", folder)
-    certs("issue", "--name", "node-2", "--ip", "127.0.0.2", "--out", folder)
+    certify(folder, {"node-2": "127.0.0.2"})
     return folder
 
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, authority: Path, registry: Registry) -> list[Node]:
-    trust = [
-        [
-            *("--tls-ca", str(authority / "ca.crt")),
-            *("--tls-cert", str(authority / f"node-{number}.crt")),
-            *("--tls-key", str(authority / f"node-{number}.key")),
-        ]
-        for number in (1, 2)
-    ]
+    trust = [tls_options(authority, name) for name in ("node-1", "node-2")]
     return cluster(2, "--registry", f"reg.test={registry.url}", trust=trust)
-
-
-def client_tls(identity: Path | None = None) -> ssl.SSLContext:
-    """TLS settings of a client that accepts any server certificate.
-
-    `identity` is the folder with its own certificate, if it has one.
-    """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    if identity is not None:
-        context.load_cert_chain(identity / "node-2.crt", identity / "node-2.key")
-    return context
 
 
 def received(node: Node, target: str, tls: ssl.SSLContext | None) -> bytes:
@@ -107,7 +70,7 @@ def test_peer_listener_accepts_certificate_of_cluster(
     nodes: list[Node], shared: tuple[str, bytes], authority: Path
 ) -> None:
     digest, data = shared
-    answer = received(nodes[0], f"/contents/{quote(digest, safe='')}", client_tls(authority))
+    answer = received(nodes[0], f"/contents/{quote(digest, safe='')}", client_context(authority / "node-2"))
     assert answer.startswith(b"HTTP/1.1 206 ")
     assert answer.endswith(b"\r\n\r\n" + data[:1000])
 
@@ -119,8 +82,8 @@ def test_client_without_valid_certificate_gets_nothing(
     digest, _ = shared
     tls = {
         "without TLS": None,
-        "without a certificate": client_tls(),
-        "with a certificate of another CA": client_tls(another_authority),
+        "without a certificate": client_context(None),
+        "with a certificate of another CA": client_context(another_authority / "node-2"),
     }[who]
     for target in (f"/contents/{quote(digest, safe='')}", f"/contents/{quote(digest, safe='')}/stat", "/"):
         assert received(nodes[0], target, tls) == b""

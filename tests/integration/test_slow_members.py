@@ -11,11 +11,10 @@ import pytest
 
 from app.server.for_peers import TAKE_SECONDS
 from tests.conftest import Cluster
-from tests.integration.test_mutual_tls import authority, client_tls
+from tests.security.certificates import client_context
 from tests.support import made
+from tests.support.certificates import tls_options
 from tests.support.origin import Origin, file
-
-__all__ = ["authority"]
 
 SIZE = 32 << 20
 """The size of one chunk, which is more than the buffers of the sockets hold."""
@@ -37,11 +36,7 @@ def ask_for_chunk(request: pytest.FixtureRequest, cluster: Cluster, authority: P
 
     Returns the connection, from which the response can be read.
     """
-    trust = [
-        [part for option, end in (("ca", "ca.crt"), ("cert", f"{name}.crt"), ("key", f"{name}.key"))
-         for part in (f"--tls-{option}", str(authority / end))]
-        for name in ("node-1", "node-2")
-    ]  # fmt: skip
+    trust = [tls_options(authority, name) for name in ("node-1", "node-2")]
     is_plain = request.param == "plain"
     node, _ = cluster(2, "--chunk-size", str(SIZE), trust=None if is_plain else trust)
     url = origin.at("/disk.img", file(DATA, ETag='"1"'))
@@ -54,7 +49,7 @@ def ask_for_chunk(request: pytest.FixtureRequest, cluster: Cluster, authority: P
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
         client.settimeout(TIMEOUT_SECONDS)
         client.connect((node.host, node.peer_port))
-        connection = client if is_plain else client_tls(authority).wrap_socket(client)
+        connection = client if is_plain else client_context(authority / "node-2").wrap_socket(client)
         head = (f"GET /contents/{quote(key, safe='')} HTTP/1.1", "Host: peer", f"Range: bytes=0-{SIZE - 1}", "", "")
         connection.sendall("\r\n".join(head).encode())
         return connection

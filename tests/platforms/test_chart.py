@@ -10,9 +10,9 @@ from click.testing import CliRunner
 
 from app.cli import main
 from app.containerd.mirrors import install
-from tests.containerd.test_hosts_dir import Tree, snapshot
+from tests.containerd.folders import Tree, snapshot
 from tests.helm.chart import Document, containers, environment, only, peerd_of, render, serve_of
-from tests.platforms.test_platforms import FOLDER, PLATFORMS, Platform
+from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import machine
 
 HELM = {

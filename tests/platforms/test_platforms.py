@@ -5,7 +5,6 @@ Folders next to this file contain the platforms' configuration files, with their
 
 import tomllib
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -18,42 +17,10 @@ from app.containerd.mirrors.watcher import MirrorKeeper
 from app.doctor import Finding, Severity, observe_mirroring
 from app.doctor.mirroring import examine_mirroring
 from app.settings import load_settings
+from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, Tree, dump_config, snapshot
 from tests.containerd.releases import containerd_1, containerd_2
-from tests.containerd.test_config_toml import CRI_PLUGIN, IMAGES_PLUGIN, dump_config
-from tests.containerd.test_hosts_dir import Tree, snapshot
+from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import Machine, machine
-
-FOLDER = Path(__file__).parent
-
-
-@dataclass(frozen=True)
-class Platform:
-    """A platform's containerd.
-
-    Attributes:
-        files: the folder with its configuration files.
-        containerd: its release.
-        mirrors: the folder in which it looks for mirror files.
-    """
-
-    files: str
-    containerd: Release
-    mirrors: str
-
-
-PLATFORMS = [
-    Platform("aks", Release(1, 7), "/etc/containerd/certs.d"),
-    Platform("bottlerocket", Release(2, 1), "/etc/containerd/certs.d"),
-    Platform("containerd-2", Release(2, 4), "/etc/containerd/certs.d"),
-    Platform("eks", Release(1, 7), "/etc/containerd/certs.d"),
-    Platform("eks-containerd-2", Release(2, 1), "/etc/containerd/certs.d"),
-    Platform("gke", Release(2, 0), "/etc/containerd/hosts.d"),
-    Platform("k3s", Release(2, 1), "/var/lib/rancher/k3s/agent/etc/containerd/certs.d"),
-    Platform("kind", Release(2, 2), "/etc/containerd/certs.d"),
-    Platform("rke2", Release(2, 1), "/var/lib/rancher/rke2/agent/etc/containerd/certs.d"),
-    Platform("talos", Release(2, 1), "/etc/cri/conf.d/hosts"),
-]
-
 
 WITHOUT_CONFIG_PATH = [
     Platform("aks-before-1.22", Release(1, 6), "/etc/containerd/certs.d"),

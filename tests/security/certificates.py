@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.cli.authority import Credentials, issue, new_authority
+from tests.support.certificates import tls_options
 from tests.support.nodes import Node, running_nodes
 
 NOW = dt.datetime.now(dt.UTC)
@@ -76,17 +77,7 @@ def running_cluster(folder: Path) -> Iterator[Cluster]:
         node_folder = folder / f"of-{name}"
         issue_certificate(node_folder, old, name)
         old.write(node_folder / "ca.crt", folder / "old-ca.key")
-        trust.append(
-            [
-                part
-                for option, file in (
-                    ("--tls-ca", "ca.crt"),
-                    ("--tls-cert", f"{name}.crt"),
-                    ("--tls-key", f"{name}.key"),
-                )
-                for part in (option, str(node_folder / file))
-            ]
-        )
+        trust.append(tls_options(node_folder, name))
     with running_nodes(folder, len(NAMES), trust=trust) as nodes:
         cluster = Cluster(nodes, folder, new, old, {})
         old_certificate = issue_certificate(folder / "former", old, "node-2")

@@ -1,4 +1,4 @@
-"""Members and clocks for tests of decisions."""
+"""Members, and clients for them."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -6,10 +6,15 @@ from dataclasses import dataclass, field
 
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
+from app.content.location import ManifestInRegistry
+from app.content.names import Name
 from app.server.certificates import Certificates
 from app.swarm.client import ChunkRequest, PeerClient
 from app.swarm.client.peer_client import Lane
 from peerd_gossip import Member, MemberState
+
+TAG = ManifestInRegistry("reg.test", "team/app", "v1")
+NAME = Name.of_tag("reg.test", "team/app", "v1")
 
 
 def member(name: str, zone: str = "") -> Member:

@@ -28,7 +28,7 @@ from peerd_gossip.member import join_address, split_address
 from tests.support.certificates import written
 from tests.support.slow_line import slow_line
 from tests.swarm.members import BufferSink, Gossip, get_chunk, members, peer_client
-from tests.swarm.test_peer_client import DATA, KEY, NAME, Speaker, speaking
+from tests.swarm.speaker import DATA, KEY, NAME, Speaker, speaking
 
 THREADS = 4
 END_BYTES = 60_000

@@ -18,10 +18,9 @@ from app.swarm.client import PeerClient
 from app.swarm.policy import Ask, Delays, Postpone, Reply, ReplyKind, Role, Roster, chunk_hash
 from app.swarm.policy.home import Rendezvous
 from peerd_gossip import Member
-from tests.swarm.members import members
-from tests.swarm.test_delegate import NAME, TAG
-from tests.swarm.test_joining_nodes import CONTENT, SIZE, SwarmSetup
-from tests.swarm.test_source_selection import HASH, FakeView, selector
+from tests.swarm.members import NAME, TAG, members
+from tests.swarm.one_node import CONTENT, SIZE, SwarmSetup
+from tests.swarm.views import HASH, FakeView, selector
 
 
 def rosters(count: int, zones: int = 1) -> dict[str, Roster]:

@@ -19,7 +19,7 @@ from app.consent import Access
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
-from app.content.names import Name, Resolution
+from app.content.names import Resolution
 from app.errors import SourceUnavailable
 from app.reading.library import Library
 from app.reading.manifests import FoundManifest
@@ -30,9 +30,8 @@ from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from app.swarm.policy.source_selection import Reply, ReplyKind
 from peerd_gossip import Member
 from tests.support.virtual_time import in_virtual_time
+from tests.swarm.members import NAME, TAG
 
-TAG = ManifestInRegistry("reg.test", "team/app", "v1")
-NAME = Name.of_tag("reg.test", "team/app", "v1")
 MEMBERS = Rendezvous(Member(f"node-{number}", 1, "127.0.0.1:1", "127.0.0.1:2") for number in range(8))
 ORDER = MEMBERS.order(chunk_hash(NAME.identity, 0), zone=None, first=8)
 

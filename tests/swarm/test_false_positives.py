@@ -8,7 +8,7 @@ import pytest
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.source import Content, Stat, Want
-from tests.swarm.test_joining_nodes import SwarmSetup
+from tests.swarm.one_node import SwarmSetup
 
 
 @pytest.mark.parametrize("key_of", [ContentKey.of_unverified, ContentKey.of_private])

@@ -1,6 +1,5 @@
 """A node notices others that join or leave while it fetches chunks, after their restart or its own."""
 
-import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -8,83 +7,10 @@ from dataclasses import replace
 import pytest
 
 from app.content.byte_range import ByteRange
-from app.content.key import ContentKey
-from app.content.location import FileAtUrl
-from app.content.source import Content, Offer, RunSink, Sink, SourceKind, Stat, Want
+from app.content.source import Offer, RunSink, Want
 from app.errors import FetchDeferred
-from app.observability.metrics import Metrics
 from app.swarm import swarm as swarm_module
-from app.swarm.client.peer_client import PeerClient
-from app.swarm.client.peers import Peers
-from app.swarm.policy.bitfields import Bitfields
-from app.swarm.policy.leases import Leases
-from app.swarm.policy.ranking import Ranking
-from app.swarm.swarm import Swarm
-from peerd_gossip import Member, MemberState
-from tests.support.clock import Clock
-from tests.swarm.members import members
-
-CHUNK_SIZE = 1 << 20
-SIZE = 8 * CHUNK_SIZE
-CONTENT = Content(ContentKey("url:test"), None, SIZE, Stat(SIZE, None), FileAtUrl("http://upstream.test/x"))
-
-
-class Gossip:
-    """The live nodes, none of which advertises anything, and for a while those that have left."""
-
-    def __init__(self, me: Member) -> None:
-        self.me = me
-        self.others: list[Member] = []
-        self.left: list[Member] = []
-
-    def members(self) -> list[tuple[Member, MemberState]]:
-        alive = [(one, MemberState.ALIVE) for one in (self.me, *self.others)]
-        return alive + [(one, MemberState.LEFT) for one in self.left]
-
-    def holders(self, _key: int) -> list[Member]:
-        return []
-
-    def member(self, name: str) -> Member | None:
-        return next((one for one in (self.me, *self.others, *self.left) if one.name == name), None)
-
-
-class Upstream:
-    """Counts its requests."""
-
-    kind, name, trusted = SourceKind.UPSTREAM, "upstream", True
-
-    def __init__(self) -> None:
-        self.asked = 0
-
-    def offers(self, _content: Content, _chunk: int) -> Iterator[Offer]:
-        yield self
-
-    async def fetch(self, _span: ByteRange, _sink: Sink) -> None:
-        self.asked += 1
-
-
-class SwarmSetup:
-    """The swarm of one node, with a fake cluster and upstream."""
-
-    def __init__(self, executor: ThreadPoolExecutor) -> None:
-        self.nodes = members(4)
-        self.gossip, self.upstream = Gossip(self.nodes[0]), Upstream()
-        self.ranking, self.bitfields = Ranking(Clock(), random.Random(1)), Bitfields(random.Random(1))
-        metrics = Metrics("node-0")
-        self.peers = Peers(
-            self.gossip,
-            PeerClient("node-0", None, executor),
-            self.ranking,
-            self.bitfields,
-            metrics=metrics,
-        )
-        self.leases = Leases()
-        self.swarm = Swarm(
-            self.peers, [], self.upstream, self.leases, chunk_size=CHUNK_SIZE, rng=random.Random(1), metrics=metrics
-        )
-
-    def offer(self, chunk: int, *, awaited: bool = False) -> Offer:
-        return next(self.swarm.offers(CONTENT, chunk, Want(awaited)))
+from tests.swarm.one_node import CHUNK_SIZE, CONTENT, SwarmSetup
 
 
 @pytest.fixture

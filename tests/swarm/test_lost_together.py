@@ -18,7 +18,7 @@ from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.support.clock import Clock
 from tests.swarm.members import Gossip, members
-from tests.swarm.test_source_selection import FakeView, seen_from, selector
+from tests.swarm.views import FakeView, seen_from, selector
 
 
 def test_consecutive_silent_nodes_get_shorter_time_outs() -> None:

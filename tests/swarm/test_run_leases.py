@@ -11,7 +11,7 @@ from app.swarm.client.peer_client import ChunkRequest
 from app.swarm.policy.source_selection import Reply, ReplyKind
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import members
-from tests.swarm.test_joining_nodes import CHUNK_SIZE, CONTENT, SwarmSetup
+from tests.swarm.one_node import CHUNK_SIZE, CONTENT, SwarmSetup
 
 
 class WholeFile(RunSink):

@@ -1,14 +1,12 @@
 """Tests of `source_selection`: which node is asked next for a chunk, given the previous answers."""
 
 import random
-from dataclasses import dataclass, field
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from app.swarm.policy import Reply
-from app.swarm.policy.home import Roster, chunk_hash
 from app.swarm.policy.source_selection import (
     NO_PROGRESS_SECONDS,
     Ask,
@@ -20,47 +18,7 @@ from app.swarm.policy.source_selection import (
 )
 from peerd_gossip import Member
 from tests.swarm.members import members
-
-CHUNK = 3
-HASH = chunk_hash("content", CHUNK)
-
-
-@dataclass
-class FakeView:
-    """A cluster as defined by the test."""
-
-    live: Roster
-    known: list[str] = field(default_factory=list)
-    whole: list[str] = field(default_factory=list)
-    near: list[str] = field(default_factory=list)
-    failed: frozenset[str] = frozenset()
-    granted_to: str | None = None
-
-    def roster(self) -> Roster:
-        return self.live
-
-    def failing(self) -> frozenset[str]:
-        return self.failed
-
-    def known_holders(self, _chunk):
-        return self.known
-
-    def whole_holders(self, _chunk):
-        return self.whole
-
-    def near_holders(self, _chunk):
-        return self.near
-
-    def lease_holder(self, _chunk):
-        return self.granted_to
-
-    def in_order(self, asked, *, across):
-        zones = {one.name: one.zone for one in self.live.members.members}
-        return [name for name in asked if across or zones.get(name) == self.live.me.zone]
-
-
-def seen_from(me: Member, nodes: list[Member]) -> Roster:
-    return Roster.of(me, [one for one in nodes if one != me])
+from tests.swarm.views import HASH, FakeView, seen_from, selector
 
 
 def home_of(nodes: list[Member]) -> Member:
@@ -70,10 +28,6 @@ def home_of(nodes: list[Member]) -> Member:
 def any_node(nodes: list[Member], *, home: bool = False) -> Member:
     """Return a node that is, or is not, the chunk's home."""
     return next(one for one in nodes if (one == home_of(nodes)) == home)
-
-
-def selector(view: FakeView, *, awaited: bool = True, upstream: bool = True) -> SourceSelector:
-    return SourceSelector(view, CHUNK, HASH, random.Random(1), lambda: awaited, upstream_allowed=upstream)
 
 
 FIVE = members(5)
