@@ -9,13 +9,13 @@ VENV := .venv
 BIN := $(VENV)/bin
 # Arguments for the programs: make demo DEMO="--nodes 5 --keep", make test TESTS="tests/cli -k pull"
 DEMO ?=
-TESTS ?= tests
+TESTS ?= tests bench/tests
 BENCH ?=
 COMPARE_FROM ?= $(NEW_SEED)
 HISTORIES ?= --count 5000
 SOAK ?= tests/compare tests/containerd/test_rounds.py tests/crash tests/chaos tests/drain tests/fuzz tests/leaks tests/reading/test_reader_properties.py \
-	tests/server/test_paused_clients.py tests/swarm/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
-	tests/consent/test_properties.py tests/reading/test_events_during_reads.py tests/gossip/properties tests/gossip/simulation
+	tests/server/test_paused_clients.py bench/tests/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
+	tests/consent/test_properties.py tests/reading/test_events_during_reads.py tests/gossip/properties bench/tests/test_gossip.py
 # Number of test processes. Many tests wait for real time-outs, so each of two cores needs three to stay busy.
 JOBS ?= 6
 NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))

@@ -86,7 +86,7 @@ def test_commands_that_run_tests(line: Line) -> None:
         would_run = run(command.replace("make ", "make --dry-run "), ROOT)
         *_, command = (one for one in would_run.splitlines() if " -m pytest " in one)
     # One folder replaces the whole suite, whose collection takes many seconds.
-    output = collected_by(re.sub(r" tests(?= |$)", " tests/http_range", command))
+    output = collected_by(re.sub(r" tests bench/tests(?= |$)", " tests/http_range", command))
     assert re.search(r"\b[1-9]\d*(/\d+)? tests? collected", output), output[-2000:]
 
 
