@@ -140,28 +140,6 @@ class Offer(Protocol):
         """
 
 
-@dataclass(frozen=True, slots=True)
-class WrappedOffer:
-    """Base class of offers that do something before another offer fetches."""
-
-    offer: Offer
-
-    @property
-    def kind(self) -> SourceKind:
-        """The kind of the wrapped offer."""
-        return self.offer.kind
-
-    @property
-    def name(self) -> str:
-        """The name of the wrapped offer."""
-        return self.offer.name
-
-    @property
-    def trusted(self) -> bool:
-        """Whether the wrapped offer is trusted."""
-        return self.offer.trusted
-
-
 class Source(Protocol):
     """A place where chunks come from: peers, containerd's store or upstream."""
 

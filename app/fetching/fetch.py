@@ -14,6 +14,7 @@ import logging
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
@@ -39,7 +40,7 @@ from app.errors import (
 from app.fetching.background import SMALL_BYTES, Background
 from app.fetching.hosts import WAIT_SECONDS, Hosts
 from app.fetching.limit import Limits
-from app.fetching.paced import PacedOffer
+from app.fetching.paced import paced
 
 log = logging.getLogger(__name__)
 
@@ -265,19 +266,21 @@ class Fetch(ABC):
         """Let the offer write to its sink, and count the bytes."""
         offer, limits, tally, began = transfer.offer, self._supply.limits, self._supply.tally, time.monotonic()
         kind = offer.kind
-        if kind is SourceKind.UPSTREAM and len(transfer.span) > min(self.entry.meta.chunk_size, limits.step()):
+        is_long = kind is SourceKind.UPSTREAM and len(transfer.span) > min(self.entry.meta.chunk_size, limits.step())
+        if is_long:
             limits.release(self.want)  # It is longer than what it holds, so it waits for the limits on its way.
             self.want.asked_for = True
-            offer, transfer.is_replaceable = PacedOffer(offer, limits, self.want), False
+            transfer.is_replaceable = False
         self.transfer, self._checked, self._slow_checks = transfer, (transfer.position, began), 0
         try:
-            await offer.fetch(transfer.span, transfer)
+            with paced(transfer, limits, self.want) if is_long else nullcontext(transfer) as sink:
+                await offer.fetch(transfer.span, sink)
             tally.source_answered(kind, transfer.position - transfer.span.start, time.monotonic() - began)
         finally:
             transfer.stop()
             self._count(transfer)
             self.transfer = None
-            if offer is transfer.offer and kind is SourceKind.UPSTREAM:  # `Peers` charges what nodes send.
+            if kind is SourceKind.UPSTREAM and not is_long:  # `Peers` charges what nodes send.
                 limits.charge_upstream(transfer.position - transfer.span.start)
             if transfer.is_corrupt:
                 tally.was_corrupt(kind)

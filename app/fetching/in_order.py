@@ -1,10 +1,9 @@
 """Asks sources one after another, for a node without peers."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
 
 from app.content.byte_range import ByteRange
-from app.content.source import Content, Offer, RunSink, Sink, Source, Want, WrappedOffer
+from app.content.source import Content, Offer, RunSink, Sink, Source, Want
 
 
 class InOrder:
@@ -33,11 +32,13 @@ class InOrder:
         return 1.0
 
 
-@dataclass(frozen=True, slots=True)
-class RunOffer(WrappedOffer):
+class RunOffer:
     """An offer of upstream for a whole run. `lease` returns the first of its further chunks that it must not fetch."""
 
-    lease: Callable[[range], Awaitable[int]] | None = None
+    def __init__(self, offer: Offer, lease: Callable[[range], Awaitable[int]] | None = None) -> None:
+        self.kind, self.name, self.trusted = offer.kind, offer.name, offer.trusted
+        self.offer = offer
+        self.lease = lease
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
         """See `Offer.fetch`."""

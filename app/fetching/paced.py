@@ -6,13 +6,9 @@ upstream closes a connection that is not read.
 
 import asyncio
 import concurrent.futures
-from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, nullcontext
-from dataclasses import dataclass
 
-from app.content.byte_range import ByteRange
-from app.content.location import Location, ManifestInRegistry
-from app.content.source import Abandoned, Content, ManifestStat, Offer, Sink, Stat, Upstream, Want, WrappedOffer
+from app.content.source import Abandoned, Sink, Want
 from app.fetching.limit import TICK_SECONDS, Limits
 
 _AT_ONCE = 4
@@ -64,49 +60,8 @@ class _PacedSink:
         self._has_ended = True
 
 
-def _paced(sink: Sink, limits: Limits, want: Want) -> AbstractContextManager[Sink]:
+def paced(sink: Sink, limits: Limits, want: Want) -> AbstractContextManager[Sink]:
+    """A sink that takes bytes of upstream within the limits. `want` must be urgent."""
     if limits.download.rate is None and limits.upstream.rate is None:
         return nullcontext(sink)
     return closing(_PacedSink(sink, limits, want))
-
-
-@dataclass(frozen=True, slots=True)
-class PacedOffer(WrappedOffer):
-    """An offer of upstream whose bytes are received within the limits. `want` must be urgent."""
-
-    limits: Limits
-    want: Want
-
-    async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        """See `Offer.fetch`."""
-        with _paced(sink, self.limits, self.want) as paced:
-            await self.offer.fetch(span, paced)
-
-
-@dataclass(frozen=True, slots=True)
-class PacedUpstream:
-    """An `Upstream` for files that are passed on without being cached."""
-
-    upstream: Upstream
-    limits: Limits
-
-    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
-        """See `Source`."""
-        return (PacedOffer(offer, self.limits, Want(awaited=True)) for offer in self.upstream.offers(content, chunk))
-
-    async def fetch_all(self, location: Location, sink: Sink, *, encoding: str | None = None) -> None:
-        """See `Upstream`."""
-        with _paced(sink, self.limits, Want(awaited=True)) as paced:
-            await self.upstream.fetch_all(location, paced, encoding=encoding)
-
-    async def stat(self, location: Location) -> Stat:
-        """See `Upstream`."""
-        return await self.upstream.stat(location)
-
-    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
-        """See `Upstream`."""
-        return await self.upstream.manifest_stat(location)
-
-    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
-        """See `Upstream`."""
-        return await self.upstream.manifest(location)

@@ -9,15 +9,37 @@ import asyncio
 import contextlib
 import logging
 import threading
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 
+from app.cache.chunk_cache import ChunkCache
 from app.cache.open_file import MemoryFile, OpenFile, Slice, nameless
+from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
-from app.content.source import Abandoned, SourceKind
-from app.errors import PeerdError, SourceLied, SourceUnavailable, Unobtainable, anew, without_frames
+from app.content.location import Location
+from app.content.source import Abandoned, Content, SourceKind, Upstream, Want
+from app.errors import (
+    ContentUnknown,
+    PeerdError,
+    SourceError,
+    SourceLied,
+    SourceUnavailable,
+    Unobtainable,
+    anew,
+    without_frames,
+)
+from app.fetching.fetch import Supply
+from app.fetching.paced import paced
 
 log = logging.getLogger(__name__)
+
+UNCACHED_MAX = 32
+"""How many files are passed on at once. Each needs one of the `upstream` threads while its client reads; the others
+remain for chunks."""
+
+UNCACHED_WAIT_SECONDS = 10.0
+"""How long a client waits for one of these slots. Others may read slowly, or not at all, for hours."""
 
 WINDOW_BYTES = 8 << 20
 """How far upstream may be ahead of a client that reads in order."""
@@ -28,6 +50,68 @@ MEMORY_BYTES_MAX = 32 << 20
 SLICE_BYTES = 1 << 20
 """Maximum size of a slice. Upstream continues only after a client has taken a whole slice, and may close the connection
 if that lasts too long."""
+
+
+class Uncached:
+    """The files that are being passed on."""
+
+    def __init__(self, cache: ChunkCache, upstream: Upstream, supply: Supply) -> None:
+        self._cache = cache
+        self._upstream = upstream
+        self._supply = supply
+        self._slots = asyncio.Semaphore(UNCACHED_MAX)
+
+    @contextlib.asynccontextmanager
+    async def reading(self, content: Content, wanted: Sequence[ByteRange]) -> AsyncIterator["UncachedResponse"]:
+        """As `Library.reading`."""
+        location, stat, cache = content.location, content.stat, self._cache
+        if location is None:
+            raise ContentUnknown("this request may not use upstream")
+        kept_from = min((part.start for part in wanted), default=0)
+        span = None
+        if stat.size:
+            hull = ByteRange(kept_from, max((part.stop for part in wanted), default=stat.size))
+            span = hull if stat.ranged else ByteRange(0, stat.size)
+        try:
+            async with asyncio.timeout(UNCACHED_WAIT_SECONDS):
+                await self._slots.acquire()
+        except TimeoutError as error:
+            raise Unobtainable(f"{UNCACHED_MAX} clients are reading files that cannot be cached") from error
+        # Not a TaskGroup, which would wrap errors of the code that reads, so that the route could not recognize them.
+        async with contextlib.AsyncExitStack() as stack, Tasks() as tasks:
+            stack.callback(self._slots.release)
+            passing = UncachedResponse(
+                span, folder=cache.layout.scratch, room=cache.limit, kept_from=kept_from, in_order=len(wanted) <= 1
+            )
+            if stat.size != 0:  # An empty file has no bytes to request.
+                fetch = partial(self._fetch, content, location, span)
+                tasks.create_task(passing.drive(fetch), name=f"pass on {location.host}")
+            try:
+                yield passing
+            finally:
+                passing.close()
+                self._supply.tally.count_received(SourceKind.UPSTREAM, passing.progress())
+
+    async def _fetch(
+        self, content: Content, location: Location, span: ByteRange | None, passing: "UncachedResponse"
+    ) -> None:
+        with paced(passing, self._supply.limits, Want(awaited=True)) as sink:
+            if span is None:
+                await self._upstream.fetch_all(location, sink, encoding=content.stat.encoding)
+                return
+            problem: SourceError | None = None
+            for offer in self._upstream.offers(content, 0):
+                try:
+                    await offer.fetch(span, sink)
+                except SourceError as error:
+                    # A client receives bytes of a single response only, so no other one can continue it.
+                    if passing.progress():
+                        raise
+                    problem = error
+                else:
+                    return
+            if problem is not None:
+                raise problem
 
 
 class UncachedResponse:

@@ -15,11 +15,11 @@ from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDel
 from app.fetching.fetch import FetchCounter
 from app.fetching.flights import Flights
 from app.fetching.limit import Limits
-from app.fetching.paced import PacedUpstream
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.scattered import Scattered
+from app.fetching.uncached import Uncached
 from app.reading.known_sizes import KnownSizes
 from app.reading.library import Library
 from app.reading.manifests import Manifests
@@ -84,13 +84,13 @@ class Core:
             cache, flights, sources.asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
         )
         self.reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
-        parts = (cache, self.reader, self.resolver, sources.catalogues, PacedUpstream(sources.upstream, sources.limits))
+        parts = (cache, self.reader, self.resolver, sources.catalogues, sources.upstream)
         self.library = Library(
             *parts,
             delegate=sources.delegate,
             known_sizes=sizes,
             pull_through=settings.pull_through,
-            count_received=tally.count_received,
+            uncached=Uncached(cache, sources.upstream, flights.supply),
             checks_signatures=settings.consent != "cluster",
         )
         self.manifests = Manifests(

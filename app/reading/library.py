@@ -5,9 +5,8 @@ node's cache, then other nodes and containerd, then upstream. The chosen key dec
 (`app.content.key`).
 """
 
-import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -17,7 +16,6 @@ from app.cache.entry import Entry
 from app.cache.layout import CHUNKS_MAX, Meta
 from app.cache.open_file import Slice
 from app.concurrency.single_flight import SingleFlight
-from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_count
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -25,22 +23,15 @@ from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.signatures import is_signed
-from app.content.source import Catalogue, Content, Delegate, NoDelegate, SourceKind, Stat, Upstream
-from app.errors import ContentUnknown, SourceError, Unobtainable
-from app.fetching.uncached import UncachedResponse
+from app.content.source import Catalogue, Content, Delegate, NoDelegate, Stat, Upstream
+from app.errors import ContentUnknown
+from app.fetching.uncached import Uncached
 from app.reading.fingerprints import Fingerprints
 from app.reading.known_sizes import KnownSizes
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
-
-UNCACHED_MAX = 32
-"""How many files are passed on at once. Each needs one of the `upstream` threads while its client reads; the others
-remain for chunks."""
-
-UNCACHED_WAIT_SECONDS = 10.0
-"""How long a client waits for one of these slots. Others may read slowly, or not at all, for hours."""
 
 
 class Readable(Protocol):
@@ -93,13 +84,13 @@ class Library:
         delegate: Delegate,
         known_sizes: KnownSizes,
         pull_through: bool,
-        count_received: Callable[[SourceKind, int], None],
+        uncached: Uncached,
         checks_signatures: bool = True,
     ) -> None:
         self.fingerprints = Fingerprints()
         self._checks_signatures = checks_signatures
         self._delegate = delegate
-        self._count_received = count_received
+        self._uncached = uncached
         self._known_sizes = known_sizes
         self.cache = cache
         self.resolver = resolver
@@ -108,7 +99,6 @@ class Library:
         self._upstream = upstream
         self._pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], Stat] = SingleFlight()
-        self._uncached_slots = asyncio.Semaphore(UNCACHED_MAX)
 
     # Blobs and files
 
@@ -304,70 +294,10 @@ class Library:
                     await self._reader.proofs.prove(found.content, found.entry)
                 yield reading
             return
-        async with self._uncached(found.content, wanted) as passing:
+        async with self._uncached.reading(found.content, wanted) as passing:
             yield passing
 
     async def at_rest(self, found: Found) -> None:
         """Wait until all received chunks are cached or their fetches have failed."""
         if found.entry is not None:
             await self._reader.flights.at_rest(found.entry)
-
-    @asynccontextmanager
-    async def _uncached(self, content: Content, wanted: Sequence[ByteRange]) -> AsyncIterator[UncachedResponse]:
-        location, stat = content.location, content.stat
-        if location is None:
-            raise ContentUnknown("this request may not use upstream")
-        in_order = len(wanted) <= 1
-        kept_from = min((part.start for part in wanted), default=0)
-        span = None
-        if stat.size:
-            hull = ByteRange(kept_from, max((part.stop for part in wanted), default=stat.size))
-            span = hull if stat.ranged else ByteRange(0, stat.size)
-        # Not a TaskGroup, which would wrap errors of the code that reads, so that the route could not recognize them.
-        async with self._uncached_slot(), Tasks() as tasks:
-            passing = UncachedResponse(
-                span, folder=self.cache.layout.scratch, room=self.cache.limit, kept_from=kept_from, in_order=in_order
-            )
-            if stat.size != 0:  # An empty file has no bytes to request.
-                fetch = self._fetch_for(content, location, span)
-                tasks.create_task(passing.drive(fetch), name=f"pass on {location.host}")
-            try:
-                yield passing
-            finally:
-                passing.close()
-                self._count_received(SourceKind.UPSTREAM, passing.progress())
-
-    @asynccontextmanager
-    async def _uncached_slot(self) -> AsyncIterator[None]:
-        try:
-            async with asyncio.timeout(UNCACHED_WAIT_SECONDS):
-                await self._uncached_slots.acquire()
-        except TimeoutError as error:
-            raise Unobtainable(f"{UNCACHED_MAX} clients are reading files that cannot be cached") from error
-        try:
-            yield
-        finally:
-            self._uncached_slots.release()
-
-    def _fetch_for(
-        self, content: Content, location: Location, span: ByteRange | None
-    ) -> Callable[[UncachedResponse], Awaitable[None]]:
-        async def fetch(passing: UncachedResponse) -> None:
-            if span is None:
-                await self._upstream.fetch_all(location, passing, encoding=content.stat.encoding)
-                return
-            problem: SourceError | None = None
-            for offer in self._upstream.offers(content, 0):
-                try:
-                    await offer.fetch(span, passing)
-                except SourceError as error:
-                    # A client receives bytes of a single response only, so no other one can continue it.
-                    if passing.progress():
-                        raise
-                    problem = error
-                else:
-                    return
-            if problem is not None:
-                raise problem
-
-        return fetch

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import pytest
 
 from app.fetching.flights import LEAD_CHUNKS
-from app.reading.library import UNCACHED_MAX
+from app.fetching.uncached import UNCACHED_MAX
 from tests.support import made
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always, file, then_close
