@@ -32,6 +32,7 @@ from app.errors import (
     UpstreamRejected,
     UpstreamUnavailable,
 )
+from app.observability.labels import Label, Labels
 from app.reading.library import Found, Library, Readable
 from app.reading.manifests import FoundManifest, Manifests, by_digest
 from app.upstream import ListPage, UpstreamSource, normal_registry, normal_repository
@@ -57,11 +58,18 @@ class Staleness(Enum):
 
 
 class Access:
-    """`Library` and `Manifests` behind a gate."""
+    """`Library` and `Manifests` behind a gate. Admitted images and files get labels; manifests list the layers."""
 
     def __init__(
-        self, gate: Gate, outages: Outages, library: Library, manifests: Manifests, upstream: UpstreamSource
+        self,
+        gate: Gate,
+        outages: Outages,
+        library: Library,
+        manifests: Manifests,
+        upstream: UpstreamSource,
+        labels: Labels,
     ) -> None:
+        self._labels = labels
         self.gate = gate
         self.outages = outages
         self._library = library
@@ -73,6 +81,13 @@ class Access:
 
     async def find(self, location: Location) -> Found:
         """Find a blob or file that the client may read. Raises the errors of `Gate.admit`."""
+        found = await self._find(location)
+        if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
+            label = Label("file", location.name, found.entry.meta.content_id, found.entry.meta.size)
+            self._labels.add(label, is_anonymous=location.is_anonymous)
+        return found
+
+    async def _find(self, location: Location) -> Found:
         if isinstance(location, FileAtUrl) and (location.digest is None or self.gate.mode is Mode.UPSTREAM):
             location = replace(location, digest=None)
             version = await self.gate.admit(self._file(location), FileAuthority(self._sources, location))
@@ -86,6 +101,16 @@ class Access:
         self, location: ManifestInRegistry, staleness: Staleness = Staleness.IN_OUTAGE
     ) -> FoundManifest:
         """Find a manifest that the client may read, by tag or digest. Raises the errors of `Gate.admit`."""
+        found = await self._find_manifest(location, staleness)
+        names = [f"{_repository(location)}@{found.digest}"]  # This label stays if the tag moves.
+        if not isinstance(location.reference, Digest):
+            names.append(f"{_repository(location)}:{location.reference}")
+        for name in names:
+            label = Label("image", name, str(found.digest), len(found.data), scope_of(location).identity)
+            self._labels.add(label, is_anonymous=location.authorization is None)
+        return found
+
+    async def _find_manifest(self, location: ManifestInRegistry, staleness: Staleness) -> FoundManifest:
         self._check_registry(location.registry)
         if isinstance(location.reference, Digest):
             if self.gate.mode is Mode.CLUSTER:
@@ -314,5 +339,8 @@ class Access:
 
 def scope_of(location: InRegistry) -> Name:
     """The repository of a blob or manifest."""
-    repository = normal_repository(location.registry, location.repository)
-    return Name.of_scope(f"{normal_registry(location.registry)}/{repository}")
+    return Name.of_scope(_repository(location))
+
+
+def _repository(location: InRegistry) -> str:
+    return f"{normal_registry(location.registry)}/{normal_repository(location.registry, location.repository)}"

@@ -5,10 +5,9 @@ from collections.abc import Callable
 
 from app.concurrency.tasks import Tasks
 from app.consent import Access, Gate, Ledger, Mode, Outages, Records, StrictGate
-from app.consent.kept import Kept
-from app.consent.labelling import LabellingAccess
 from app.consent.ledger import Witnesses
 from app.consent.pulled import PulledImages
+from app.consent.subject import Kept
 from app.containerd.store import ContainerdStore
 from app.observability.labels import Labels
 from app.observability.metrics import Metrics
@@ -54,7 +53,7 @@ class Consent:
                 clock=time.monotonic,
                 kept=kept,
             )
-            return LabellingAccess(self.labels, gate, outages, core.library, core.manifests, upstream)
+            return Access(gate, outages, core.library, core.manifests, upstream, self.labels)
 
         self.access = gated(mode := Mode(settings.consent))
         self.own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else self.access

@@ -14,12 +14,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
-from app.consent.kept import NOTHING_KEPT, Kept
 from app.consent.ledger import Ledger, grantee_in
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Reach, Record, Report, Verdict, reach_of
-from app.consent.subject import Authority, Inconclusive, StaleKind, Subject, Version
+from app.consent.subject import Authority, Inconclusive, Kept, StaleKind, Subject, Version
 from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
 from app.content.source import Delegate
@@ -65,7 +64,7 @@ class Gate:
         tally: Metrics,
         ttl_seconds: float,
         clock: Callable[[], float],
-        kept: Kept = NOTHING_KEPT,
+        kept: Kept,
     ) -> None:
         self.mode = mode
         self.ledger = ledger

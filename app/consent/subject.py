@@ -3,13 +3,13 @@
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, Literal, TypeVar
+from typing import Generic, Literal, Protocol, TypeVar
 
 from app.consent.outages import SILENT_SECONDS
 from app.consent.rule import Identity, Standing
 from app.content.key import ContentKey
-from app.content.location import Requested
-from app.content.names import Name
+from app.content.location import ManifestInRegistry, Requested
+from app.content.names import Name, Resolution
 from app.errors import PeerdError
 
 T = TypeVar("T")
@@ -86,3 +86,16 @@ class Authority(ABC, Generic[T]):
     async def true_size(self, version: Version[T]) -> int | None:
         """The size in bytes that the content really has. A login page may have status 200, but it has another size."""
         return version.size
+
+
+class Kept(Protocol):
+    """The images that the operator wants the cluster to keep. `app.keeping` implements it."""
+
+    async def resolution(self, tag: Name) -> Resolution | None:
+        """The version that nodes keep of a tag; None if it is not kept."""
+
+    def is_deleted(self, key: ContentKey, scope: Name) -> bool:
+        """Whether this is part of an image in a repository, and a holder has found that image deleted."""
+
+    async def is_at_upstream(self, location: ManifestInRegistry) -> bool:
+        """Whether a holder of a manifest gets it from upstream now. After a 404, `is_deleted` knows that at once."""
