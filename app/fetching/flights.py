@@ -29,7 +29,7 @@ from app.fetching.cursors import Cursor, Cursors
 from app.fetching.fetch import FetchCounter, Supply, is_lost
 from app.fetching.fill import Fill, FillSink
 from app.fetching.hosts import Hosts
-from app.fetching.limit import Limits, no_limits
+from app.fetching.limit import Limits
 from app.fetching.runs import Run
 
 log = logging.getLogger(__name__)
@@ -71,11 +71,11 @@ class Flights:
         tally: FetchCounter,
         on_committed: Callable[[Content, Fill], None],
         on_changed: Callable[[Content], Awaitable[None]],
-        from_upstream: Callable[[Content, ByteRange], None] = lambda _content, _span: None,
-        limits: Limits | None = None,
+        from_upstream: Callable[[Content, ByteRange], None],
+        limits: Limits,
     ) -> None:
         suspects: TTLCache[ContentKey, None] = TTLCache(math.inf, SUSPECT_SECONDS, cache.clock)
-        self.supply = Supply(asker, limits or no_limits(tasks), Hosts(), Background(), tally, from_upstream, suspects)
+        self.supply = Supply(asker, limits, Hosts(), Background(), tally, from_upstream, suspects)
         self.cursors = Cursors(cache)
         self._cache = cache
         self._tasks = tasks

@@ -234,8 +234,3 @@ class Limits:
         """See `Limit.release`."""
         self.download.release(want)
         self.upstream.release(want)
-
-
-def no_limits(tasks: Tasks) -> Limits:
-    """Limits that let everything pass."""
-    return Limits(Limit(None, OwnSchedule(), tasks), Limit(None, OwnSchedule(), tasks))

@@ -20,7 +20,6 @@ from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.scattered import Scattered
 from app.fetching.uncached import Uncached
-from app.reading.known_sizes import KnownSizes
 from app.reading.library import Library
 from app.reading.manifests import Manifests
 from app.reading.reader import Reader
@@ -78,21 +77,19 @@ class Core:
             limits=sources.limits,
         )
         proofs: Proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
-        pause, sizes = Pause(), KnownSizes()
+        pause = Pause()
         scattered = Scattered(flights, find_guide=sources.find_guide, tasks=tasks, pause=pause)
         prefetcher = Prefetcher(
             cache, flights, sources.asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
         )
         self.reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
         parts = (cache, self.reader, self.resolver, sources.catalogues, sources.upstream)
+        self.manifests = Manifests(*parts, delegate=sources.delegate, pull_through=settings.pull_through)
         self.library = Library(
             *parts,
             delegate=sources.delegate,
-            known_sizes=sizes,
+            known_sizes=self.manifests.blob_sizes,
             pull_through=settings.pull_through,
             uncached=Uncached(cache, sources.upstream, flights.supply),
             checks_signatures=settings.consent != "cluster",
-        )
-        self.manifests = Manifests(
-            *parts, delegate=sources.delegate, known_sizes=sizes, pull_through=settings.pull_through
         )

@@ -6,7 +6,7 @@ node's cache, then other nodes and containerd, then upstream. The chosen key dec
 """
 
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -27,7 +27,6 @@ from app.content.source import Catalogue, Content, Delegate, NoDelegate, Stat, U
 from app.errors import ContentUnknown
 from app.fetching.uncached import Uncached
 from app.reading.fingerprints import Fingerprints
-from app.reading.known_sizes import KnownSizes
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
@@ -82,7 +81,7 @@ class Library:
         upstream: Upstream,
         *,
         delegate: Delegate,
-        known_sizes: KnownSizes,
+        known_sizes: Mapping[tuple[str, str, Digest], int],
         pull_through: bool,
         uncached: Uncached,
         checks_signatures: bool = True,
@@ -164,7 +163,7 @@ class Library:
         if isinstance(location, FileAtUrl):
             size = location.size
         else:
-            size = self._known_sizes.get(location.registry, location.repository, digest)
+            size = self._known_sizes.get((location.registry, location.repository, digest))
         return None if size is None else Stat(size, None)
 
     async def resolve(

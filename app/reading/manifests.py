@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
+from cachetools import LRUCache
+
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.single_flight import SingleFlight
@@ -30,12 +32,13 @@ from app.content.names import Name, Resolution
 from app.content.source import Catalogue, Delegate, ManifestStat, NoDelegate, SourceKind, Upstream
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
 from app.reading.documents import Documents, bytes_of
-from app.reading.known_sizes import KnownSizes
 from app.reading.library import at_no_node
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
+
+SIZES_MAX = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +64,11 @@ class Manifests:
         upstream: Upstream,
         *,
         delegate: Delegate,
-        known_sizes: KnownSizes,
         pull_through: bool,
     ) -> None:
         self._delegate = delegate
-        self._known_sizes = known_sizes
+        # By repository, because a manifest can claim a wrong size for a blob that other repositories have too.
+        self.blob_sizes: LRUCache[tuple[str, str, Digest], int] = LRUCache(SIZES_MAX)
         self._documents = Documents(
             cache, reader, catalogues, kind="manifest", size_max=DOCUMENT_SIZE_MAX, is_type=is_document_type
         )
@@ -200,9 +203,9 @@ class Manifests:
     ) -> FoundManifest:
         """Parse a manifest, and remember the sizes of its blobs. Raises NotAnImage."""
         media_type = manifest_type(data, media_type, digest)
-        # The client will request these blobs next.
-        blobs = children(data, media_type) if media_type in MANIFEST_TYPES else ()
-        self._known_sizes.learn(location.registry, location.repository, blobs)
+        # The client will request these blobs next, and upstream need not be asked for their sizes then.
+        for blob in children(data, media_type) if media_type in MANIFEST_TYPES else ():
+            self.blob_sizes[location.registry, location.repository, blob.digest] = blob.size
         return FoundManifest(digest, media_type, data, entry)
 
     async def _from_upstream(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest:
