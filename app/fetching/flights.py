@@ -102,11 +102,11 @@ class Flights:
             return aside
         run = self._owner(entry, index)
         if run is not None and not run.is_near(index, is_small_read=want.until <= index + 1):
-            self.shorten(run, index)
+            run.shorten(index)
             run = self._owner(entry, index)
         if run is None:
             return self._start(content, entry, index, want).fill
-        self._urge(run, index, awaited=want.awaited)
+        run.urge(index, awaited=want.awaited)
         return self._fill(run.content, entry, index)
 
     def look_ahead(self, cursor: Cursor, index: int, *, is_prefetched: bool) -> None:
@@ -261,10 +261,9 @@ class Flights:
         if run is None or not self.is_coming(entry, index):
             return False
         if awaited and not run.is_near(index):
-            self.shorten(run, index)  # The other node fetches it.
+            run.shorten(index)  # The other node fetches it.
             return False
-        run.want.asked_for = True
-        self._urge(run, min(index, run.next), awaited=awaited)
+        run.urge(min(index, run.next), awaited=awaited, is_for_peer=True)
         return True
 
     async def arrival(self, entry: Entry, index: int, seconds: float) -> None:
@@ -287,12 +286,6 @@ class Flights:
         """The run that will bring a chunk. A stream has those that no other run has planned."""
         runs = [run for run in self._runs.get(entry, ()) if run.next <= index < run.stop]
         return max(runs, key=lambda run: (not run.is_stream, run.next, run.is_writing), default=None)
-
-    def _urge(self, run: Run, index: int, *, awaited: bool) -> None:
-        run.need(index)
-        if awaited and not run.want.awaited:
-            run.want.awaited = True
-            run.host.call()
 
     def _start(self, content: Content, entry: Entry, index: int, want: Want) -> Run:
         want.until = self._plan(content, entry, index, want.until, is_paced=want.is_paced)
@@ -349,41 +342,35 @@ class Flights:
         self._runs[entry].remove(run)
         if not self._runs[entry]:
             del self._runs[entry]
-        self._give_back(entry, reason)
+        self.give_back(entry, reason)
 
-    def _give_back(self, entry: Entry, reason: FetchDeferred | None = None) -> None:
-        """End the fills that no run will complete."""
+    def give_back(self, entry: Entry, reason: FetchDeferred | None = None) -> None:
+        """See `Chunks`."""
         for index, fill in list(self._fills.get(entry, {}).items()):
             if self._owner(entry, index) is None:
                 self._fail(fill, reason or FetchDeferred(f"the run ended before chunk {index}"))
-
-    def shorten(self, run: Run, stop: int) -> None:
-        """See `Chunks`."""
-        run.stop = stop
-        self._give_back(run.entry)
 
     def check_clients(self, run: Run) -> None:
         """See `Chunks`."""
         fills = self._fills.get(run.entry, {}).values()
         awaited = [fill.index for fill in fills if fill.waiting and self._owner(run.entry, fill.index) is run]
-        self.shorten(run, min((index for index in awaited if not run.is_near(index)), default=run.stop))
+        run.shorten(min((index for index in awaited if not run.is_near(index)), default=run.stop))
         if furthest := max((index for index in awaited if index < run.stop), default=0):
             run.need(furthest)  # A stream inherits the chunks of runs that have ended.
         is_wanted = run.want.is_paced or any(one.index <= run.next < one.stop for one in self.cursors.of(run.entry))
         if run.is_ahead and not is_wanted:  # No client would let it go on.
             run.end()
 
-    def to_stream(self, run: Run) -> bool:
+    def may_stream(self, run: Run) -> bool:
         """See `Chunks`."""
         streams = [other for other in self._runs[run.entry] if other.is_stream and other is not run]
         for stream in streams:
             if stream.next <= run.first < stream.stop:
-                self._urge(stream, run.wanted, awaited=run.want.awaited)
+                stream.urge(run.wanted, awaited=run.want.awaited)
                 return False
         for stream in streams:
             if stream.is_ahead:
                 stream.end()
-        run.is_stream, run.stop, run.want.is_paced = True, run.entry.meta.chunks, True
         return True
 
     # Fills
@@ -398,9 +385,7 @@ class Flights:
             return None
         # If a stream skipped the chunk of a run that still waits, another would have to start from the beginning.
         for other in others if run.is_stream else ():
-            other.stop = index
-            other.end()
-            self._urge(run, other.wanted, awaited=other.want.awaited)
+            other.leave_to(run)
         return self._fill(run.content, entry, index)
 
     def _fill(self, content: Content, entry: Entry, index: int) -> Fill:
@@ -449,7 +434,7 @@ class Flights:
             fill.entry.record_checksum(fill.index, checksum)
             fill.entry.dropped_bytes += len(fill.span)  # So that it is not prefetched again.
             for run in () if self._is_refused(fill.entry) else self._runs.get(fill.entry, ()):
-                run.wanted = min(run.wanted, run.next)  # Its lead was meant for the disk.
+                run.give_up_lead()  # Its lead was meant for the disk.
             self._aside[fill.entry, fill.index] = fill
             asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
             unneeded = [key for key in self._aside if not self.cursors.is_pinned(*key)]

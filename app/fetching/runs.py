@@ -50,11 +50,11 @@ class Chunks(Protocol):
     def has_room(self, entry: Entry) -> bool:
         """Whether chunks of this entry may be fetched beyond the leads of its clients."""
 
-    def to_stream(self, run: "Run") -> bool:
-        """Make a run a stream. False if another stream will reach its first chunk."""
+    def may_stream(self, run: "Run") -> bool:
+        """Whether a run may become a stream: not if another stream will reach its first chunk."""
 
-    def shorten(self, run: "Run", stop: int) -> None:
-        """Let a run end before chunk `stop`."""
+    def give_back(self, entry: Entry) -> None:
+        """End the fills that no run will complete."""
 
     def check_clients(self, run: "Run") -> None:
         """Make sure that no client waits for a chunk that this run has skipped, or will not reach soon."""
@@ -121,6 +121,29 @@ class Run(Fetch):
         self.wanted, self.idle_seconds = max(self.wanted, index), 0.0
         self._resume()
 
+    def urge(self, index: int, *, awaited: bool, is_for_peer: bool = False) -> None:
+        """Like `need`, and the run becomes as urgent as that need."""
+        self.want.asked_for |= is_for_peer
+        self.need(index)
+        if awaited and not self.want.awaited:
+            self.want.awaited = True
+            self.host.call()
+
+    def give_up_lead(self) -> None:
+        """Fetch no further chunk until it is needed again, unless the cache has room."""
+        self.wanted = min(self.wanted, self.next)
+
+    def shorten(self, stop: int) -> None:
+        """End before chunk `stop`."""
+        self.stop = stop
+        self.chunks.give_back(self.entry)
+
+    def leave_to(self, stream: "Run") -> None:
+        """End now, because a stream has reached chunk `next`."""
+        self.stop = self.next
+        self.end()
+        stream.urge(self.wanted, awaited=self.want.awaited)
+
     def _resume(self) -> None:
         if isinstance(self.transfer, _RunTransfer):
             self.transfer.resume()
@@ -148,8 +171,9 @@ class Run(Fetch):
                 return
         if self.fill.has_ended:
             return
-        if not self.chunks.to_stream(self):
+        if not self.chunks.may_stream(self):
             raise FetchDeferred(f"a stream will reach chunk {self.first}")
+        self.is_stream, self.stop, self.want.is_paced = True, self.entry.meta.chunks, True
         await self._receive_span(offer, ByteRange(0, self.entry.meta.size))
 
     async def _receive_ranges(self, offer: Offer, parts: list[Slice]) -> None:
@@ -224,7 +248,7 @@ class _RunTransfer(Transfer, RunSink):
         """See `RunSink`."""
         if planned := self.planned:
             stop = max(planned.start, min(stop, planned.stop))
-            self._run.chunks.shorten(self._run, stop)
+            self._run.shorten(stop)
             self.span = ByteRange(self.span.start, self._entry.span(stop - 1).stop)
         return self.span
 
