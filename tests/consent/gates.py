@@ -22,6 +22,7 @@ from app.consent import (
     Subject,
     Version,
 )
+from app.consent.subject import Kept
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -87,6 +88,14 @@ class _Blob(Authority[None]):
         return SIZE
 
 
+class _NothingKept(Kept):
+    def is_deleted(self, key: ContentKey, scope: Name) -> bool:
+        return False
+
+    async def is_at_upstream(self, location: object) -> bool:
+        return False
+
+
 class GatedNode:
     """One node. `images` are in its containerd, and `credential` is its own."""
 
@@ -110,6 +119,7 @@ class GatedNode:
             tally=Metrics("node"),
             ttl_seconds=TTL_SECONDS,
             clock=cluster.clock,
+            kept=_NothingKept(),
         )
 
     async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:

@@ -28,7 +28,7 @@ from app.errors import RangesUnsupported, SourceUnavailable
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.in_order import InOrder, RunOffer
-from app.fetching.limit import Limits
+from app.fetching.limit import Limit, Limits, OwnSchedule
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
@@ -175,7 +175,7 @@ async def running_core(
             on_committed=on_committed or (lambda content, fill: proofs.follow(content, fill.entry)),
             on_changed=ignore,
             from_upstream=counts.came_from_upstream,
-            limits=limits,
+            limits=limits or no_limits(tasks),
         )
         proofs = Proofs(cache, flights, threads=threads, tasks=tasks)
         pause = Pause()
@@ -184,6 +184,10 @@ async def running_core(
         reader = Reader(cache, flights, proofs, prefetcher, scattered, Replaced(clock, ignore))
         yield RunningCore(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
     flights._aside.clear()  # The event loop ends before the timers that would do this.
+
+
+def no_limits(tasks: Tasks) -> Limits:
+    return Limits(Limit(None, OwnSchedule(), tasks), Limit(None, OwnSchedule(), tasks))
 
 
 async def read(reading: Reading, wanted: ByteRange | None = None, *, slowly: bool = False) -> bytes:

@@ -17,7 +17,7 @@ from app.fetching.flights import Flights
 from app.fetching.hosts import PREFETCHES
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
-from tests.content.core import CHUNK, UPSTREAM, Counts, ignore
+from tests.content.core import CHUNK, UPSTREAM, Counts, ignore, no_limits
 from tests.support.virtual_time import in_virtual_time
 
 SECONDS = 10
@@ -54,7 +54,16 @@ async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool) -> AsyncIter
     entry = cache.create(meta)
     entry.readers = 1
     async with Tasks() as tasks:
-        flights = Flights(cache, source, tasks=tasks, tally=Counts(), on_committed=lambda *_: None, on_changed=ignore)
+        flights = Flights(
+            cache,
+            source,
+            tasks=tasks,
+            tally=Counts(),
+            on_committed=lambda *_: None,
+            on_changed=ignore,
+            from_upstream=lambda *_: None,
+            limits=no_limits(tasks),
+        )
         prefetcher = Prefetcher(cache, flights, source, tasks=tasks, enabled=True, pause=pause)
         assert prefetcher.read(
             Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=whole

@@ -10,10 +10,9 @@ import pytest
 from app.containerd.store.inventory import Inventory
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry
-from app.content.manifest_document import BlobDescriptor
 from app.content.source import Content, NoDelegate, SourceKind, Stat, Upstream
 from app.errors import Unobtainable
-from app.reading.known_sizes import KnownSizes
+from app.fetching.uncached import Uncached
 from app.reading.library import Library
 from app.reading.resolver import Resolver
 from tests.containerd.sharing import shared
@@ -69,8 +68,6 @@ async def test_deleted_blob_is_looked_up_anew(tmp_path: Path) -> None:
     data = pattern(5 * CHUNK)
     async with shared(tmp_path, data, verified=False) as (core, _, entry, file):
         location = BlobInRegistry("registry.test", "app", Digest.of(data))
-        sizes = KnownSizes()
-        sizes.learn(location.registry, location.repository, [BlobDescriptor("", location.digest, len(data))])
         library = Library(
             core.cache,
             core.reader,
@@ -78,9 +75,9 @@ async def test_deleted_blob_is_looked_up_anew(tmp_path: Path) -> None:
             [],
             cast("Upstream", None),
             delegate=NoDelegate(),
-            known_sizes=sizes,
+            known_sizes={(location.registry, location.repository, location.digest): len(data)},
             pull_through=True,
-            count_received=lambda _kind, _count: None,
+            uncached=cast("Uncached", None),
         )
         assert (await library.find(location)).entry is entry
         file.unlink()
