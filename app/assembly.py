@@ -23,7 +23,7 @@ from app.keeping.build import Keeping
 from app.keeping.facts import GossipFacts
 from app.keeping.holdings import Holdings, parts_of, stored_holdings
 from app.keeping.kept_list import ReadLabels
-from app.observability.copies import NAMES, Copies
+from app.observability.copies import Copies
 from app.observability.history import History
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
@@ -150,7 +150,7 @@ async def _build(
 ) -> tuple[Node, App | None]:
     """Build the parts, from the sources up. Returns what clients use, and the application for other nodes."""
     cache, upstream, gossip, metrics, threads = base.cache, base.upstream, base.gossip, base.metrics, base.threads
-    tasks, copies = await stack.enter_async_context(Tasks()), Copies(NAMES[settings.consent])
+    tasks, copies = await stack.enter_async_context(Tasks()), Copies(settings.consent)
     transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
 
     # Sources: containerd, other nodes and upstream

@@ -10,7 +10,6 @@ from app.calls.documents import PulledImage
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS, PULLED
 from app.concurrency.tasks import Tasks
-from app.consent import Mode
 from app.consent.build import Consent
 from app.containerd.store import ContainerdStore
 from app.content.reference import ImageReference
@@ -101,7 +100,7 @@ class Keeping:
         )
         tasks.create_task(unpacker.run(), name="leases of snapshots")
         tasks.create_task(keeper.run(), name="goals")
-        overview = Overview(keeper, self.versions, self._others, consent.records, consent=Mode(settings.consent))
+        overview = Overview(keeper, self.versions, self._others, consent.records, consent=settings.consent)
 
         def receive(notice: PulledImage) -> None:
             self._next.receive(ImageReference.parse(notice.image))

@@ -7,16 +7,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from app.api.models import GoalList, GoalRemark, GoalStatus
-from app.calls.documents import (
-    GoalQuestion,
-    GoalReport,
-    GoalReports,
-    GoalState,
-)
+from app.calls.documents import GoalQuestion, GoalReport, GoalReports, GoalState
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
 from app.concurrency.single_flight import SingleFlight
-from app.consent import Mode, Records
+from app.consent import Records
 from app.consent.rule import PUBLIC
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -26,6 +21,7 @@ from app.keeping.facts import Statement
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
 from app.keeping.versions import KeptVersions
+from app.observability.labels import is_shown
 from app.observability.metrics import KeepingMetrics
 from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX
 from app.operations.loads import REQUESTS_PER_SECOND
@@ -37,7 +33,7 @@ class Overview:
     """The goals of this node and of the cluster."""
 
     def __init__(
-        self, keeper: Keeper, versions: KeptVersions, others: OtherNodes, records: Records, *, consent: Mode
+        self, keeper: Keeper, versions: KeptVersions, others: OtherNodes, records: Records, *, consent: str
     ) -> None:
         self._keeper = keeper
         self._versions = versions
@@ -123,13 +119,13 @@ class Overview:
             digest = Digest.parse(version) if version else reference.digest
             version = str(digest) if digest else None
             names += [replace(reference, digest=digest), *([replace(reference, digest=None)] if reference.tag else [])]
-        is_shown, why = self._is_shown(goal), progress.why
+        has_name, why = self._is_shown(goal), progress.why
         return GoalReport(
             id=goal.id,
             reason=goal.reason,
             state=progress.state,
-            why=why if why is None or is_shown else why.replace(_secret_part(reference), "…"),
-            name=str(reference) if is_shown and goal.reason == "prepared" else None,
+            why=why if why is None or has_name else why.replace(_secret_part(reference), "…"),
+            name=str(reference) if has_name and goal.reason == "prepared" else None,
             aliases=list(map(alias, names)),
             is_required=goal.reason == "prepared" or self._kept.is_required(goal),
             is_deleted=self._is_deleted(progress),
@@ -155,17 +151,14 @@ class Overview:
     def _is_shown(self, goal: Goal) -> bool:
         """Whether clients may see a name, as for the lists of content."""
         reference, held = goal.reference, self._holdings.get(goal.id)
-        if self._consent is Mode.UPSTREAM or (held is not None and held.is_private):
-            return False
-        if self._consent is Mode.CLUSTER:
-            return True
+        is_anonymous = not (isinstance(reference, FileReference) and "?" in reference.url)
         if goal.reason == "prepared" and isinstance(reference, ImageReference):
-            return PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
-        return not (isinstance(reference, FileReference) and "?" in reference.url)
+            is_anonymous = PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
+        return is_shown(self._consent, is_anonymous=is_anonymous, is_private_model=held is not None and held.is_private)
 
     def _name(self, entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport]) -> str | None:
         if not entries:
-            names = (report.name for report in by_node.values() if self._consent is not Mode.UPSTREAM)
+            names = (report.name for report in by_node.values() if is_shown(self._consent, is_anonymous=True))
             return next(filter(None, names), None)
         if self._is_shown(entries[0].goal) and not any(report.is_private for report in by_node.values()):
             return str(entries[0].goal.reference)

@@ -9,7 +9,7 @@ higher than the result, but never lower.
 
 An image is named `<registry>/<repository>`, a model `<hub>/<repository>`, and a file by host and path, without the
 query, which may contain a signature. Names that not every client may know consist of the registry or host only
-(`NAMES`). A blob that several images share counts for the image through which it was downloaded. Manifests are not
+(`is_shown`). A blob that several images share counts for the image through which it was downloaded. Manifests are not
 counted, and neither are responses that are not cached, because it is unknown whether two of them are copies of each
 other.
 """
@@ -17,13 +17,14 @@ other.
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cachetools import FIFOCache
 
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.location import BlobInRegistry, Location
 from app.content.source import Content
+from app.observability.labels import is_shown
 
 CONTENTS_MAX = 1000
 """Maximum number of blobs in a node's records, and in the combined result of all nodes. The most recent ones are
@@ -40,7 +41,7 @@ PIECES_MAX = 1024
 _PIECE_SIZE_MIN = 64 << 10
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Received:
     """Bytes of one blob or file that upstream sent, to one node or to several together.
 
@@ -81,78 +82,43 @@ def piece_size(size: int) -> int:
     return max(_PIECE_SIZE_MIN, 1 << (chunk_count(size, PIECES_MAX) - 1).bit_length())
 
 
-def name_of(location: Location) -> str:
-    """Return the name of an image or file for people, without query, user name and password."""
+def name_of(location: Location, consent: str) -> str:
+    """Return the name of an image or file for people, without query, user name and password; or only its host."""
+    host = location.host.rpartition("@")[2]
     if isinstance(location, BlobInRegistry):
-        return f"{location.registry}/{location.repository}"
-    if location.is_private:
-        return host_of(location)
-    if location.repository is not None:
-        return f"{host_of(location)}/{location.repository}"
-    return location.name.partition("://")[2]
-
-
-def public_name_of(location: Location) -> str:
-    """Return the name, or only the host if the client presented a credential or a query, which may be a signature."""
-    is_anonymous = location.authorization is None if isinstance(location, BlobInRegistry) else location.is_anonymous
-    return name_of(location) if is_anonymous else host_of(location)
-
-
-def host_of(location: Location) -> str:
-    """Return only the registry or host, for clusters where not every client may know what others download."""
-    return location.host.rpartition("@")[2]
-
-
-def _cut(name: str) -> str:
-    return name if len(name) <= NAME_LENGTH_MAX else f"{name[: NAME_LENGTH_MAX - 1]}…"
-
-
-@dataclass(slots=True)
-class _Sum:
-    """Mutable counterpart of `Received`."""
-
-    size: int
-    count: int = 0
-    pieces: int = 0
-    at: float = 0.0
-
-
-NAMES = {"cluster": name_of, "auto": public_name_of, "upstream": host_of}
-"""How content is named for each value of `--consent`."""
+        name = f"{location.registry}/{location.repository}"
+        return name if is_shown(consent, is_anonymous=location.authorization is None) else host
+    if not is_shown(consent, is_anonymous=location.is_anonymous, is_private_model=location.is_private):
+        return host
+    return location.name.partition("://")[2] if location.repository is None else f"{host}/{location.repository}"
 
 
 class Copies:
-    """Records what upstream has sent to this node since its start.
+    """Records what upstream has sent to this node since its start. `clock` returns seconds since the epoch."""
 
-    `name` returns the display name for a location; `clock` returns seconds since the epoch.
-    """
-
-    def __init__(self, name: Callable[[Location], str] = name_of, *, clock: Callable[[], float] = time.time) -> None:
-        self._name = name
+    def __init__(self, consent: str, *, clock: Callable[[], float] = time.time) -> None:
+        self._consent = consent
         self._clock = clock
-        self._known: FIFOCache[tuple[str, str], _Sum] = FIFOCache(CONTENTS_MAX)
+        self._known: FIFOCache[tuple[str, str], Received] = FIFOCache(CONTENTS_MAX)
 
     def record_upstream_bytes(self, content: Content, span: ByteRange) -> None:
         """Record bytes of a blob that upstream sent, even if their chunk was not completed."""
         if content.location is None:
             return
-        identity = _cut(self._name(content.location)), str(content.digest or content.key)
-        known = self._known[identity] = self._known.pop(identity, _Sum(content.size))  # Now it is the newest.
+        if len(name := name_of(content.location, self._consent)) > NAME_LENGTH_MAX:
+            name = f"{name[: NAME_LENGTH_MAX - 1]}…"
+        identity = name, str(content.digest or content.key)
+        if (known := self._known.pop(identity, None)) is None:
+            known = Received(name, hashlib.sha256(identity[1].encode()).hexdigest()[:32], content.size, 0, 0, 0)
+        self._known[identity] = known  # Now it is the newest.
         touched = span.chunks(piece_size(content.size))
         known.count += len(span)
         known.pieces |= (1 << len(touched)) - 1 << touched.start
-        known.at = self._clock()
+        known.at = int(self._clock())
 
     def newest_first(self) -> list[Received]:
         """Return all records, the most recent first."""
-        return [
-            Received(name, _hashed(text), one.size, one.count, one.pieces, int(one.at))
-            for (name, text), one in reversed(list(self._known.items()))
-        ]
-
-
-def _hashed(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()[:32]
+        return [replace(one) for one in self._known.values()][::-1]
 
 
 def combined(reported: Iterable[Received]) -> list[Received]:

@@ -1,8 +1,6 @@
 """Labels: the names under which clients have requested cached content, for people to read.
 
-A name is recorded only if every client of this node may know it. That depends on `--consent`: with `cluster` it always
-is, with `upstream` never, and with `auto` unless the request had a credential, or a query or `;` parameters, which may
-be a signature.
+A name is recorded only if every client of this node may know it (`is_shown`).
 
 All labels are in memory, so a request never waits for the disk. They are saved to `<cache-dir>/v2/labels.json` in the
 background. Nothing depends on that file: without it, content has no name until a client requests it again.
@@ -32,6 +30,14 @@ NAME_LENGTH_MAX = 512
 SAVE_SECONDS = 5.0
 SAVES_PER_SWEEP = 12
 """Labels of deleted content are dropped once a minute, and not at the start: containerd may not have answered yet."""
+
+
+def is_shown(consent: str, *, is_anonymous: bool, is_private_model: bool = False) -> bool:
+    """Whether every client may know a name, with this `--consent`. It is the rule for all lists.
+
+    `is_anonymous`: getting the content took no credential, and no query or `;` parameters, which may be a signature.
+    """
+    return not is_private_model and (consent == "cluster" or (consent == "auto" and is_anonymous))
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +85,7 @@ class Labels:
 
     def add(self, label: Label, *, is_anonymous: bool) -> None:
         """Record the name of a successful request. `is_anonymous`: whether it had nothing that may be a secret."""
-        if self.consent == "cluster" or (self.consent == "auto" and is_anonymous):
+        if is_shown(self.consent, is_anonymous=is_anonymous):
             if len(label.name) > NAME_LENGTH_MAX:
                 label = replace(label, name=f"{label.name[: NAME_LENGTH_MAX - 1]}…")
             key = label.name, None if label.is_tag else label.content

@@ -33,7 +33,7 @@ from app.content.names import Name
 from app.errors import SourceError
 from app.hub.listing import LISTING_TYPE
 from app.hub.response import MEDIA_TYPE
-from app.observability.labels import Label, Labels
+from app.observability.labels import Label, Labels, is_shown
 
 log = logging.getLogger(__name__)
 
@@ -145,7 +145,7 @@ class Items:
     def _known_labels(self) -> list[Label]:
         """The latest first. Nothing tells whether containerd needed a credential, so its own tags count as private."""
         labels = list(self._labels)
-        if self.consent == Mode.CLUSTER:
+        if is_shown(self.consent, is_anonymous=False):
             labels[:0] = [Label("image", tag, str(digest), 0) for tag, digest in self._containerd_tags.items()]
         return labels[::-1]
 

@@ -19,11 +19,9 @@ from app.observability.copies import (
     Copies,
     ImageCopies,
     combined,
-    host_of,
     images_in,
     name_of,
     piece_size,
-    public_name_of,
 )
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -60,7 +58,7 @@ def single_image(nodes: Sequence[Copies]) -> ImageCopies:
 
 
 def test_three_nodes_that_share_the_download_make_one_copy() -> None:
-    nodes, shared = [Copies() for _ in range(3)], content("a", 3 * MIB)
+    nodes, shared = [Copies("cluster") for _ in range(3)], content("a", 3 * MIB)
     for number, node in enumerate(nodes):
         node.record_upstream_bytes(shared, ByteRange(number * MIB, (number + 1) * MIB))
     image = single_image(nodes)
@@ -69,7 +67,7 @@ def test_three_nodes_that_share_the_download_make_one_copy() -> None:
 
 
 def test_three_nodes_that_download_separately_make_three_copies() -> None:
-    nodes, pulled = [Copies() for _ in range(3)], content("a", 3 * MIB + 5)
+    nodes, pulled = [Copies("cluster") for _ in range(3)], content("a", 3 * MIB + 5)
     for node in nodes:
         node.record_upstream_bytes(pulled, ByteRange(0, 3 * MIB))
         node.record_upstream_bytes(pulled, ByteRange(3 * MIB, 3 * MIB + 5))
@@ -77,7 +75,7 @@ def test_three_nodes_that_download_separately_make_three_copies() -> None:
 
 
 def test_a_piece_that_two_nodes_fetched_counts_twice() -> None:
-    nodes, large = [Copies(), Copies()], content("a", 300 * MIB)
+    nodes, large = [Copies("cluster"), Copies("cluster")], content("a", 300 * MIB)
     for node in nodes:
         node.record_upstream_bytes(large, ByteRange(7 * MIB, 9 * MIB))
     image = single_image(nodes)
@@ -86,7 +84,11 @@ def test_a_piece_that_two_nodes_fetched_counts_twice() -> None:
 
 
 def test_the_copies_of_an_image_include_all_its_blobs() -> None:
-    nodes, small, large = [Copies(), Copies()], blob("team/app", b"small"), blob("team/app", bytes(MIB))
+    nodes, small, large = (
+        [Copies("cluster"), Copies("cluster")],
+        blob("team/app", b"small"),
+        blob("team/app", bytes(MIB)),
+    )
     for node in nodes:
         node.record_upstream_bytes(small, ByteRange(0, 5))
     nodes[1].record_upstream_bytes(large, ByteRange(0, MIB))
@@ -97,14 +99,14 @@ def test_the_copies_of_an_image_include_all_its_blobs() -> None:
 
 def test_a_blob_is_counted_as_the_same_after_its_verification() -> None:
     claimed, proved = blob("app", b"layer", "sha256:claimed@reg.test"), blob("app", b"layer")
-    nodes = [Copies(), Copies()]
+    nodes = [Copies("cluster"), Copies("cluster")]
     nodes[0].record_upstream_bytes(claimed, ByteRange(0, 5))
     nodes[1].record_upstream_bytes(proved, ByteRange(0, 5))
     assert single_image(nodes).copies == 2
 
 
 def test_versions_of_a_file_are_counted_separately() -> None:
-    node = Copies()
+    node = Copies("cluster")
     node.record_upstream_bytes(content("old", MIB), ByteRange(0, MIB))
     node.record_upstream_bytes(content("new", MIB), ByteRange(0, MIB))
     assert single_image([node]).copies == 1
@@ -112,7 +114,7 @@ def test_versions_of_a_file_are_counted_separately() -> None:
 
 
 def test_a_restarted_download_is_more_than_one_copy() -> None:
-    node, file = Copies(), content("a", 64 * KIB)
+    node, file = Copies("cluster"), content("a", 64 * KIB)
     node.record_upstream_bytes(file, ByteRange(0, 32 * KIB))
     node.record_upstream_bytes(file, ByteRange(0, 64 * KIB))
     assert single_image([node]).copies == 1.5
@@ -123,7 +125,7 @@ def test_a_restarted_download_is_more_than_one_copy() -> None:
     parts=st.lists(st.tuples(st.floats(0, 1), st.integers(1, 4 * MIB), st.integers(0, 2)), min_size=1, max_size=20),
 )
 def test_the_result_is_at_least_one_and_at_most_the_real_number(size: int, parts: list[tuple[float, int, int]]) -> None:
-    nodes, large = [Copies() for _ in range(3)], content("a", size)
+    nodes, large = [Copies("cluster") for _ in range(3)], content("a", size)
     spans = []
     for place, length, node in parts:
         start = int(place * (size - 1))
@@ -155,7 +157,7 @@ def test_the_number_of_pieces_is_limited(size: int) -> None:
     ],
 )
 def test_names_contain_no_signatures(location: Location, name: str) -> None:
-    assert name_of(location) == name
+    assert name_of(location, "cluster") == name
 
 
 @pytest.mark.parametrize(
@@ -168,17 +170,17 @@ def test_names_contain_no_signatures(location: Location, name: str) -> None:
     ],
 )
 def test_only_anonymous_requests_have_a_public_name(location: Location, name: str) -> None:
-    assert public_name_of(location) == name
+    assert name_of(location, "auto") == name
 
 
 def test_long_names_are_truncated() -> None:
-    node = Copies()
+    node = Copies("cluster")
     node.record_upstream_bytes(content("a", 10, FileAtUrl("https://host.test/" + "a" * 1000)), ByteRange(0, 10))
     assert single_image([node]).name == "host.test/" + "a" * (NAME_LENGTH_MAX - 11) + "…"
 
 
 def test_only_hosts_are_reported_if_access_to_content_is_restricted() -> None:
-    node = Copies(host_of)
+    node = Copies("upstream")
     node.record_upstream_bytes(blob("team/secret", b"layer"), ByteRange(0, 5))
     node.record_upstream_bytes(content("a", 10, FileAtUrl("https://user:word@store.test/secret")), ByteRange(0, 10))
     assert {image.name for image in combined_copies([node])} == {"reg.test", "store.test"}
@@ -186,7 +188,7 @@ def test_only_hosts_are_reported_if_access_to_content_is_restricted() -> None:
 
 def test_the_most_recently_received_blobs_are_remembered() -> None:
     clock = Clock()
-    node = Copies(clock=clock)
+    node = Copies("cluster", clock=clock)
     for number in range(CONTENTS_MAX):
         node.record_upstream_bytes(content(str(number), 10), ByteRange(0, 5))
     clock.now += 60
@@ -201,7 +203,7 @@ def test_the_most_recently_received_blobs_are_remembered() -> None:
 
 def test_the_combined_list_has_the_same_limit_as_one_node() -> None:
     clock = Clock()
-    nodes = [Copies(clock=clock), Copies(clock=clock)]
+    nodes = [Copies("cluster", clock=clock), Copies("cluster", clock=clock)]
     for number in range(CONTENTS_MAX):
         nodes[0].record_upstream_bytes(content(f"old {number}", 10), ByteRange(0, 10))
     clock.now += 1
@@ -214,7 +216,7 @@ def test_the_combined_list_has_the_same_limit_as_one_node() -> None:
 
 def test_images_are_sorted_newest_first() -> None:
     clock = Clock()
-    node = Copies(clock=clock)
+    node = Copies("cluster", clock=clock)
     for repository in ("first", "second", "first"):
         node.record_upstream_bytes(blob(repository, repository.encode() * round(clock.now)), ByteRange(0, 5))
         clock.now += 1
@@ -225,7 +227,7 @@ def test_images_are_sorted_newest_first() -> None:
 
 
 def test_different_sizes_from_nodes_are_counted_separately() -> None:
-    nodes = [Copies(), Copies()]
+    nodes = [Copies("cluster"), Copies("cluster")]
     nodes[0].record_upstream_bytes(content("a", 100 * MIB), ByteRange(99 * MIB, 100 * MIB))
     nodes[1].record_upstream_bytes(content("a", 10), ByteRange(0, 10))
     assert single_image(nodes).distinct == MIB + 10
@@ -234,7 +236,7 @@ def test_different_sizes_from_nodes_are_counted_separately() -> None:
 def test_credentials_are_not_kept() -> None:
     digest, credentials = Digest.of(b"x"), "Basic Y29waWVzOnNlY3JldA=="
     location = BlobInRegistry("reg.test", "app", digest, authorization=credentials)
-    copies = Copies()
+    copies = Copies("cluster")
     copies.record_upstream_bytes(Content(ContentKey(str(digest)), digest, 1, Stat(1, None), location), ByteRange(0, 1))
     assert copies.newest_first()
     del location
