@@ -22,7 +22,7 @@ from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
 from app.keeping.versions import KeptVersions
 from app.observability.labels import is_shown
-from app.observability.metrics import KeepingMetrics
+from app.observability.metrics import Metrics
 from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX
 from app.operations.loads import REQUESTS_PER_SECOND
 
@@ -60,7 +60,7 @@ class Overview:
             return await self._versions.check(question)
         return GoalReports(goals=[self._report(one) for one in self._keeper.current(question.goal)])
 
-    def refresh(self, metrics: KeepingMetrics) -> None:
+    def refresh(self, metrics: Metrics) -> None:
         """Set the gauges, without a request."""
         own = self._keeper.current()
         metrics.set_goals(Counter((one.goal.reason, one.state) for one in own))
@@ -71,7 +71,7 @@ class Overview:
         )
         metrics.only_in_cluster.set(sum(map(self._is_deleted, own)))
         metrics.excess_bytes.set(self._holdings.excess_bytes)
-        metrics.faults.set(len(self._kept.faults))
+        metrics.keep_faults.set(len(self._kept.faults))
 
     async def of_cluster(self, reference: Reference | None) -> GoalList:
         """The goals of all nodes, or those that a reference names."""

@@ -5,6 +5,7 @@ dashboards continue to work.
 """
 
 from collections.abc import Iterable, Mapping
+from functools import cache, partial
 from itertools import product
 from typing import Literal
 
@@ -17,6 +18,7 @@ from app.content.source import SourceKind
 # Azure/peerd's buckets are linear and end at 0.4 s and 3 GiB/s; these cover the same range with a tenth of the series.
 _SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _DISCOVERY_SECONDS = (0.00001, 0.000025, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.025, 0.1, 0.4)
+_DIRECTIONS = ("sent", "received")
 _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 451, 601, 901, 1201, 2986)
 
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
@@ -28,37 +30,158 @@ STALE_KINDS = ("file", "model", "tag")
 UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
 
 
-class KeepingMetrics:
-    """The metrics of what is kept or prepared."""
+class Metrics:
+    """The metrics of one node, in a separate registry, so that a test can run several nodes in one process."""
 
-    def __init__(self, registry: CollectorRegistry) -> None:
-        self._goals = Gauge(
-            "peerd_goals",
-            "Images, files and models that this node should have.",
-            ["reason", "state"],
-            registry=registry,
+    def __init__(self, node: str) -> None:  # noqa: PLR0915 -- one statement for each metric
+        self.registry = registry = CollectorRegistry()
+        ProcessCollector(registry=registry)
+        PlatformCollector(registry=registry)
+        gauge, histogram = partial(Gauge, registry=registry), partial(Histogram, registry=registry)
+
+        def counter(name: str, text: str, **labels: Iterable[str]) -> Counter:
+            """A counter whose series for these values of its labels exist from the start."""
+            family = Counter(name, text, list(labels), registry=registry)
+            for values in product(*labels.values()) if labels else ():
+                family.labels(*values)
+            return family
+
+        self.request_duration = histogram(
+            "peerd_request_duration_seconds",
+            "Duration of requests, from the first byte of the request to the last byte of the response.",
+            ["method", "handler", "code"],
+            buckets=_SECONDS,
         )
+        self._duration_of = cache(self.request_duration.labels)
+        self.discovery_duration = histogram(
+            "peerd_peer_discovery_duration_seconds",
+            "Duration of looking up which nodes may hold a chunk (in memory only).",
+            ["self"],
+            buckets=_DISCOVERY_SECONDS,
+        )
+        peer_speed = histogram(
+            "peerd_peer_response_speed_mib_per_second",
+            "Speed of responses from peers, from the request to the last byte.",
+            ["self", "op"],
+            buckets=_MIB_PER_SECOND,
+        )
+        upstream_speed = histogram(
+            "peerd_upstream_response_speed_mib_per_second",
+            "Speed of responses from upstream, from the request to the last byte.",
+            ["self", "op"],
+            buckets=_MIB_PER_SECOND,
+        )
+        self._speed_of = {SourceKind.PEER: cache(peer_speed.labels), SourceKind.UPSTREAM: cache(upstream_speed.labels)}
+        self._node = node
+        served = counter(
+            "peerd_served_bytes_total",
+            "Bytes sent to clients of this node, by the source that they came from when they were first sent.",
+            source=(),
+        )
+        received = counter("peerd_received_bytes_total", "Bytes received over the network.", source=())
+        self.served = {kind: served.labels(kind.value) for kind in SourceKind}
+        self.received = {kind: received.labels(kind.value) for kind in (SourceKind.PEER, SourceKind.UPSTREAM)}
+        self.uploaded = counter("peerd_uploaded_bytes_total", "Bytes sent to other nodes.")
+        waited = counter(
+            "peerd_limit_wait_seconds_total",
+            "Time during which any download waited for --download-limit or --cluster-upstream-limit.",
+            limit=(),
+        )
+        self.download_waited, self.upstream_waited = waited.labels("download"), waited.labels("cluster_upstream")
+        self.cache_bytes = gauge("peerd_cache_bytes", "Size of the chunk cache in bytes.")
+        self.cache_quota = gauge("peerd_cache_quota_bytes", "--cache-size in bytes.")
+        self.cache_limit = gauge(
+            "peerd_cache_limit_bytes",
+            "Size to which the chunk cache may grow now: --cache-size, or less if its disk has less room.",
+        )
+        self.cache_disk_full = gauge(
+            "peerd_cache_disk_full", "1 while other programs leave less than --cache-min-free of the cache's disk free."
+        )
+        self.evicted = counter(
+            "peerd_cache_evicted_bytes_total", "Bytes evicted from the chunk cache to stay within its limit."
+        )
+        self.corrupt = counter(
+            "peerd_corrupt_chunks_total",
+            "Chunks with a wrong checksum, by source.",
+            source=[kind.value for kind in SourceKind],
+        )
+        self._not_kept = counter(
+            "peerd_chunks_not_kept_total",
+            "Chunks that could not be written to the cache's disk; they were served from memory and are not cached.",
+        )
+        self.members = gauge("peerd_members", "Members of the cluster, including this node.", ["state"])
+        self.index_keys = gauge("peerd_index_keys", "Keys of all members, by their filters' own counts.")
+        self.false_positives = counter(
+            "peerd_filter_false_positives_total",
+            "Requests to nodes that did not have the chunk although their filter matched.",
+        )
+        self.gossip_bytes = counter("peerd_gossip_bytes_total", "Bytes of gossip messages.", direction=_DIRECTIONS)
+        self.gossip_deltas = counter(
+            "peerd_gossip_deltas_total", "Gossip messages with filter changes.", direction=_DIRECTIONS
+        )
+        self.filters_refused = counter(
+            "peerd_filters_refused_total", "Refused filters, gossip messages and members.", reason=FILTER_REFUSALS
+        )
+        self.cross_zone_bytes = counter(
+            "peerd_cross_zone_bytes_total",
+            "Bytes sent to and received from nodes in other zones.",
+            direction=_DIRECTIONS,
+        )
+        self.hedged = counter(
+            "peerd_hedged_requests_total", "Requests repeated at another source because the first one stalled."
+        )
+        self.upstream_refused = counter(
+            "peerd_upstream_refused_total",
+            "Requests to upstream servers that are not allowed.",
+            reason=UPSTREAM_REFUSALS,
+        )
+        self._consents = counter(
+            "peerd_consents_total",
+            "Checks whether a client may read some content (--consent), by result and by the source of the answer.",
+            answer=["given"],
+            source=["upstream"],
+        )
+        self._stale = counter(
+            "peerd_stale_responses_total",
+            "Responses with the last known version of a tag, file or model, because upstream did not answer.",
+            kind=STALE_KINDS,
+        )
+        self.certificate_expiry = gauge(
+            "peerd_certificate_expiry_timestamp_seconds",
+            "Expiry time of this node's certificate, in seconds since the epoch; 0 without a certificate.",
+        )
+        self.tasks = gauge(
+            "peerd_tasks",
+            "Tasks on the event loop. A number that grows and does not fall while the node is idle indicates a leak.",
+        )
+        self.node_door_exposed = gauge("peerd_node_door_exposed", "1 if --http-addr is reachable from other hosts.")
+        self._mirror_faults = gauge(
+            "peerd_mirror_faults", "1 while containerd does not ask this node for images, by reason.", ["reason"]
+        )
+        self.set_mirror_faults(frozenset())
+        self._unmirrored = gauge(
+            "peerd_unmirrored_bytes",
+            "Size of the images that containerd has pulled from a registry that is not in --hosts.",
+            ["registry"],
+        )
+
+        self._goals = gauge("peerd_goals", "Images, files and models that this node should have.", ["reason", "state"])
         self.set_goals({})
-        self.bytes = Gauge(
-            "peerd_kept_bytes", "Bytes in the chunk cache that are kept for the list.", registry=registry
-        )
-        self.missing_copies = Gauge(
+        self.kept_bytes = gauge("peerd_kept_bytes", "Bytes in the chunk cache that are kept for the list.")
+        self.missing_copies = gauge(
             "peerd_kept_missing_copies",
             "Copies that the cluster lacks of entries with a number of copies, and this node of those for all nodes.",
-            registry=registry,
         )
-        self.only_in_cluster = Gauge(
-            "peerd_kept_only_in_cluster", "Images that this node keeps and upstream has deleted.", registry=registry
+        self.only_in_cluster = gauge(
+            "peerd_kept_only_in_cluster", "Images that this node keeps and upstream has deleted."
         )
-        self.excess_bytes = Gauge(
+        self.excess_bytes = gauge(
             "peerd_kept_excess_bytes",
             "Bytes by which kept content exceeds --cache-size, or the room above --cache-min-free.",
-            registry=registry,
         )
-        self.faults = Gauge(
+        self.keep_faults = gauge(
             "peerd_keep_faults",
             "More than 0 while the list of what is kept, or this node's labels for it, cannot be read.",
-            registry=registry,
         )
 
     def set_goals(self, counts: Mapping[tuple[str, str], int]) -> None:
@@ -66,200 +189,14 @@ class KeepingMetrics:
         for labels in product(GOAL_REASONS, GOAL_STATES):
             self._goals.labels(*labels).set(counts.get(labels, 0))
 
-
-class Metrics:
-    """The metrics of one node, in a separate registry, so that a test can run several nodes in one process."""
-
-    def __init__(self, node: str) -> None:
-        self.registry = registry = CollectorRegistry()
-        ProcessCollector(registry=registry)
-        PlatformCollector(registry=registry)
-        self._node = node
-        self.request_duration = Histogram(
-            "peerd_request_duration_seconds",
-            "Duration of requests, from the first byte of the request to the last byte of the response.",
-            ["method", "handler", "code"],
-            buckets=_SECONDS,
-            registry=registry,
-        )
-        self._short: dict[tuple[str, int], Histogram] = {}
-        self.discovery_duration = Histogram(
-            "peerd_peer_discovery_duration_seconds",
-            "Duration of looking up which nodes may hold a chunk (in memory only).",
-            ["self"],
-            buckets=_DISCOVERY_SECONDS,
-            registry=registry,
-        )
-        peer_speed = Histogram(
-            "peerd_peer_response_speed_mib_per_second",
-            "Speed of responses from peers, from the request to the last byte.",
-            ["self", "op"],
-            buckets=_MIB_PER_SECOND,
-            registry=registry,
-        )
-        upstream_speed = Histogram(
-            "peerd_upstream_response_speed_mib_per_second",
-            "Speed of responses from upstream, from the request to the last byte.",
-            ["self", "op"],
-            buckets=_MIB_PER_SECOND,
-            registry=registry,
-        )
-        self._speed_of = {SourceKind.PEER: peer_speed, SourceKind.UPSTREAM: upstream_speed}
-        self._speeds: dict[SourceKind, Histogram] = {}
-        served = Counter(
-            "peerd_served_bytes_total",
-            "Bytes sent to clients of this node, by the source that they came from when they were first sent.",
-            ["source"],
-            registry=registry,
-        )
-        received = Counter(
-            "peerd_received_bytes_total", "Bytes received over the network.", ["source"], registry=registry
-        )
-        self.served = {kind: served.labels(kind.value) for kind in SourceKind}
-        self.received = {kind: received.labels(kind.value) for kind in (SourceKind.PEER, SourceKind.UPSTREAM)}
-        self.uploaded = Counter("peerd_uploaded_bytes_total", "Bytes sent to other nodes.", registry=registry)
-        waited = Counter(
-            "peerd_limit_wait_seconds_total",
-            "Time during which any download waited for --download-limit or --cluster-upstream-limit.",
-            ["limit"],
-            registry=registry,
-        )
-        self.download_waited, self.upstream_waited = waited.labels("download"), waited.labels("cluster_upstream")
-        self.cache_bytes = Gauge("peerd_cache_bytes", "Size of the chunk cache in bytes.", registry=registry)
-        self.cache_quota = Gauge("peerd_cache_quota_bytes", "--cache-size in bytes.", registry=registry)
-        self.cache_limit = Gauge(
-            "peerd_cache_limit_bytes",
-            "Size to which the chunk cache may grow now: --cache-size, or less if its disk has less room.",
-            registry=registry,
-        )
-        self.cache_disk_full = Gauge(
-            "peerd_cache_disk_full",
-            "1 while other programs leave less than --cache-min-free of the cache's disk free.",
-            registry=registry,
-        )
-        self.evicted = Counter(
-            "peerd_cache_evicted_bytes_total",
-            "Bytes evicted from the chunk cache to stay within its limit.",
-            registry=registry,
-        )
-        self.corrupt = Counter(
-            "peerd_corrupt_chunks_total",
-            "Chunks with a wrong checksum, by source.",
-            ["source"],
-            registry=registry,
-        )
-        for kind in SourceKind:
-            self.corrupt.labels(kind.value)
-        self._not_kept = Counter(
-            "peerd_chunks_not_kept_total",
-            "Chunks that could not be written to the cache's disk; they were served from memory and are not cached.",
-            registry=registry,
-        )
-        self.members = Gauge(
-            "peerd_members", "Members of the cluster, including this node.", ["state"], registry=registry
-        )
-        self.index_keys = Gauge(
-            "peerd_index_keys", "Keys of all members, by their filters' own counts.", registry=registry
-        )
-        self.false_positives = Counter(
-            "peerd_filter_false_positives_total",
-            "Requests to nodes that did not have the chunk although their filter matched.",
-            registry=registry,
-        )
-        self.gossip_bytes = Counter(
-            "peerd_gossip_bytes_total", "Bytes of gossip messages.", ["direction"], registry=registry
-        )
-        self.gossip_deltas = Counter(
-            "peerd_gossip_deltas_total", "Gossip messages with filter changes.", ["direction"], registry=registry
-        )
-        self.filters_refused = Counter(
-            "peerd_filters_refused_total",
-            "Refused filters, gossip messages and members.",
-            ["reason"],
-            registry=registry,
-        )
-        for reason in FILTER_REFUSALS:
-            self.filters_refused.labels(reason)
-        self.cross_zone_bytes = Counter(
-            "peerd_cross_zone_bytes_total",
-            "Bytes sent to and received from nodes in other zones.",
-            ["direction"],
-            registry=registry,
-        )
-        for direction in ("sent", "received"):
-            for counter in (self.gossip_bytes, self.gossip_deltas, self.cross_zone_bytes):
-                counter.labels(direction)
-        self.hedged = Counter(
-            "peerd_hedged_requests_total",
-            "Requests repeated at another source because the first one stalled.",
-            registry=registry,
-        )
-        self.upstream_refused = Counter(
-            "peerd_upstream_refused_total",
-            "Requests to upstream servers that are not allowed.",
-            ["reason"],
-            registry=registry,
-        )
-        for reason in UPSTREAM_REFUSALS:
-            self.upstream_refused.labels(reason)
-        self._consents = Counter(
-            "peerd_consents_total",
-            "Checks whether a client may read some content (--consent), by result and by the source of the answer.",
-            ["answer", "source"],
-            registry=registry,
-        )
-        self._consents.labels("given", "upstream")  # So that the metric has a series from the start.
-        self._stale = Counter(
-            "peerd_stale_responses_total",
-            "Responses with the last known version of a tag, file or model, because upstream did not answer.",
-            ["kind"],
-            registry=registry,
-        )
-        for stale_kind in STALE_KINDS:
-            self._stale.labels(stale_kind)
-        self.certificate_expiry = Gauge(
-            "peerd_certificate_expiry_timestamp_seconds",
-            "Expiry time of this node's certificate, in seconds since the epoch; 0 without a certificate.",
-            registry=registry,
-        )
-        self.tasks = Gauge(
-            "peerd_tasks",
-            "Tasks on the event loop. A number that grows and does not fall while the node is idle indicates a leak.",
-            registry=registry,
-        )
-        self.node_door_exposed = Gauge(
-            "peerd_node_door_exposed", "1 if --http-addr is reachable from other hosts.", registry=registry
-        )
-        self._mirror_faults = Gauge(
-            "peerd_mirror_faults",
-            "1 while containerd does not ask this node for images, by reason.",
-            ["reason"],
-            registry=registry,
-        )
-        self.set_mirror_faults(frozenset())
-        self._unmirrored = Gauge(
-            "peerd_unmirrored_bytes",
-            "Size of the images that containerd has pulled from a registry that is not in --hosts.",
-            ["registry"],
-            registry=registry,
-        )
-        self.keeping = KeepingMetrics(registry)
-
     def request_ended(self, handler: Literal["files", "oci"], status: int, seconds: float) -> None:
         """Record a GET request that bypassed FastAPI, which otherwise records the duration (`instrument`)."""
-        child = self._short.get((handler, status))
-        if child is None:
-            child = self._short[handler, status] = self.request_duration.labels("GET", handler, str(status))
-        child.observe(seconds)
+        self._duration_of("GET", handler, status).observe(seconds)
 
     def source_answered(self, kind: SourceKind, count: int, seconds: float) -> None:
         """Record the speed of a response: `count` bytes in `seconds`. Only peers and upstream are recorded."""
-        if seconds <= 0 or kind not in self._speed_of:
-            return
-        child = self._speeds.get(kind)
-        if child is None:
-            child = self._speeds[kind] = self._speed_of[kind].labels(self._node, "pread")
-        child.observe(count / (1 << 20) / seconds)
+        if seconds > 0 and kind in self._speed_of:
+            self._speed_of[kind](self._node, "pread").observe(count / (1 << 20) / seconds)
 
     def was_corrupt(self, kind: SourceKind) -> None:
         """Count a chunk with a wrong checksum from this source."""
@@ -300,11 +237,6 @@ class Metrics:
         self._unmirrored.clear()
         for name, _, size_bytes in registries:
             self._unmirrored.labels(name).set(size_bytes)
-
-    def set_members(self, counts: Iterable[tuple[str, int]]) -> None:
-        """Set the number of members in each state."""
-        for state, count in counts:
-            self.members.labels(state).set(count)
 
 
 def value_of(counter: Counter) -> int:

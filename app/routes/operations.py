@@ -25,6 +25,7 @@ from app.api.models import (
 )
 from app.content.reference import Selection, parse_reference
 from app.errors import TooManyJobs
+from app.observability.metrics import value_of
 from app.operations.loads import load_of
 from app.operations.targets import parse_target
 from app.routes.documents import content_of, images_of, members_of, preheat_of, purge_of, status_of, transfers_of
@@ -68,17 +69,18 @@ def _refresh_gauges(node: Node) -> None:
     metrics.cache_quota.set(node.cache.quota)
     metrics.cache_limit.set(node.cache.limit)
     metrics.cache_disk_full.set(node.cache.room.spare < 0)
-    metrics.keeping.bytes.set(node.cache.kept_bytes)
-    node.goals.refresh(metrics.keeping)
+    metrics.kept_bytes.set(node.cache.kept_bytes)
+    node.goals.refresh(metrics)
     metrics.tasks.set(len(asyncio.all_tasks()))
     if node.certificates is not None:
         node.certificates.refresh()
         metrics.certificate_expiry.set(node.certificates.expires_at)
-    if node.gossip is None:
-        metrics.set_members([("alive", 1), ("failed", 0), ("left", 0)])
+    seen = None if node.gossip is None else node.gossip.statistics()
+    members = seen.members if seen else {MemberState.ALIVE: 1}
+    for state in MemberState:
+        metrics.members.labels(state.value).set(members.get(state, 0))
+    if seen is None:
         return
-    seen = node.gossip.statistics()
-    metrics.set_members((state.value, seen.members.get(state, 0)) for state in MemberState)
     metrics.index_keys.set(seen.index_keys)
     for counter, value in (
         (metrics.gossip_bytes.labels("sent"), seen.bytes_sent),
@@ -87,7 +89,7 @@ def _refresh_gauges(node: Node) -> None:
         (metrics.gossip_deltas.labels("received"), seen.deltas_received),
         *((metrics.filters_refused.labels(reason), count) for reason, count in seen.refused.items()),
     ):
-        counter.inc(max(0.0, value - counter._value.get()))  # noqa: SLF001 -- no public way to read one
+        counter.inc(max(0, value - value_of(counter)))
 
 
 async def get_status(request: Request) -> Status:
