@@ -22,7 +22,7 @@ from app.configured import check_options
 from app.errors import PeerdError
 from app.kubernetes import reporting
 from app.observability import logs
-from app.observability.instrument import instrument
+from app.observability.request import instrument
 from app.routes import error_responses
 from app.routes.node import Node
 from app.routes.request_body import LimitedBody

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from app.api.models import BytesBySource, Sample
 from app.concurrency.tasks import Tasks
@@ -16,18 +16,17 @@ SAMPLES_MAX = 300
 class History:
     """Samples of the last ten minutes."""
 
-    def __init__(self, metrics: Metrics, tasks: Tasks, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, metrics: Metrics, tasks: Tasks) -> None:
         self._metrics = metrics
-        self._clock = clock
         self._samples: deque[tuple[float, BytesBySource]] = deque(maxlen=SAMPLES_MAX)
         tasks.create_task(self._record(), name="history of served bytes")
 
     def __iter__(self) -> Iterator[Sample]:
-        now = self._clock()
+        now = time.monotonic()
         return (Sample(age_seconds=round(now - at, 3), served=served) for at, served in self._samples)
 
     async def _record(self) -> None:
         while True:
             served = {kind.value: value_of(counter) for kind, counter in self._metrics.served.items()}
-            self._samples.append((self._clock(), BytesBySource(**served)))
+            self._samples.append((time.monotonic(), BytesBySource(**served)))
             await asyncio.sleep(SAMPLE_SECONDS)

@@ -1,6 +1,6 @@
-"""Correlation ids and the request log.
+"""Correlation ids, the request log, and the durations of requests.
 
-This is a plain ASGI layer around the application, so that the duration includes the last byte. It logs one line per
+The log is a plain ASGI layer around the application, so that the duration includes the last byte. It has one line per
 request, without query strings and user information, because those contain signatures and passwords. It also removes
 them if the URL after `/blobs/` is percent-encoded as a whole.
 """
@@ -9,10 +9,15 @@ import logging
 import random
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterable, MutableMapping
-from typing import Any
+from collections.abc import Awaitable, Iterable
+
+from fastapi import FastAPI
+from prometheus_fastapi_instrumentator import Instrumentator
+from prometheus_fastapi_instrumentator.metrics import Info
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from app.ending import Ending
+from app.observability.metrics import Metrics
 
 NODE_HEADER = b"x-ms-peerd-node"
 CORRELATION_HEADER = b"x-ms-peerd-correlationid"
@@ -34,28 +39,22 @@ _USERINFO = re.compile(
 
 # Paths that probes, metrics scrapers, the status page and `peerd` commands request frequently; logged at level DEBUG.
 _OFTEN = (b"/healthz", b"/readyz", b"/metrics/", b"/api/v1/")
+_HANDLERS = (("/v2", "oci"), ("/blobs", "files"))
+_QUIET = ("/metrics", "/healthz", "/readyz", "/api/v1/events")
 
 log = logging.getLogger("peerd.request")
-
-Message = MutableMapping[str, Any]
-App = Callable[[Message, Callable[[], Awaitable[Message]], Callable[[Message], Awaitable[None]]], Awaitable[None]]
 
 
 class RequestLog:
     """Adds the node's name and a correlation id to every response, and logs the request."""
 
-    def __init__(self, app: App, *, node: str) -> None:
+    def __init__(self, app: ASGIApp, *, node: str) -> None:
         self._app = app
         self._node = node.encode("latin-1")
 
-    async def __call__(
-        self, scope: Message, receive: Callable[[], Awaitable[Message]], send: Callable[[Message], Awaitable[None]]
-    ) -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
-        if scope["type"] != "http":
-            await self._app(scope, receive, send)
-            return
-        correlation_id = received_correlation_id(scope["headers"]) or new_correlation_id()
+        correlation_id = _correlation_id(scope["headers"])
         scope[CORRELATION_ID] = correlation_id.decode()
         began = time.perf_counter()
         status = 0
@@ -81,19 +80,10 @@ class RequestLog:
             log_request(scope["method"], scope["raw_path"], status, ending, time.perf_counter() - began, correlation_id)
 
 
-def received_correlation_id(headers: Iterable[tuple[bytes, bytes]]) -> bytes | None:
-    """Return the correlation id of a request, if it has a valid one."""
-    return next((valid_correlation_id(value) for name, value in headers if name == CORRELATION_HEADER), None)
-
-
-def valid_correlation_id(value: bytes) -> bytes | None:
-    """Return the correlation id that a client sent, or None if it is invalid."""
-    return value if _CORRELATION_ID.fullmatch(value) else None
-
-
-def new_correlation_id() -> bytes:
-    """Create a correlation id for a request without one."""
-    return b"%032x" % random.getrandbits(128)
+def _correlation_id(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    """Return the correlation id of a request, or a new one if it has no valid one."""
+    sent = next((value for name, value in headers if name == CORRELATION_HEADER), None)
+    return sent if sent and _CORRELATION_ID.fullmatch(sent) else b"%032x" % random.getrandbits(128)
 
 
 def log_request(
@@ -115,19 +105,28 @@ def log_request(
         )
 
 
-def correlation_id(scope: MutableMapping[str, Any]) -> str:
-    """Return the correlation id of the request with this ASGI scope."""
-    return str(scope[CORRELATION_ID])
-
-
-def shown_target(scope: MutableMapping[str, Any]) -> str:
-    """Return the path as it was sent, without secrets. It has no line breaks."""
-    return shown_path(scope["raw_path"])
-
-
 def shown_path(raw_path: bytes) -> str:
-    """Remove the query and user information from a path."""
+    """Remove the query and user information from a path as it was sent. It has no line breaks."""
     path: bytes = _QUERY.split(raw_path, 1)[0]
     if b"@" in path or b"%" in path:  # Most paths have neither, and the substitution is slow.
         path = _USERINFO.sub(rb"\1***@", path)
     return path.decode("ascii", "backslashreplace")
+
+
+def instrument(app: FastAPI, metrics: Metrics, hubs: Iterable[str]) -> None:
+    """Measure all requests to `app`, except metrics scrapes, probes and the status page's event stream.
+
+    `hubs` are the names of `--hub`.
+    """
+    handlers = (*_HANDLERS, *((f"/{name}/", "files") for name in hubs))
+
+    def observe(info: Info) -> None:
+        path = info.request.scope["path"]
+        handler = next((name for start, name in handlers if path.startswith(start)), "operations")
+        duration = info.modified_duration or 0.0
+        metrics.request_duration.labels(info.method, handler, info.modified_status).observe(duration)
+
+    instrumentator = Instrumentator(
+        should_group_status_codes=False, excluded_handlers=list(_QUIET), registry=metrics.registry
+    )
+    instrumentator.add(observe).instrument(app)

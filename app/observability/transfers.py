@@ -21,6 +21,8 @@ _SAMPLES = 10
 _SAMPLE_SECONDS = RATE_SECONDS / _SAMPLES
 _NOTHING = dict.fromkeys(SourceKind, 0)
 
+Kind = Literal["blob", "manifest", "file"]
+
 
 @dataclass(slots=True)
 class Transfer:
@@ -28,8 +30,7 @@ class Transfer:
 
     id: str
     key: str
-    kind: Literal["blob", "manifest", "file"]
-    door: Literal["mirror", "files"]
+    kind: Kind
     total: int | None
     correlation_id: str
     started_at: float
@@ -68,17 +69,9 @@ class Transfers:
         return len(self._running)
 
     @contextmanager
-    def transfer(
-        self,
-        key: str,
-        *,
-        kind: Literal["blob", "manifest", "file"],
-        door: Literal["mirror", "files"],
-        total: int | None,
-        correlation_id: str,
-    ) -> Iterator[Transfer]:
+    def transfer(self, key: str, kind: Kind, total: int | None, correlation_id: str) -> Iterator[Transfer]:
         """Record a transfer that ends with this block; an exception determines how it ended."""
-        one = self.begin(key, kind=kind, door=door, total=total, correlation_id=correlation_id)
+        one = self.begin(key, kind, total, correlation_id)
         try:
             yield one
         except BaseException as error:
@@ -86,17 +79,9 @@ class Transfers:
             raise
         self.end(one, Ending.WHOLE)
 
-    def begin(
-        self,
-        key: str,
-        *,
-        kind: Literal["blob", "manifest", "file"],
-        door: Literal["mirror", "files"],
-        total: int | None,
-        correlation_id: str,
-    ) -> Transfer:
+    def begin(self, key: str, kind: Kind, total: int | None, correlation_id: str) -> Transfer:
         """Start a transfer. The caller must end it with `end`."""
-        one = Transfer(str(next(self._numbers)), key, kind, door, total, correlation_id, self.clock())
+        one = Transfer(str(next(self._numbers)), key, kind, total, correlation_id, self.clock())
         self._running[one.id] = one
         return one
 

@@ -171,7 +171,7 @@ async def transfers_of(node: Node) -> TransferList:
                 key=one.key,
                 name=name_of(one.key),
                 kind=one.kind,
-                door=one.door,
+                door="files" if one.kind == "file" else "mirror",
                 state=one.state,
                 closed_by_client=one.closed_by_client,
                 done_bytes=one.done,

@@ -29,7 +29,7 @@ from app.errors import (
     UpstreamUnavailable,
     UpstreamUntrusted,
 )
-from app.observability.request import correlation_id, shown_target
+from app.observability.request import CORRELATION_ID, shown_path
 from app.routes.node import node_of
 from app.routes.responses import asks_registry_next, is_containerd, logs_in
 from app.server.messages import REASON
@@ -89,7 +89,7 @@ def answer_error(request: Request, error: PeerdError) -> Response:
             _asked_for(request),
             answer.status_code,
             error,
-            extra={"status": answer.status_code, "correlationid": correlation_id(request.scope)},
+            extra={"status": answer.status_code, "correlationid": request.scope[CORRELATION_ID]},
         )
     return answer
 
@@ -100,7 +100,7 @@ def _asked_for(request: Request) -> str:
     For the mirror, the registry is added from the parsed query.
     """
     registry = request.query_params.get("ns") if is_mirror(request) else None
-    return shown_target(request.scope) + (f"?ns={registry}" if registry else "")
+    return shown_path(request.scope["raw_path"]) + (f"?ns={registry}" if registry else "")
 
 
 def _is_ordinary(request: Request, error: PeerdError) -> bool:

@@ -17,7 +17,7 @@ from app.errors import BadRequest, PeerdError
 from app.hub.hub import Hub
 from app.hub.response import HubRefused, HubResponse, Streamed
 from app.hub.target import Target, parse_target
-from app.observability.request import shown_target
+from app.observability.request import shown_path
 from app.reading.library import Found
 from app.routes.error_responses import answer_error
 from app.routes.files import answer_file
@@ -157,7 +157,7 @@ class _StreamedResponse(Response):
             except (ClientLeft, BodyBrokenOff):
                 raise
             except (PeerdError, OSError) as error:
-                log.warning("the response to %s is broken off: %s", shown_target(scope), error)
+                log.warning("the response to %s is broken off: %s", shown_path(scope["raw_path"]), error)
                 raise BodyBrokenOff(str(error)) from error
             await send({"type": "http.response.body", "body": b"", "more_body": False})
 

@@ -32,7 +32,7 @@ from app.errors import (
     UpstreamRejected,
     UpstreamUnavailable,
 )
-from app.observability.request import correlation_id
+from app.observability.request import CORRELATION_ID
 from app.reading.library import Found
 from app.reading.manifests import FoundManifest
 from app.routes import reference as references
@@ -124,9 +124,7 @@ class _ManifestResponse(Response):
         """Send the response as a transfer."""
         entry, transfers, size = self._found.entry, self._node.transfers, len(self.body)
         entry.touch(0, entry.meta.chunks, self._node.cache.clock())
-        with transfers.transfer(
-            str(self._found.digest), kind="manifest", door="mirror", total=size, correlation_id=correlation_id(scope)
-        ) as transfer:
+        with transfers.transfer(str(self._found.digest), "manifest", size, scope[CORRELATION_ID]) as transfer:
             await super().__call__(scope, receive, send)
             transfers.sent(transfer, self._source, size)
 

@@ -22,7 +22,7 @@ class Client:
     def __init__(self) -> None:
         self.clock = Clock()
         self.transfers = Transfers(sent=lambda _kind, _count: None, clock=self.clock)
-        self._context = self.transfers.transfer("key", kind="blob", door="mirror", total=None, correlation_id="id")
+        self._context = self.transfers.transfer("key", kind="blob", total=None, correlation_id="id")
         self.transfer = self._context.__enter__()
 
     def receive(self, per_second: int, seconds: float) -> None:

@@ -176,15 +176,9 @@ class FoundContent:
                 # Upstream does not send the size. Read to the end to find out which bytes are requested.
                 size = await readable.measured()
                 ranges = resolve(requested, size)
-            transfer = stack.enter_context(
-                self.transfers.transfer(
-                    content.key.text,
-                    kind=self.kind,
-                    door="files" if self.kind == "file" else "mirror",
-                    total=size if ranges is None else sum(map(len, ranges)),
-                    correlation_id=scope[CORRELATION_ID],
-                )
-            )
+            total = size if ranges is None else sum(map(len, ranges))
+            recording = self.transfers.transfer(content.key.text, self.kind, total, scope[CORRELATION_ID])
+            transfer = stack.enter_context(recording)
             return await _answer(
                 readable,
                 size=size,

@@ -190,13 +190,8 @@ class Shortcut:
         headers = [*plan.headers, (b"content-length", b"%d" % count), (b"cache-status", _CACHE_STATUS[kind])]
         if status == 206:
             headers.append((b"content-range", b"bytes %d-%d/%d" % (first, last, entry.meta.size)))
-        transfer = self._transfers.begin(  # Not a `with` block, which would add a twentieth to the cost.
-            entry.meta.key.text,
-            kind=plan.kind,
-            door="files" if plan.kind == "file" else "mirror",
-            total=count,
-            correlation_id=scope[CORRELATION_ID],
-        )
+        # Not a `with` block, which would add a twentieth to the cost.
+        transfer = self._transfers.begin(entry.meta.key.text, plan.kind, count, scope[CORRELATION_ID])
         ending = Ending.WHOLE
         try:
             await send({"type": "http.response.start", "status": status, "headers": headers})
