@@ -34,7 +34,8 @@ from app.operations.loads import reported_load_of
 from app.reading.build import Core
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
-from app.routes.responses import MirrorTimeout, Shortcut
+from app.routes.responses.mirror_timeout import MirrorTimeout
+from app.routes.responses.shortcut import Shortcut
 from app.server.build import Listeners
 from app.server.certificates import Certificates
 from app.server.handover import Handover, Inherited

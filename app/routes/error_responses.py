@@ -31,7 +31,7 @@ from app.errors import (
 )
 from app.observability.request import CORRELATION_ID, shown_path
 from app.routes.node import node_of
-from app.routes.responses import asks_registry_next, is_containerd, logs_in
+from app.routes.responses.clients import asks_registry_next, is_containerd, logs_in
 from app.server.messages import REASON
 from app.upstream import challenges
 

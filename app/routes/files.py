@@ -6,27 +6,22 @@ signature.
 
 import re
 from collections.abc import Mapping
+from typing import NotRequired, TypedDict, Unpack
 from urllib.parse import unquote, urlsplit
 
 from fastapi import Request
 from starlette.responses import Response
 
+from app.consent import Access
 from app.content.location import FileAtUrl
 from app.content.url_digest import digest_in_url
 from app.errors import BadRequest, RangeNotSatisfiable
-from app.reading.library import Found
+from app.reading.library import Found, Library
 from app.routes.error_responses import problem
 from app.routes.node import node_of
-from app.routes.responses import (
-    FoundContent,
-    Opener,
-    if_match_holds,
-    if_modified_since_holds,
-    if_none_match_holds,
-    if_range_holds,
-    if_unmodified_since_holds,
-    parse_range,
-)
+from app.routes.responses import conditions
+from app.routes.responses.http_range import parse_range
+from app.routes.responses.sending import FoundContent
 
 _PREFIX = "/blobs/"
 _ESCAPED_URL = re.compile(r"https?(?::|%3a)%2f", re.IGNORECASE)
@@ -37,16 +32,17 @@ _URL_LENGTH_MAX = 16 << 10
 _DEFAULT_TYPE = "application/octet-stream"
 
 
-async def get_file(
-    request: Request,
-    *,
-    range_: str | None,
-    if_range: str | None,
-    if_none_match: str | None,
-    if_match: str | None,
-    if_modified_since: str | None,
-    authorization: str | None,
-) -> Response:
+class Conditions(TypedDict):
+    """Headers with which a client selects a part or a version of a file."""
+
+    range_: str | None
+    if_range: str | None
+    if_none_match: str | None
+    if_match: str | None
+    if_modified_since: NotRequired[str | None]
+
+
+async def get_file(request: Request, *, authorization: str | None, **asked: Unpack[Conditions]) -> Response:
     """The file at a URL; see openapi/peerd.yaml."""
     node = node_of(request)
     url = upstream_url(request.scope["raw_path"], request.scope["query_string"])
@@ -59,36 +55,19 @@ async def get_file(
     found = await node.access.find(location)
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
-    return await answer_file(
-        request,
-        found,
-        node.access,
-        range_=request.headers.get("x-ms-range", range_),
-        if_range=if_range,
-        if_none_match=if_none_match,
-        if_match=if_match,
-        if_modified_since=if_modified_since,
-    )
+    asked["range_"] = request.headers.get("x-ms-range", asked["range_"])
+    return await answer_file(request, found, node.access, asked, {})
 
 
 async def answer_file(
-    request: Request,
-    found: Found,
-    library: Opener,
-    *,
-    range_: str | None,
-    if_range: str | None,
-    if_none_match: str | None,
-    if_match: str | None,
-    if_modified_since: str | None = None,
-    named: Mapping[str, str] | None = None,
+    request: Request, found: Found, library: Access | Library, asked: Conditions, named: Mapping[str, str]
 ) -> Response:
     """Respond with a file that was found: the whole file, the requested ranges, or only its headers.
 
     `named` are headers from the file's source. An `ETag` among them replaces the file's own.
     """
     node, stat = node_of(request), found.content.stat
-    headers = {"Accept-Ranges": "bytes", **(named or {})}
+    headers = {"Accept-Ranges": "bytes", **named}
     if "ETag" not in headers and found.etag is not None:
         headers["ETag"] = found.etag
     etag = headers.get("ETag")
@@ -96,13 +75,17 @@ async def answer_file(
         headers["Docker-Content-Digest"] = str(found.content.digest)
     if stat.last_modified is not None:
         headers["Last-Modified"] = stat.last_modified
+    if_match, if_none_match, since = asked["if_match"], asked["if_none_match"], asked.get("if_modified_since")
     # Firefox resumes a download with both headers, or only with the second if the file has no ETag.
     unmodified_since = request.headers.get("If-Unmodified-Since") if if_match is None else None
-    if not (if_match_holds(if_match, etag) and if_unmodified_since_holds(unmodified_since, stat.last_modified)):
+    if not (
+        conditions.if_match_holds(if_match, etag)
+        and conditions.if_unmodified_since_holds(unmodified_since, stat.last_modified)
+    ):
         name = "If-Match" if if_match is not None else "If-Unmodified-Since"
         return problem(412, "Precondition Failed", f"{name} does not match the file's current version", headers=headers)
-    if not if_none_match_holds(if_none_match, etag) or (
-        if_none_match is None and not if_modified_since_holds(if_modified_since, stat.last_modified)
+    if not conditions.if_none_match_holds(if_none_match, etag) or (
+        if_none_match is None and not conditions.if_modified_since_holds(since, stat.last_modified)
     ):
         return Response(status_code=304, headers=headers)
     if stat.encoding is not None:
@@ -118,8 +101,8 @@ async def answer_file(
         return head
     content = FoundContent(found, headers, media_type, "file", library, node.transfers)
     node.shortcut.remember(request, content)
-    requested = parse_range(range_) if if_range_holds(if_range, etag, stat.last_modified) else None
-    return await content.respond(requested, request.scope)
+    is_same = conditions.if_range_holds(asked["if_range"], etag, stat.last_modified)
+    return await content.respond(parse_range(asked["range_"]) if is_same else None, request.scope)
 
 
 def upstream_url(raw_path: bytes, query: bytes) -> str:

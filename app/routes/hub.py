@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
-from typing import Self, TypedDict
+from typing import Self, Unpack
 
 from fastapi import HTTPException, Request
 from starlette.responses import JSONResponse, Response
@@ -20,7 +20,7 @@ from app.hub.target import Target, parse_target
 from app.observability.request import shown_path
 from app.reading.library import Found
 from app.routes.error_responses import answer_error
-from app.routes.files import answer_file
+from app.routes.files import Conditions, answer_file
 from app.routes.node import node_of
 from app.server.messages import BodyBrokenOff
 
@@ -38,24 +38,7 @@ _STATED_SIZE_MAX = 50_000_000_000
 _BODY_BYTES_MAX = 1 << 20
 
 
-class _Conditions(TypedDict):
-    """Headers with which a client selects a part or a version of a file."""
-
-    range_: str | None
-    if_range: str | None
-    if_none_match: str | None
-    if_match: str | None
-
-
-async def ask_hub(
-    request: Request,
-    *,
-    range_: str | None,
-    if_range: str | None,
-    if_none_match: str | None,
-    if_match: str | None,
-    authorization: str | None,
-) -> Response:
+async def ask_hub(request: Request, *, authorization: str | None, **conditions: Unpack[Conditions]) -> Response:
     """A file, a page about a repository, or any other read request; see openapi/peerd.yaml."""
     hub, text, target = _asked(request)
     if target is None or target.is_paths_info:
@@ -63,7 +46,6 @@ async def ask_hub(
         return await _answer(request, _StreamedResponse.of(request, opening))
     if not target.is_file:
         return await _answer(request, _StreamedResponse.of(request, hub.page(target, authorization)))
-    conditions = _Conditions(range_=range_, if_range=if_range, if_none_match=if_none_match, if_match=if_match)
     return await _answer(request, hub.file(target, authorization, partial(_answer_file, request, hub, conditions)))
 
 
@@ -89,18 +71,21 @@ async def _answer(request: Request, answering: Awaitable[Response]) -> Response:
     except HubRefused as refusal:
         return Response(refusal.response.body, refusal.response.status, _headers(request, refusal.response))
     except PeerdError as error:
-        return _failed(request, error)
+        answer = answer_error(request, error)
+        # huggingface_hub shows its users the header, not the body.
+        answer.headers["X-Error-Message"] = " ".join(str(error).encode("ascii", "replace").decode().split())
+        return answer
 
 
 async def _answer_file(
-    request: Request, hub: Hub, conditions: _Conditions, response: HubResponse, found: Found
+    request: Request, hub: Hub, conditions: Conditions, response: HubResponse, found: Found
 ) -> Response:
     etag, size = response.headers["etag"], found.content.stat.size
     named = {"ETag": etag, "X-Linked-Etag": etag, "X-Repo-Commit": response.headers["x-repo-commit"]}
     is_stated = size is not None and size <= _STATED_SIZE_MAX
     if is_stated:
         named["X-Linked-Size"] = str(size)
-    answer = await answer_file(request, found, hub.library, named=named, **conditions)
+    answer = await answer_file(request, found, hub.library, conditions, named)
     if request.method == "HEAD" and not is_stated:
         del answer.headers["Content-Length"]
     return answer
@@ -178,10 +163,3 @@ def _headers(request: Request, response: HubResponse) -> dict[str, str]:
         name = request.scope["path"].split("/")[1]
         headers["link"] = f'<{request.url.scheme}://{request.url.netloc}/{name}/{response.next_page}>; rel="next"'
     return headers
-
-
-def _failed(request: Request, error: PeerdError) -> Response:
-    """The response to an error of this node. huggingface_hub shows its users the header, not the body."""
-    answer = answer_error(request, error)
-    answer.headers["X-Error-Message"] = " ".join(str(error).encode("ascii", "replace").decode().split())
-    return answer

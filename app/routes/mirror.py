@@ -38,20 +38,9 @@ from app.reading.manifests import FoundManifest
 from app.routes import reference as references
 from app.routes.error_responses import API_VERSION, oci_error
 from app.routes.node import Node, node_of
-from app.routes.responses import (
-    CACHE_STATUS,
-    FoundContent,
-    asks_registry_next,
-    falls_back,
-    if_match_holds,
-    if_none_match_holds,
-    if_range_holds,
-    is_containerd,
-    is_ollama,
-    logs_in,
-    mirrors_any_registry,
-    parse_range,
-)
+from app.routes.responses import clients, conditions
+from app.routes.responses.http_range import parse_range
+from app.routes.responses.sending import CACHE_STATUS, FoundContent
 
 log = logging.getLogger(__name__)
 
@@ -97,11 +86,11 @@ async def get_manifest(
             return _list_failed(request, location, error)
         raise
     headers = _headers(location.registry, found.digest)
-    if not if_match_holds(if_match, f'"{found.digest}"'):
+    if not conditions.if_match_holds(if_match, f'"{found.digest}"'):
         return oci_error(
             412, "MANIFEST_INVALID", f"If-Match does not match {found.digest}, the manifest's digest", headers=headers
         )
-    if not if_none_match_holds(if_none_match, f'"{found.digest}"'):
+    if not conditions.if_none_match_holds(if_none_match, f'"{found.digest}"'):
         return Response(status_code=304, headers=headers)
     if request.method == "GET" and isinstance(location.reference, Digest):  # A plan would outlast `--tag-ttl`.
         node.shortcut.remember_manifest(request, found, headers)
@@ -151,13 +140,13 @@ async def get_blob(
         with node.logins.following(location, _turn(request)):
             found = await node.access.find(location)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
-    if is_ollama(request.scope["headers"]):
+    if clients.is_ollama(request.scope["headers"]):
         # Ollama reads no blob from this response, only ranges from its `Location`, even if it is not a redirect.
         headers["Location"] = f"/v2/{repository}/blobs/{wanted}?{urlencode({'ns': registry})}"
     etag = f'"{wanted}"'
-    if not if_match_holds(if_match, etag):
+    if not conditions.if_match_holds(if_match, etag):
         return oci_error(412, "BLOB_UNKNOWN", f"If-Match does not match {wanted}, the blob's digest", headers=headers)
-    if not if_none_match_holds(if_none_match, etag):
+    if not conditions.if_none_match_holds(if_none_match, etag):
         return Response(status_code=304, headers=headers)
     size = found.content.stat.size
     if size is None:
@@ -166,18 +155,18 @@ async def get_blob(
         )
     if request.method == "HEAD":
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
-    if is_pull := is_containerd(request.scope["headers"]):
+    if is_pull := clients.is_containerd(request.scope["headers"]):
         found = _for_containerd(request, found)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
     if not is_pull:
         node.shortcut.remember(request, content)
-    requested = parse_range(range_) if if_range_holds(if_range, etag, None) else None
+    requested = parse_range(range_) if conditions.if_range_holds(if_range, etag, None) else None
     return await content.respond(requested, request.scope, time.monotonic() - began)
 
 
 def _for_containerd(request: Request, found: Found) -> Found:
     """Have even a freshly cached layer checked: containerd asks only once for it, unless its pull has failed."""
-    if found.entry is not None and found.entry.whole and falls_back(request.scope["headers"]):
+    if found.entry is not None and found.entry.whole and clients.falls_back(request.scope["headers"]):
         found.entry.distrust(0, found.entry.meta.chunks)
     has_files = node_of(request).settings.containerd_content_dir is not None
     return replace(found, content=replace(found.content, is_for_containerd=has_files))
@@ -232,7 +221,7 @@ def _list_failed(request: Request, location: ListInRegistry | ManifestInRegistry
 
     Only the registry's own 404 is a 404: after one, clients copy an image without its signatures and report success.
     """
-    wants_login = isinstance(error, UpstreamRefused) and error.challenge and logs_in(request.scope["headers"])
+    wants_login = isinstance(error, UpstreamRefused) and error.challenge and clients.logs_in(request.scope["headers"])
     if wants_login or isinstance(error, BadRequest):
         raise error
     if isinstance(error, ContentUnknown):
@@ -262,34 +251,34 @@ def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
 def _turn(request: Request) -> Turn | None:
     """Which entry of peerd's mirror files containerd uses, if it resolves an image with this request."""
     headers = request.scope["headers"]
-    if request.method != "HEAD" or not is_containerd(headers) or "cache-control" not in request.headers:
+    if request.method != "HEAD" or not clients.is_containerd(headers) or "cache-control" not in request.headers:
         return None
-    return Turn.FIRST if asks_registry_next(headers) else Turn.SECOND
+    return Turn.FIRST if clients.asks_registry_next(headers) else Turn.SECOND
 
 
 def _mirror_timeout(request: Request, *, is_last_resort: bool = False) -> AbstractAsyncContextManager[None]:
     """Limit the time to find the content, if the client can fall back to the registry. Raises Unobtainable."""
-    is_limited = falls_back(request.scope["headers"]) and not is_last_resort
+    is_limited = clients.falls_back(request.scope["headers"]) and not is_last_resort
     return node_of(request).mirror_timeout.limit() if is_limited else nullcontext()
 
 
 def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str]:
     """Registry and repository of a request; raises ContentUnknown if this node does not mirror the registry."""
     node, headers = node_of(request), request.scope["headers"]
-    if is_containerd(headers):
+    if clients.is_containerd(headers):
         node.containerd_asked_at = time.time()
     settings = node.settings
-    if is_ollama(headers) and not namespace:
+    if clients.is_ollama(headers) and not namespace:
         name = references.from_ollama(name)
     registry, repository = references.image(name, namespace or None)
     if registry is None:
         registry = settings.default_registry
     if registry is None:
-        if mirrors_any_registry(headers):
+        if clients.mirrors_any_registry(headers):
             raise ContentUnknown(
                 f"the request does not name a registry: set the client's mirror location to {request.url.netloc}/REGISTRY, or --default-registry"
             )
-        registry = references.OLLAMA_REGISTRY if is_ollama(headers) else docker_hub.NAME
+        registry = references.OLLAMA_REGISTRY if clients.is_ollama(headers) else docker_hub.NAME
     mirrored = {one.name for one in settings.hosts}
     if mirrored and "_default" not in mirrored and registry not in mirrored:
         raise ContentUnknown(f"{registry} is not mirrored by this node (--hosts)")

@@ -21,7 +21,8 @@ from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
-from app.routes.responses import MirrorTimeout, Shortcut
+from app.routes.responses.mirror_timeout import MirrorTimeout
+from app.routes.responses.shortcut import Shortcut
 from app.server.certificates import Certificates
 from app.settings import Settings
 from peerd_gossip import Gossip

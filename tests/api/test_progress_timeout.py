@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,11 +11,16 @@ from typing import Any
 import pytest
 
 from app.cache.open_file import MemoryFile, Slice
-from app.content.source import Sink, SourceKind
+from app.content.key import ContentKey
+from app.content.source import Content, Sink, SourceKind, Stat
 from app.errors import SourceUnavailable, Unobtainable
+from app.observability.request import CORRELATION_ID
+from app.observability.transfers import Transfers
+from app.reading.library import Found
 from app.reading.reader import Reading
-from app.routes.responses import MirrorTimeout, sending
-from app.routes.responses.sending import _answer, first_slice
+from app.routes.responses import sending
+from app.routes.responses.mirror_timeout import MirrorTimeout
+from app.routes.responses.sending import FoundContent, first_slice
 from tests.content.core import CHUNK, pattern, running_core
 from tests.server.serving import for_clients
 from tests.support.virtual_time import in_virtual_time
@@ -56,22 +61,20 @@ def late_bytes(arrived: asyncio.Event) -> Callable[..., AsyncGenerator[Slice, No
     return slices
 
 
+async def response_to_containerd(readable: object, content: Content) -> Any:
+    library: Any = SimpleNamespace(reading=lambda *_: nullcontext(readable))
+    transfers = Transfers(sent=lambda *_: None)
+    found = FoundContent(Found(content, None), {}, "a/b", "blob", library, transfers, MirrorTimeout(0.1))
+    return await found.respond(None, {CORRELATION_ID: "id", "headers": [(b"user-agent", b"containerd/2.1")]})
+
+
 async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progress(monkeypatch) -> None:
     monkeypatch.setattr(sending, "HEAD_SECONDS", 0.3)
     arrived = asyncio.Event()
     readable: Any = SimpleNamespace(slices=late_bytes(arrived), progress=itertools.count().__next__)
-    transfers: Any = SimpleNamespace(sent=lambda *_: None)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
-        described: dict[str, Any] = {"size": 4, "ranges": None, "headers": {}, "media_type": "a/b", "transfer": None}
-        answer = await _answer(
-            readable,
-            mirror_timeout=MirrorTimeout(0.1),
-            waited_seconds=0,
-            transfers=transfers,
-            life=AsyncExitStack(),
-            **described,
-        )
+        answer = await response_to_containerd(readable, Content(ContentKey("a"), None, 4, Stat(4, None), None))
         await answer(scope, receive, send)
 
     async with for_clients(app) as listener, asyncio.timeout(20):
@@ -91,10 +94,8 @@ async def test_only_progress_of_the_first_chunk_earns_the_head(tmp_path: Path, m
         content, entry = core.content(data)
 
         async def gets_head() -> bool:
-            described: dict[str, Any] = {"ranges": None, "headers": {}, "transfer": None, "transfers": None}
-            described |= {"size": len(data), "media_type": "a/b", "waited_seconds": 0, "life": AsyncExitStack()}
             with core.reader.reading(content, entry) as reading, suppress(Unobtainable):
-                await _answer(reading, mirror_timeout=MirrorTimeout(0.1), **described)
+                await response_to_containerd(reading, content)
                 return True
             return False
 

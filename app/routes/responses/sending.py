@@ -8,13 +8,14 @@ import asyncio
 import itertools
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, replace
-from typing import Any, Literal, Protocol
+from typing import Any, Literal
 
 from starlette.responses import Response
 
 from app.cache.open_file import Slice
+from app.consent import Access
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
@@ -22,7 +23,7 @@ from app.errors import PeerdError, Unobtainable
 from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
-from app.reading.library import Found, Readable
+from app.reading.library import Found, Library
 from app.reading.reader import Reading
 from app.routes.responses.clients import falls_back
 from app.routes.responses.http_range import RequestedRange, resolve
@@ -65,7 +66,7 @@ class ContentAnswer(Response):
         life: AsyncExitStack,
     ) -> None:
         super().__init__(status_code=status, headers=dict(headers))
-        if "content-length" not in headers and "Content-Length" not in headers:
+        if "Content-Length" not in headers:
             del self.headers["content-length"]
         self._first = first
         self._parts = parts
@@ -98,16 +99,11 @@ class ContentAnswer(Response):
             except (ClientLeft, BodyBrokenOff):
                 raise
             except (PeerdError, OSError) as error:
-                raise broken_off(self._transfer, error) from error
+                log.warning("response %s broken off after %d bytes: %s", self._transfer.id, self._transfer.done, error)
+                raise BodyBrokenOff(str(error)) from error
 
     async def _send(self, piece: Slice, send: Send) -> None:
         await send_slice(piece, send, lambda count: self._transfers.sent(self._transfer, piece.kind, count))
-
-
-def broken_off(transfer: Transfer, error: Exception) -> BodyBrokenOff:
-    """Log that the rest of a body cannot be obtained, and return the exception to raise."""
-    log.warning("response %s broken off after %d bytes: %s", transfer.id, transfer.done, error)
-    return BodyBrokenOff(str(error))
 
 
 async def first_slice(
@@ -134,13 +130,6 @@ async def first_slice(
     return None
 
 
-class Opener(Protocol):
-    """Opens content that was found."""
-
-    def reading(self, found: Found, wanted: Sequence[ByteRange]) -> AbstractAsyncContextManager[Readable]:
-        """See app.reading.library."""
-
-
 @dataclass(frozen=True, slots=True)
 class FoundContent:
     """A blob or file that a route has found, and how to respond with it.
@@ -154,7 +143,7 @@ class FoundContent:
     headers: Mapping[str, str]
     media_type: str
     kind: Literal["blob", "file"]
-    library: Opener
+    library: Access | Library
     transfers: Transfers
     mirror_timeout: MirrorTimeout | None = None
 
@@ -179,72 +168,48 @@ class FoundContent:
             total = size if ranges is None else sum(map(len, ranges))
             recording = self.transfers.transfer(content.key.text, self.kind, total, scope[CORRELATION_ID])
             transfer = stack.enter_context(recording)
-            return await _answer(
-                readable,
-                size=size,
-                ranges=ranges,
-                headers=dict(self.headers),
-                media_type=self.media_type,
-                waited_seconds=waited_seconds,
-                mirror_timeout=self.mirror_timeout if falls_back(scope["headers"]) else None,
+            mirror_timeout = self.mirror_timeout if falls_back(scope["headers"]) else None
+            wanted: Sequence[ByteRange | None] = _whole(size) if ranges is None else ranges
+            first: Slice | None = None
+            parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
+            if wanted:
+                slices = await stack.enter_async_context(aclosing(readable.slices(wanted[0])))
+                first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
+                if first is None and isinstance(readable, Reading) and not readable.is_arriving():
+                    raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
+                begun = [] if first is None else [slices]
+                parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
+
+            headers = dict(self.headers)
+            if isinstance(readable, Reading) and readable.is_streamed:
+                # Like upstream. After a 206, containerd would request later parts in parallel, and give up
+                # waiting for them.
+                headers.pop("Accept-Ranges", None)
+                ranges = None if ranges == _whole(size) else ranges
+            if first is not None:
+                headers["Cache-Status"] = CACHE_STATUS[first.kind]
+            if ranges is not None and len(ranges) > 1 and size is not None:
+                multipart = ByteRanges(ranges, self.media_type, size)
+                headers["Content-Type"] = multipart.content_type
+                headers["Content-Length"] = str(multipart.content_length)
+                parts = multipart.around(parts)
+            else:
+                headers["Content-Type"] = self.media_type
+                if ranges is not None:
+                    headers["Content-Range"] = str(ContentRange(ranges[0], size))
+                    headers["Content-Length"] = str(len(ranges[0]))
+                elif size is not None:
+                    headers["Content-Length"] = str(size)
+            status = 200 if ranges is None else 206
+            return ContentAnswer(
+                status,
+                headers,
+                first=first,
+                parts=parts,
                 transfer=transfer,
                 transfers=self.transfers,
-                life=stack,
+                life=stack.pop_all(),
             )
-
-
-async def _answer(
-    readable: Readable,
-    *,
-    size: int | None,
-    ranges: Sequence[ByteRange] | None,
-    headers: dict[str, str],
-    media_type: str,
-    waited_seconds: float,
-    mirror_timeout: MirrorTimeout | None,
-    transfer: Transfer,
-    transfers: Transfers,
-    life: AsyncExitStack,
-) -> Response:
-    """Respond with 200, 206 or a multipart 206, for `ranges` of content of `size` bytes. `size` is None if unknown.
-
-    `life` holds what the response needs until its end. The response takes it over.
-
-    Raises:
-        PeerdError: the first byte cannot be obtained; nothing was sent.
-    """
-    wanted: Sequence[ByteRange | None] = _whole(size) if ranges is None else ranges
-    first: Slice | None = None
-    parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
-    if wanted:
-        slices = await life.enter_async_context(aclosing(readable.slices(wanted[0])))
-        first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
-        if first is None and isinstance(readable, Reading) and not readable.is_arriving():
-            raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
-        begun = [] if first is None else [slices]
-        parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
-    if isinstance(readable, Reading) and readable.is_streamed:
-        # Like upstream. After a 206, containerd would request later parts in parallel, and give up waiting for them.
-        headers.pop("Accept-Ranges", None)
-        ranges = None if ranges == _whole(size) else ranges
-    if first is not None:
-        headers["Cache-Status"] = CACHE_STATUS[first.kind]
-    if ranges is not None and len(ranges) > 1 and size is not None:
-        multipart = ByteRanges(ranges, media_type, size)
-        headers["Content-Type"] = multipart.content_type
-        headers["Content-Length"] = str(multipart.content_length)
-        parts = multipart.around(parts)
-    else:
-        headers["Content-Type"] = media_type
-        if ranges is not None:
-            headers["Content-Range"] = str(ContentRange(ranges[0], size))
-            headers["Content-Length"] = str(len(ranges[0]))
-        elif size is not None:
-            headers["Content-Length"] = str(size)
-    status = 200 if ranges is None else 206
-    return ContentAnswer(
-        status, headers, first=first, parts=parts, transfer=transfer, transfers=transfers, life=life.pop_all()
-    )
 
 
 def _whole(size: int | None) -> list[ByteRange | None]:

@@ -13,10 +13,10 @@ the route that is older than one second, such as which version is current and wh
 import asyncio
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, NamedTuple
+from typing import Any
 
 from fastapi import Request
 from starlette.responses import Response
@@ -27,10 +27,10 @@ from app.ending import Ending
 from app.errors import PeerdError
 from app.observability.metrics import Metrics
 from app.observability.request import CORRELATION_ID
-from app.observability.transfers import Transfers
+from app.observability.transfers import Kind, Transfers
 from app.reading.manifests import FoundManifest
 from app.reading.reader import Reader
-from app.routes.responses.clients import LIBRARY_HEADER
+from app.routes.responses.clients import LIBRARY_HEADER, Headers
 from app.routes.responses.http_range import parse_range
 from app.routes.responses.sending import CACHE_STATUS, FoundContent
 from app.server.messages import App, BodyBrokenOff, Send, send_slice
@@ -59,9 +59,6 @@ _NOT_COVERED = frozenset(
 _CLIENT = frozenset((b"authorization", b"oci-namespace", b"user-agent", LIBRARY_HEADER))
 _CACHE_STATUS = {kind: text.encode() for kind, text in CACHE_STATUS.items()}
 
-Headers = Sequence[tuple[bytes, bytes]]
-"""Of a request, with names in lower case."""
-
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
@@ -78,7 +75,7 @@ class _Plan:
     entry: Entry
     file: OpenFile
     headers: list[tuple[bytes, bytes]]
-    kind: Literal["blob", "manifest", "file"]
+    kind: Kind
     client: frozenset[tuple[bytes, bytes]]
 
 
@@ -106,7 +103,7 @@ class Shortcut:
         entry: Entry | None,
         headers: Mapping[str, str],
         media_type: str,
-        kind: Literal["blob", "manifest", "file"],
+        kind: Kind,
         content: FoundContent | None = None,
     ) -> None:
         target = _target(request.scope)
@@ -126,21 +123,29 @@ class Shortcut:
         if self._plans.get(target) is plan:
             del self._plans[target]
 
-    def _find(self, target: bytes, headers: Headers) -> "tuple[_Plan, _Asked, int, int] | None":
-        """The plan for a GET request, and the first and last byte to send."""
+    def _find(self, target: bytes, headers: Headers) -> tuple[_Plan, bytes | None, int, int] | None:
+        """The plan for a GET request, its `Range`, and the first and last byte to send."""
         plan = self._plans.get(target)
         if plan is None or not self._reader.is_current(plan.entry):
             return None
-        asked = _read(headers, has_ranges=plan.kind != "manifest")
-        if asked is None or asked.client != plan.client:
+        range_, client = None, []
+        for pair in headers:
+            name = pair[0]
+            if name in _NOT_COVERED or (name == b"range" and range_ is not None):
+                return None
+            if name == b"range" and plan.kind != "manifest":
+                range_ = pair[1]
+            elif name in _CLIENT:
+                client.append(pair)
+        if frozenset(client) != plan.client or len(client) != len(plan.client):  # The route refuses repeated headers.
             return None
         first, last = 0, plan.entry.meta.size - 1
-        if asked.range is not None:
-            requested = _RANGE.fullmatch(asked.range)
+        if range_ is not None:
+            requested = _RANGE.fullmatch(range_)
             if requested is None:
                 return None
             first, last = int(requested[1]), min(int(requested[2] or last), last)
-        return None if first > last else (plan, asked, first, last)
+        return None if first > last else (plan, range_, first, last)
 
     def in_front_of(self, app: App, answer_error: Callable[[Request, PeerdError], Response]) -> App:
         """Respond without `app` to requests that a plan covers.
@@ -153,11 +158,11 @@ class Shortcut:
             if planned is None:
                 await app(scope, receive, send)
                 return
-            plan, asked, first, last = planned
+            plan, range_, first, last = planned
             began = time.perf_counter()
-            status = await self._send_cached(plan, first, last, 200 if asked.range is None else 206, scope, send)
+            status = await self._send_cached(plan, first, last, 200 if range_ is None else 206, scope, send)
             if status is None:
-                response = await fetched(plan, asked, scope)
+                response = await fetched(plan, range_, scope)
                 if response is None:
                     await app(scope, receive, send)
                     return
@@ -165,11 +170,11 @@ class Shortcut:
                 status = response.status_code
             self._metrics.request_ended("files" if plan.kind == "file" else "oci", status, time.perf_counter() - began)
 
-        async def fetched(plan: _Plan, asked: _Asked, scope: Any) -> Response | None:
+        async def fetched(plan: _Plan, range_: bytes | None, scope: Any) -> Response | None:
             if plan.content is None:
                 return None
             try:
-                requested = None if asked.range is None else parse_range(asked.range.decode("ascii"))
+                requested = None if range_ is None else parse_range(range_.decode("ascii"))
                 return await plan.content.respond(requested, scope)
             except PeerdError as error:
                 self._forget(_target(scope), plan)  # The next request uses the route.
@@ -211,33 +216,3 @@ def _target(scope: Mapping[str, Any]) -> bytes:
     path: bytes = scope["raw_path"]
     query: bytes = scope["query_string"]
     return path + b"?" + query if query else path
-
-
-class _Asked(NamedTuple):
-    """The headers that decide whether a plan covers a request.
-
-    Attributes:
-        client: the headers that identify the client. They must equal those of the request that the plan was made for.
-        range: the value of `Range`, which may differ.
-    """
-
-    client: frozenset[tuple[bytes, bytes]]
-    range: bytes | None
-
-
-def _read(headers: Headers, *, has_ranges: bool) -> _Asked | None:
-    """Return None if no plan can cover the request."""
-    range_ = None
-    client = []
-    for pair in headers:
-        name = pair[0]
-        if name in _NOT_COVERED or (name == b"range" and range_ is not None):
-            return None
-        if name == b"range":
-            range_ = pair[1] if has_ranges else None
-        elif name in _CLIENT:
-            client.append(pair)
-    distinct = frozenset(client)
-    if len(distinct) != len(client):  # The route refuses repeated headers.
-        return None
-    return _Asked(distinct, range_)
