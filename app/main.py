@@ -129,10 +129,10 @@ def application(node: Node) -> FastAPI:
             if isinstance(route, APIRoute) and name != "hf":
                 path = route.path.replace("/hf/", f"/{name}/", 1)
                 app.add_api_route(path, route.endpoint, methods=list(route.methods or ()), response_model=None)
-    app.add_exception_handler(PeerdError, error_responses.on_peerd_error)
-    app.add_exception_handler(HTTPException, error_responses.on_http_error)
-    app.add_exception_handler(RequestValidationError, error_responses.on_invalid)
-    app.add_exception_handler(Exception, error_responses.on_defect)
+    app.exception_handler(PeerdError)(error_responses.on_peerd_error)
+    app.exception_handler(HTTPException)(error_responses.on_http_error)
+    app.exception_handler(RequestValidationError)(error_responses.on_invalid)
+    app.exception_handler(Exception)(error_responses.on_defect)
     app.add_middleware(LimitedBody)
     instrument(app, node.metrics, node.hubs)
     return app

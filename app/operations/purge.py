@@ -7,8 +7,7 @@ it again.
 
 import logging
 import os
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Collection, Iterator
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -22,6 +21,7 @@ from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference
 from app.content.signatures import named_url
 from app.content.url_digest import digest_in_url
+from app.errors import SourceError
 from app.operations.held_images import Graph, listed_in, needed_only_by
 from app.operations.targets import parse_target
 from app.reading.resolver import Resolver
@@ -118,15 +118,6 @@ class Purger:
         return listed_in(data, entry.meta.media_type or "")
 
 
-@dataclass(frozen=True, slots=True)
-class NodePurge:
-    """Result of a purge on one node. `error` is set if the node could not be reached."""
-
-    node: str
-    forgotten: PurgeResult
-    error: str | None = None
-
-
 class Purges:
     """Purges content on this node or on all nodes."""
 
@@ -135,37 +126,28 @@ class Purges:
         self._purger = purger
         self._others = others
 
-    async def purge(self, text: str, *, all_nodes: bool) -> list[NodePurge]:
-        """Purge what `text` names; this node comes first in the result, which also has the errors of other nodes.
+    async def purge(self, text: str, *, all_nodes: bool) -> tuple[dict[str, PurgeResult], dict[str, SourceError]]:
+        """Purge what `text` names. Returns the results of all nodes, this one first, and the errors of other nodes.
 
         Raises BadRequest.
         """
         target = parse_target(text)
         # Do not send URL signatures that are not part of the cached name to other nodes.
         text_for_others = named_url(target.url) if isinstance(target, FileReference) else text
-        nodes = [self._me, *self._others.live()] if all_nodes else [self._me]
-        instruction = PurgeInstruction(text_for_others)
-        first = await self._ask_all(nodes, instruction)
+        results = dict.fromkeys([self._me, *(self._others.live() if all_nodes else ())], PurgeResult())
+        errors: dict[str, SourceError] = {}
+
+        async def purge_on(nodes: Collection[str], instruction: PurgeInstruction) -> None:
+            if self._me in nodes:
+                results[self._me] += await self._purger.purge(instruction)
+            answers, failed = await self._others.ask_all((one for one in nodes if one != self._me), PURGE, instruction)
+            errors.update(failed)
+            for node, answer in answers.items():
+                results[node] += answer
+
+        await purge_on(results, PurgeInstruction(text_for_others))
         # Some nodes hold the manifest that lists the image's parts; others hold layers or chunks without it.
-        roots = frozenset(digest for one in first for digest in one.forgotten.roots)
-        parts = frozenset(digest for one in first for digest in one.forgotten.parts)
-        without_parts = [one.node for one in first if not one.error and not one.forgotten.parts >= parts]
-        later = {
-            one.node: one for one in await self._ask_all(without_parts, replace(instruction, roots=roots, parts=parts))
-        }
-        return [_combined(one, later.get(one.node)) for one in first]
-
-    async def _ask_all(self, nodes: Sequence[str], instruction: PurgeInstruction) -> list[NodePurge]:
-        own = {self._me: await self._purger.purge(instruction)} if self._me in nodes else {}
-        results, errors = await self._others.ask_all((one for one in nodes if one not in own), PURGE, instruction)
-        results |= own
-        return [
-            NodePurge(node, results[node]) if node in results else NodePurge(node, PurgeResult(), str(errors[node]))
-            for node in nodes
-        ]
-
-
-def _combined(first: NodePurge, later: NodePurge | None) -> NodePurge:
-    if later is None:
-        return first
-    return NodePurge(first.node, first.forgotten + later.forgotten, later.error)
+        known = sum(results.values(), PurgeResult())
+        without_parts = [node for node, one in results.items() if node not in errors and not one.parts >= known.parts]
+        await purge_on(without_parts, PurgeInstruction(text_for_others, known.roots, known.parts))
+        return results, errors

@@ -129,7 +129,7 @@ def _answer(request: Request, error: PeerdError) -> Response:
         headers["Retry-After"] = "1"
     # huggingface_hub repeats downloads only after 408 and 429.
     status = 429 if status == 503 and request.scope["path"].split("/")[1] in node_of(request).hubs else status
-    return problem(status, _title(status), str(error), advice=row.advice if status != 404 else None, headers=headers)
+    return problem(status, str(error), advice=row.advice if status != 404 else None, headers=headers)
 
 
 def _mirror_answer(request: Request, error: PeerdError, row: _Row, headers: dict[str, str]) -> Response:
@@ -183,32 +183,21 @@ def oci_error(
     return JSONResponse(document, status, {**API_VERSION, **(headers or {})})
 
 
-def problem(
-    status: int, title: str, detail: str, *, advice: str | None = None, headers: dict[str, str] | None = None
-) -> Response:
-    """A problem document."""
-    document = {"type": "about:blank", "title": title, "status": status, "detail": detail}
+def problem(status: int, detail: str, *, advice: str | None = None, headers: dict[str, str] | None = None) -> Response:
+    """A problem document. With about:blank, its title is the status's standard phrase (RFC 9457, section 4.2.1)."""
+    document = {"type": "about:blank", "title": http.HTTPStatus(status).phrase, "status": status, "detail": detail}
     if advice:
         document["advice"] = advice
     return JSONResponse(document, status, headers, media_type="application/problem+json")
 
 
-def _title(status: int) -> str:
-    """The status's standard phrase, which RFC 9457, section 4.2.1, expects with about:blank."""
-    return http.HTTPStatus(status).phrase
-
-
-async def on_peerd_error(request: Request, error: Exception) -> Response:
+async def on_peerd_error(request: Request, error: PeerdError) -> Response:
     """Exception handler for all errors that peerd raises on purpose."""
-    if not isinstance(error, PeerdError):
-        raise TypeError("registered for PeerdError only") from error
     return answer_error(request, error)
 
 
-async def on_http_error(request: Request, error: Exception) -> Response:
+async def on_http_error(request: Request, error: HTTPException) -> Response:
     """Exception handler for errors of the router: unknown route, wrong method."""
-    if not isinstance(error, HTTPException):
-        raise TypeError("registered for HTTPException only") from error
     headers, detail = dict(error.headers or {}), str(error.detail)
     if error.status_code == 405:
         detail = f"{request.method} is not supported here, only {headers['Allow']}"
@@ -217,21 +206,17 @@ async def on_http_error(request: Request, error: Exception) -> Response:
     if error.status_code == 404:
         detail = f"unknown endpoint: {request.method} {request.scope['path']}"
     advice = "GET /docs lists all endpoints" if error.status_code == 404 else None
-    return problem(error.status_code, _title(error.status_code), detail, advice=advice, headers=headers)
+    return problem(error.status_code, detail, advice=advice, headers=headers)
 
 
-async def on_invalid(_request: Request, error: Exception) -> Response:
+async def on_invalid(_request: Request, error: RequestValidationError) -> Response:
     """Exception handler for invalid parameters and bodies."""
-    if not isinstance(error, RequestValidationError):
-        raise TypeError("registered for RequestValidationError only") from error
     faults = "; ".join(f"{'.'.join(str(part) for part in fault['loc'])}: {fault['msg']}" for fault in error.errors())
-    return problem(422, _title(422), faults, advice="GET /docs describes the valid parameters")
+    return problem(422, faults, advice="GET /docs describes the valid parameters")
 
 
 async def on_defect(request: Request, _error: Exception) -> Response:
     """Exception handler for bugs in peerd. The server logs them; the client gets no stack trace."""
     if is_mirror(request):
         return oci_error(500, "UNKNOWN", "internal error in peerd; see the node's log")
-    return problem(
-        500, _title(500), "internal error in peerd; see the node's log", advice="please report this error with the log"
-    )
+    return problem(500, "internal error in peerd; see the node's log", advice="please report this error with the log")

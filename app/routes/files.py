@@ -83,7 +83,7 @@ async def answer_file(
         and conditions.if_unmodified_since_holds(unmodified_since, stat.last_modified)
     ):
         name = "If-Match" if if_match is not None else "If-Unmodified-Since"
-        return problem(412, "Precondition Failed", f"{name} does not match the file's current version", headers=headers)
+        return problem(412, f"{name} does not match the file's current version", headers=headers)
     if not conditions.if_none_match_holds(if_none_match, etag) or (
         if_none_match is None and not conditions.if_modified_since_holds(since, stat.last_modified)
     ):

@@ -7,7 +7,6 @@ from typing import Literal
 
 from fastapi import Request
 
-from app import __version__
 from app.cache.chunk_cache import ChunkCache
 from app.consent import Access
 from app.consent.logins import Logins
@@ -55,7 +54,6 @@ class Node:
     gossip: Gossip | None
     certificates: Certificates | None
     doors: dict[str, str | None]
-    version: str = __version__
     started_at: float = field(default_factory=time.time)
     state: Literal["starting", "ready", "draining"] = "starting"
     containerd_asked_at: float | None = None

@@ -2,37 +2,32 @@
 
 import asyncio
 import json
+import time
+from collections import Counter
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime
 
 from fastapi import Request
 from prometheus_client.exposition import choose_encoder
 from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
 
-from app.api.models import (
-    ContentList,
-    GoalList,
-    ImageList,
-    ItemList,
-    MemberList,
-    NodeCount,
-    Preheat,
-    PreheatRequest,
-    Purge,
-    SampleList,
-    Savings,
-    Status,
-    TransferList,
-)
+from app import __version__
+from app.api import models
+from app.cache.entry import Entry
+from app.calls.documents import Load
 from app.content.reference import Selection, parse_reference
+from app.doctor.checks import unmirrored_text
 from app.errors import TooManyJobs
+from app.observability.copies import combined, images_in
 from app.observability.metrics import value_of
 from app.operations.loads import load_of
+from app.operations.preheat import Preheat
 from app.operations.targets import parse_target
-from app.routes.documents import content_of, images_of, members_of, preheat_of, purge_of, status_of, transfers_of
 from app.routes.error_responses import problem
 from app.routes.node import Node, node_of
 from peerd_gossip import MemberState
 
+IMAGES_SHOWN = 20
 EVENT_SECONDS = 1.0
 RETRY_MILLISECONDS = 2000
 """How long a browser waits before it reconnects."""
@@ -48,7 +43,7 @@ async def get_readiness(request: Request) -> Response:
     node = node_of(request)
     if node.state == "ready":
         return PlainTextResponse("ready\n")
-    return problem(503, "Service Unavailable", f"the node is {node.state}", headers={"Retry-After": "1"})
+    return problem(503, f"the node is {node.state}", headers={"Retry-After": "1"})
 
 
 async def get_metrics(request: Request, *, accept: str | None) -> Response:
@@ -92,64 +87,176 @@ def _refresh_gauges(node: Node) -> None:
         counter.inc(max(0, value - value_of(counter)))
 
 
-async def get_status(request: Request) -> Status:
-    """The state of this node."""
-    return status_of(node_of(request))
+async def get_status(request: Request) -> models.Status:
+    """The state of the node itself."""
+    node = node_of(request)
+    settings = node.settings
+    load = _member_load_of(load_of(node.cache, node.metrics))
+    asked = node.containerd_asked_at
+    by_state = Counter(state.value for _, state in node.gossip.members()) if node.gossip else Counter(alive=1)
+    return models.Status(
+        node=models.Node(
+            name=settings.node_name,
+            zone=settings.zone or None,
+            version=__version__,
+            state=node.state,
+            membership="alone" if node.gossip is None else settings.membership,
+            doors=models.Doors.model_validate(node.doors),
+            started_at=datetime.fromtimestamp(node.started_at, UTC),
+            uptime_seconds=round(time.time() - node.started_at, 3),
+            containerd_asked_at=datetime.fromtimestamp(asked, UTC) if asked else None,
+            containerd_fault=node.mirroring.first if node.mirroring else None,
+            unmirrored=unmirrored_text(node.store.unmirrored, settings.hosts),
+        ),
+        cache=models.Cache(
+            used_bytes=node.cache.used_bytes,
+            quota_bytes=node.cache.quota,
+            limit_bytes=node.cache.limit,
+            min_free_bytes=node.cache.room.min_free,
+            dir=str(node.cache.layout.root.absolute()),
+            free_bytes=node.cache.room.disk.free,
+            contents=len(node.cache),
+            chunks=node.cache.chunks,
+        ),
+        bytes=models.Bytes(served=load.served, received=load.received, uploaded=load.uploaded),
+        members=models.MemberCounts(alive=by_state["alive"], failed=by_state["failed"], left=by_state["left"]),
+        transfers=len(node.transfers),
+        saved_upstream_bytes=sum(load.served.model_dump().values()) - load.received.upstream,
+        recent_errors=[
+            models.LoggedError(at=datetime.fromtimestamp(one.at, UTC), message=one.message, count=one.count)
+            for one in node.recent_errors.newest_first()
+        ],
+    )
 
 
-async def list_members(request: Request) -> MemberList:
-    """The members of the cluster, this node first."""
-    return await members_of(node_of(request))
+async def list_members(request: Request) -> models.MemberList:
+    """The members that a node knows, including itself."""
+    node = node_of(request)
+    settings, gossip = node.settings, node.gossip
+    own = _member_load_of(load_of(node.cache, node.metrics))
+    if gossip is None:
+        alone = models.Member(
+            name=settings.node_name,
+            zone=settings.zone or None,
+            state="alive",
+            me=True,
+            peer_address=None,
+            gossip_address=None,
+            version=__version__,
+            keys=0,
+            round_trip_seconds=None,
+            load=own,
+        )
+        return models.MemberList(members=[alone])
+    members, round_trips = [], await gossip.round_trips()
+    for member, state in gossip.members():
+        me = member.name == gossip.me.name
+        known = node.operations.loads.of(member.name)
+        members.append(
+            models.Member(
+                name=member.name,
+                zone=member.zone or None,
+                state=state.value,
+                me=me,
+                peer_address=member.peer_addr or None,
+                gossip_address=member.gossip_addr or None,
+                version=member.version or None,
+                keys=gossip.keys_held_by(member),
+                filter_version=gossip.filter_version(member),
+                round_trip_seconds=round_trips.get(member.name),
+                load=own if me else _member_load_of(known) if known is not None else None,
+            )
+        )
+    return models.MemberList(members=members)
 
 
-async def get_savings(request: Request) -> Savings:
+async def get_savings(request: Request) -> models.Savings:
     """What the cluster has saved."""
     node = node_of(request)
     return await node.operations.loads.savings(load_of(node.cache, node.metrics))
 
 
-async def list_items(request: Request, *, all_nodes: bool, limit: int) -> ItemList:
+async def list_items(request: Request, *, all_nodes: bool, limit: int) -> models.ItemList:
     """The images, files and models of this node, or of all nodes."""
     node = node_of(request)
     if not all_nodes or node.gossip is None:
         own = await node.operations.items.for_client(limit)
-        return ItemList(items=own.items, total=own.total, nodes=1, missing=[])
+        return models.ItemList(items=own.items, total=own.total, nodes=1, missing=[])
     _, *others = node.gossip.members()
     expected = [member.name for member, state in others if state is not MemberState.LEFT]
     return await node.operations.cluster_items.for_client(limit, expected)
 
 
-async def list_goals(request: Request, *, reference: str | None) -> GoalList:
+async def list_goals(request: Request, *, reference: str | None) -> models.GoalList:
     """What is kept or prepared in the cluster."""
     return await node_of(request).goals.of_cluster(None if reference is None else parse_reference(reference))
 
 
-async def list_contents(request: Request, *, limit: int, after: str | None) -> ContentList:
+async def list_contents(request: Request, *, limit: int, after: str | None) -> models.ContentList:
     """What the cache contains, sorted by key."""
     node = node_of(request)
     entries = sorted(node.cache, key=lambda entry: entry.meta.key.text)
     rest = [entry for entry in entries if after is None or entry.meta.key.text > after]
     shown = rest[:limit]
-    return ContentList(
-        contents=[content_of(entry) for entry in shown],
+    return models.ContentList(
+        contents=[_content_of(entry) for entry in shown],
         total=len(entries),
         next=shown[-1].meta.key.text if len(rest) > limit else None,
     )
 
 
-async def list_transfers(request: Request) -> TransferList:
-    """Current and recent transfers to clients."""
-    return await transfers_of(node_of(request))
+async def list_transfers(request: Request) -> models.TransferList:
+    """Current and recent transfers to clients of this node."""
+    node = node_of(request)
+    name_of = await node.operations.items.namer()
+    now = node.transfers.clock()
+    return models.TransferList(
+        transfers=[
+            models.Transfer(
+                id=one.id,
+                key=one.key,
+                name=name_of(one.key),
+                kind=one.kind,
+                door="files" if one.kind == "file" else "mirror",
+                state=one.state,
+                closed_by_client=one.closed_by_client,
+                done_bytes=one.done,
+                total_bytes=one.total,
+                source_bytes=models.BytesBySource(**{kind.value: count for kind, count in one.by_source.items()}),
+                rate_bytes_per_second=round(one.rate(now), 1),
+                started_at=datetime.fromtimestamp(one.started_at, UTC),
+                correlation_id=one.correlation_id,
+            )
+            for one in node.transfers
+        ]
+    )
 
 
-async def get_history(request: Request) -> SampleList:
+async def get_history(request: Request) -> models.SampleList:
     """The bytes sent to clients over the last minutes."""
-    return SampleList(samples=list(node_of(request).history))
+    return models.SampleList(samples=list(node_of(request).history))
 
 
-async def list_images(request: Request) -> ImageList:
-    """How often upstream sent the same bytes, for each image."""
-    return images_of(node_of(request))
+async def list_images(request: Request) -> models.ImageList:
+    """How much of each image and file upstream has sent to this node, and to the other nodes that reported it."""
+    node = node_of(request)
+    now = int(time.time())
+    images = images_in(combined([*node.copies.newest_first(), *node.operations.loads.from_upstream]))
+    return models.ImageList(
+        members=1 + node.operations.loads.answered,
+        images=[
+            models.Image(
+                name=one.name,
+                size_bytes=one.size,
+                upstream_bytes=one.received,
+                distinct_bytes=one.distinct,
+                copies=round(one.copies, 3),
+                # Another node's clock may be ahead.
+                last_at=datetime.fromtimestamp(min(one.at, now), UTC),
+            )
+            for one in images[:IMAGES_SHOWN]
+        ],
+    )
 
 
 async def stream_events(request: Request) -> Response:
@@ -162,10 +269,10 @@ async def stream_events(request: Request) -> Response:
         with node.operations.loads.watched():
             while request.method == "GET" and node.state != "draining":
                 for name, snapshot in (
-                    ("status", status_of(node)),
-                    ("members", await members_of(node)),
-                    ("transfers", await transfers_of(node)),
-                    ("images", images_of(node)),
+                    ("status", await get_status(request)),
+                    ("members", await list_members(request)),
+                    ("transfers", await list_transfers(request)),
+                    ("images", await list_images(request)),
                 ):
                     data = json.dumps(snapshot.model_dump(mode="json"), separators=(",", ":"))
                     if sent.get(name) != data:
@@ -178,40 +285,106 @@ async def stream_events(request: Request) -> Response:
     return StreamingResponse(events(), media_type="text/event-stream", headers=headers)
 
 
-async def start_preheat(request: Request, *, body: PreheatRequest, x_hub_authorization: str | None) -> Response:
+async def start_preheat(request: Request, *, body: models.PreheatRequest, x_hub_authorization: str | None) -> Response:
     """Start a preheat, which downloads content to nodes."""
     node = node_of(request)
-    count = body.nodes.root if isinstance(body.nodes, NodeCount) else None
+    count = body.nodes.root if isinstance(body.nodes, models.NodeCount) else None
     selection = Selection(tuple(body.include or ()), tuple(body.exclude or ()))
     try:
         preheat = node.operations.preheats.start(body.references, count, selection, x_hub_authorization)
     except TooManyJobs as error:
-        return problem(
-            503,
-            "Service Unavailable",
-            str(error),
-            advice="wait until one of them has ended",
-            headers={"Retry-After": "5"},
-        )
+        return problem(503, str(error), advice="wait until one of them has ended", headers={"Retry-After": "5"})
     headers = {"Location": f"/api/v1/preheat/{preheat.id}"}
-    return JSONResponse(preheat_of(preheat).model_dump(mode="json"), 202, headers)
+    return JSONResponse(_preheat_of(preheat).model_dump(mode="json"), 202, headers)
 
 
-async def get_preheat(request: Request, *, id_: str) -> Preheat | Response:
+async def get_preheat(request: Request, *, id_: str) -> models.Preheat | Response:
     """The progress of a preheat."""
     preheat = node_of(request).operations.preheats.get(id_)
     if preheat is None:
         detail = f"no preheat {id_} on this node"
-        return problem(404, "Not Found", detail, advice="ask the node that started it, at most an hour after its end")
-    return preheat_of(preheat)
+        return problem(404, detail, advice="ask the node that started it, at most an hour after its end")
+    return _preheat_of(preheat)
 
 
-async def purge_content(request: Request, *, key: str, all_nodes: bool) -> Purge | Response:
+async def purge_content(request: Request, *, key: str, all_nodes: bool) -> models.Purge | Response:
     """Remove content from the cache of this node, or of all nodes."""
     target = str(parse_target(key))
-    nodes = await node_of(request).operations.purges.purge(key, all_nodes=all_nodes)
-    if not any(one.forgotten or one.error for one in nodes):
+    results, errors = await node_of(request).operations.purges.purge(key, all_nodes=all_nodes)
+    if not errors and not any(results.values()):
         where = "any node" if all_nodes else "this node"
         advice = None if all_nodes else "to remove it from all nodes, use all_nodes=true"
-        return problem(404, "Not Found", f"{target} is not cached on {where}", advice=advice)
-    return purge_of(target, nodes)
+        return problem(404, f"{target} is not cached on {where}", advice=advice)
+    return models.Purge(
+        target=target,
+        forgotten_bytes=sum(one.freed for one in results.values()),
+        forgotten_contents=sum(one.contents for one in results.values()),
+        nodes=[
+            models.PurgedNode(
+                name=name,
+                forgotten_bytes=one.freed,
+                forgotten_contents=one.contents,
+                kept=one.is_kept,
+                error=str(errors[name]) if name in errors else None,
+            )
+            for name, one in results.items()
+        ],
+    )
+
+
+def _member_load_of(load: Load) -> models.MemberLoad:
+    """A node's cache and traffic."""
+    return models.MemberLoad(
+        cache_used_bytes=load.cache_used,
+        cache_quota_bytes=load.cache_quota,
+        served=models.BytesBySource(
+            cache=load.served_cache,
+            containerd=load.served_containerd,
+            peer=load.served_peer,
+            upstream=load.served_upstream,
+        ),
+        received=models.ReceivedBytes(peer=load.received_peer, upstream=load.received_upstream),
+        uploaded=load.uploaded,
+    )
+
+
+def _content_of(entry: Entry) -> models.Content:
+    """An entry of the cache."""
+    meta = entry.meta
+    read = entry.last_read_wall
+    return models.Content(
+        key=meta.key.text,
+        kind=meta.kind,
+        digest=str(meta.digest) if meta.digest else None,
+        size_bytes=meta.size,
+        held_bytes=entry.held_bytes,
+        whole=entry.whole,
+        verified=entry.verified,
+        media_type=meta.media_type,
+        source=meta.source,
+        last_read_at=datetime.fromtimestamp(read, UTC) if read else None,
+    )
+
+
+def _preheat_of(preheat: Preheat) -> models.Preheat:
+    """The progress of a preheat."""
+    nodes = [(part.name, part.now) for part in preheat.nodes]
+    has_failed = any(now.state == "failed" for _, now in nodes)
+    return models.Preheat(
+        id=preheat.id,
+        references=preheat.shown,
+        state=("failed" if has_failed else "finished") if preheat.ended else "running",
+        started_at=datetime.fromtimestamp(preheat.started_at, UTC),
+        finished_at=datetime.fromtimestamp(preheat.finished_at, UTC) if preheat.finished_at is not None else None,
+        nodes=[
+            models.PreheatNode(
+                name=name,
+                state=now.state,
+                done_bytes=now.done,
+                total_bytes=now.total,
+                error=now.error,
+                left_out=now.left_out,
+            )
+            for name, now in nodes
+        ],
+    )
