@@ -7,7 +7,7 @@ it again.
 
 import logging
 import os
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -17,12 +17,12 @@ from app.calls.table import PURGE
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
+from app.content.manifest_document import children
 from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference
 from app.content.signatures import named_url
 from app.content.url_digest import digest_in_url
 from app.errors import SourceError
-from app.operations.held_images import Graph, listed_in, needed_only_by
 from app.operations.targets import parse_target
 from app.reading.resolver import Resolver
 
@@ -30,6 +30,9 @@ log = logging.getLogger(__name__)
 
 _ENCODINGS = (None, "gzip", "br", "zstd", "deflate")
 """The usual values of `Content-Encoding`, which is part of a file's key."""
+
+Graph = Mapping[Digest, Collection[Digest]]
+"""Each manifest or index on this node, with the digests that it lists. One that is not here lists nothing."""
 
 
 class Purger:
@@ -151,3 +154,30 @@ class Purges:
         without_parts = [node for node, one in results.items() if node not in errors and not one.parts >= known.parts]
         await purge_on(without_parts, PurgeInstruction(text_for_others, known.roots, known.parts))
         return results, errors
+
+
+def listed_in(data: bytes, media_type: str) -> frozenset[Digest]:
+    """Return the digests that a manifest or index lists, or none if it is invalid."""
+    return frozenset(child.digest for child in children(data, media_type))
+
+
+def parts_of(roots: Iterable[Digest], graph: Graph, *, without: Collection[Digest] = ()) -> set[Digest]:
+    """Return `roots` and everything that they list, directly or indirectly. Digests in `without` are not followed."""
+    found: set[Digest] = set()
+    pending = list(roots)
+    while pending:
+        digest = pending.pop()
+        if digest not in found and digest not in without:
+            found.add(digest)
+            pending.extend(graph.get(digest, ()))
+    return found
+
+
+def needed_only_by(roots: Collection[Digest], graph: Graph, parts: Collection[Digest] = ()) -> set[Digest]:
+    """Return `roots` and those of their parts that no other manifest on this node needs.
+
+    `parts` are additional parts known from other nodes, because their manifests may be missing here.
+    """
+    own = parts_of([*roots, *parts], graph)
+    others = [manifest for manifest in graph if manifest not in own]
+    return own - parts_of(others, graph, without=roots)

@@ -9,17 +9,9 @@ from app.routes.static import APP, Site
 _POLICY = "default-src 'self'; img-src 'self' data:; object-src 'none'; base-uri 'none'; frame-ancestors 'none'"
 _SITE = Site(APP / "docs_assets" / "docs.html", _POLICY, {})
 
+get_docs, get_docs_asset = _SITE.page, _SITE.file
+
 
 async def get_openapi(_request: Request) -> Response:
     """The document from which app/api was generated, as JSON."""
     return FileResponse(APP / "api" / "openapi.json", media_type="application/json")
-
-
-async def get_docs(_request: Request) -> Response:
-    """The documentation page."""
-    return _SITE.page()
-
-
-async def get_docs_asset(_request: Request, *, file: str) -> Response:
-    """One file of the page."""
-    return _SITE.file(file)

@@ -1,8 +1,5 @@
 """The status page. Its data comes from `/api/v1`, and browsers load its files only from this node."""
 
-from starlette.requests import Request
-from starlette.responses import Response
-
 from app.routes.static import APP, Site
 
 _POLICY = (
@@ -11,12 +8,4 @@ _POLICY = (
 )
 _SITE = Site(APP / "page" / "page.html", _POLICY, {"Cache-Control": "no-cache"})
 
-
-async def get_page(_request: Request) -> Response:
-    """The page."""
-    return _SITE.page()
-
-
-async def get_page_asset(_request: Request, *, file: str) -> Response:
-    """One file of the page."""
-    return _SITE.file(file)
+get_page, get_page_asset = _SITE.page, _SITE.file

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 
 APP = Path(__file__).parent.parent
@@ -26,14 +27,14 @@ class Site:
         found = (path for path in page.parent.rglob("*") if path.is_file() and path != page)
         self._files = {path.name: path for path in found if path.name not in _NOT_SERVED}
 
-    def page(self) -> Response:
+    async def page(self, _request: Request) -> Response:
         """The page itself."""
         headers = {**self._headers, "Content-Security-Policy": self._policy}
         return FileResponse(self._page, media_type="text/html", headers=headers)
 
-    def file(self, name: str) -> Response:
+    async def file(self, _request: Request, *, file: str) -> Response:
         """One of its files. Raises HTTPException with 404 if there is none."""
-        if (path := self._files.get(name)) is None:
-            raise HTTPException(404, f"/{self._page.stem} has no file {name!r}")
+        if (path := self._files.get(file)) is None:
+            raise HTTPException(404, f"/{self._page.stem} has no file {file!r}")
         headers = {**self._headers, "X-Content-Type-Options": "nosniff"}
         return FileResponse(path, media_type=_MEDIA_TYPES.get(path.suffix, "text/plain"), headers=headers)

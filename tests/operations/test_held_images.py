@@ -1,4 +1,4 @@
-"""Tests of `held_images`: which blobs only one image needs."""
+"""Tests of `purge`: which blobs only one image needs."""
 
 import json
 
@@ -6,7 +6,7 @@ import pytest
 
 from app.content.digest import Digest
 from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES
-from app.operations.held_images import Graph, listed_in, needed_only_by
+from app.operations.purge import Graph, listed_in, needed_only_by
 
 
 def d(name: str) -> Digest:
