@@ -20,7 +20,7 @@ from app.containerd.store import SharedBlobs, store_for
 from app.doctor.watch import watched_mirroring
 from app.hub.hub import open_hubs
 from app.keeping.build import Keeping
-from app.keeping.facts import GossipFacts
+from app.keeping.facts import Facts
 from app.keeping.holdings import Holdings, parts_of, stored_holdings
 from app.keeping.kept_list import ReadLabels
 from app.observability.copies import Copies
@@ -173,7 +173,7 @@ async def _build(
         tasks=tasks,
     )
     store.follow(lambda _change: core.reader.proofs.catch_up())
-    facts = GossipFacts(settings.node_name, gossip, base.advertiser.holder())
+    facts = Facts(settings.node_name, gossip, base.advertiser.holder())
     keeping = Keeping(settings, base.holdings, facts, store, cluster.others, upstream, tasks=tasks)
     consent = Consent(
         settings,

@@ -23,7 +23,7 @@ from app.keeping.kept_list import KeptList, ReadLabels
 from app.keeping.next_versions import NextVersions
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
-from app.keeping.unpacking import LeasingUnpacker
+from app.keeping.unpacking import Unpacker
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller
 from app.settings import Settings
@@ -86,7 +86,7 @@ class Keeping:
             tasks.create_task(kept.holdings.hash_regularly(), name="hashing kept content")
             releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
             tasks.create_task(releases.run(), name="releases of kept content")
-        unpacker = LeasingUnpacker(
+        unpacker = Unpacker(
             settings, cache, access, puller, kept.facts, is_pulled=self._next.is_pulled, has_clients=has_clients
         )
         keeper = Keeper(

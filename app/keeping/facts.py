@@ -6,7 +6,6 @@ false positives that is wrong once in 10^12 lookups, and at the highest rate onc
 
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Protocol
 
 from app.cache.advertised import HeldListener
 from peerd_gossip import Gossip, MemberState, key_hash
@@ -39,23 +38,8 @@ class Statement(StrEnum):
         return " ".join((self, *subject))
 
 
-class Facts(Protocol):
-    """The statements of all live nodes. `me` is the name of this one."""
-
-    me: str
-
-    def publish(self, topic: str, facts: Iterable[str]) -> None:
-        """Replace this node's statements about a topic."""
-
-    def nodes(self, fact: str) -> frozenset[str]:
-        """The live nodes that make a statement, including this one."""
-
-    def is_settled(self, running_seconds: float) -> bool:
-        """Whether this node knows the statements of the others, or has waited long enough for them."""
-
-
-class GossipFacts:
-    """`Facts` in Bloom filters. `gossip` is None if the node runs alone."""
+class Facts:
+    """The statements of all live nodes. `me` is the name of this one; `gossip` is None if it runs alone."""
 
     def __init__(self, me: str, gossip: Gossip | None, listener: HeldListener) -> None:
         self.me = me
@@ -64,13 +48,13 @@ class GossipFacts:
         self._own: dict[str, frozenset[str]] = {}
 
     def publish(self, topic: str, facts: Iterable[str]) -> None:
-        """See `Facts`."""
+        """Replace this node's statements about a topic."""
         before, self._own[topic] = self._own.get(topic, frozenset()), frozenset(facts)
         self._listener.gone([key for fact in before - self._own[topic] for key in _keys(fact)])
         self._listener.held([key for fact in self._own[topic] - before for key in _keys(fact)])
 
     def nodes(self, fact: str) -> frozenset[str]:
-        """See `Facts`."""
+        """The live nodes that make a statement, including this one."""
         own = frozenset([self.me] if any(fact in facts for facts in self._own.values()) else [])
         if (gossip := self._gossip) is None:
             return own
@@ -79,7 +63,7 @@ class GossipFacts:
         return own.union(first and first.intersection(*holders))
 
     def is_settled(self, running_seconds: float) -> bool:
-        """See `Facts`."""
+        """Whether this node knows the statements of the others, or has waited long enough for them."""
         if self._gossip is None or running_seconds >= FILTERS_SECONDS_MAX:
             return True
         seen = self._gossip.statistics()

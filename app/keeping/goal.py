@@ -1,4 +1,4 @@
-"""What a node should have, and the interfaces between the keeper and those that give it goals or unpack for it."""
+"""What a node should have, how far it is with that, and the interface of those that give the keeper goals."""
 
 import hashlib
 from collections.abc import Collection
@@ -71,19 +71,3 @@ class GoalSource(Protocol):
 
     def goals(self) -> Collection[Goal]:
         """The current goals, from memory. The keeper asks every second, and gives up the goals that are missing."""
-
-
-class Unpacker(Protocol):
-    """Has containerd unpack images, and holds their snapshots. `image` always has a digest.
-
-    `unpack` may be cancelled. It raises Unsuitable, or another PeerdError if a later attempt may work.
-    """
-
-    def holds(self, goal: Goal, image: ImageReference) -> bool:
-        """Whether a pull of the image would have nothing to unpack. From memory: the keeper asks every second."""
-
-    async def unpack(self, goal: Goal, image: ImageReference) -> bool:
-        """Unpack an image from this node and others, and give up the goal's previous one. False: a pull came first."""
-
-    async def release(self, goal: Goal) -> None:
-        """Give up the snapshots of a goal, if it has any. Raises no errors."""

@@ -13,9 +13,10 @@ from app.content.digest import Digest
 from app.content.reference import ImageReference
 from app.errors import PeerdError
 from app.keeping.facts import Facts, Statement
-from app.keeping.goal import Goal, GoalSource, Progress, Unpacker, Unsuitable
+from app.keeping.goal import Goal, GoalSource, Progress, Unsuitable
 from app.keeping.holdings import Holdings
 from app.keeping.rules import is_ready
+from app.keeping.unpacking import Unpacker
 
 log = logging.getLogger(__name__)
 

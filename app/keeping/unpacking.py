@@ -91,8 +91,10 @@ class _Holding:
         return margin + (self.spare_before if self.plan.needs_bytes else max(0, min(room.spare, self.spare_before)))
 
 
-class LeasingUnpacker:
-    """An `Unpacker` that works on one image at a time. `run` must be started first.
+class Unpacker:
+    """Works on one image at a time, which always has a digest. `run` must be started first.
+
+    `unpack` may be cancelled. It raises Unsuitable, or another PeerdError if a later attempt may work.
 
     Args:
         settings: name containerd, and may raise the reserve.
@@ -132,7 +134,7 @@ class LeasingUnpacker:
         self._one_at_a_time = asyncio.Lock()
 
     def holds(self, goal: Goal, image: ImageReference) -> bool:
-        """See `Unpacker`."""
+        """Whether a pull of the image would have nothing to unpack. From memory: the keeper asks every second."""
         return self._is_taken_over(goal, image) or any(
             one.is_complete and (one.goal, one.plan.image) == (goal, image) for one in self._holdings
         )

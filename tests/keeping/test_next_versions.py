@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
+from typing import Any, cast
 
 from app.calls.documents import (
     PulledImage,
@@ -33,7 +34,12 @@ class Node(FakeOtherNodes):
         self.notices = self.failures = 0
         self.now = asyncio.get_running_loop().time
         self.versions = NextVersions(
-            patterns, lambda: {Name(""): list(self.images.values())}, self, self, tasks=Tasks(), clock=self.now
+            patterns,
+            lambda: {Name(""): list(self.images.values())},
+            cast("Any", self),
+            self,
+            tasks=Tasks(),
+            clock=self.now,
         )
         cluster.append(self)
 

@@ -26,9 +26,9 @@ from app.content.reference import ImageReference
 from app.content.source import SourceKind
 from app.errors import PeerdError, Unobtainable
 from app.keeping import turns, unpacking
-from app.keeping.facts import GossipFacts
+from app.keeping.facts import Facts
 from app.keeping.goal import Goal, Unsuitable
-from app.keeping.unpacking import LeasingUnpacker
+from app.keeping.unpacking import Unpacker
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.oci import OciImage, build_image, image_of, layer
@@ -73,9 +73,9 @@ class Images:
 
 @dataclass
 class Node:
-    unpacker: LeasingUnpacker
+    unpacker: Unpacker
     images: Images
-    facts: GossipFacts
+    facts: Facts
 
 
 @pytest.fixture
@@ -95,14 +95,14 @@ def containerd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cont
 @asynccontextmanager
 async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) -> AsyncIterator[Node]:
     options = {"node_name": "a", "containerd_socket": str(containerd.socket), "cache_min_free": str(reserve)}
-    images, facts = Images(), GossipFacts("a", None, NO_LISTENER)
+    images, facts = Images(), Facts("a", None, NO_LISTENER)
     async with (
         Threads() as threads,
         ChunkCache.open(folder / "cache", quota=MIB, chunk_size=MIB, threads=threads) as cache,
         Tasks() as tasks,
     ):
         source = cast("Any", images)
-        unpacker = LeasingUnpacker(
+        unpacker = Unpacker(
             load_settings(options, {}),
             cache,
             source,
