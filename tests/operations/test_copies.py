@@ -23,19 +23,10 @@ from app.observability.copies import (
     name_of,
     piece_size,
 )
+from tests.support.clock import Clock
 
 KIB, MIB = 1 << 10, 1 << 20
 FILE = FileAtUrl("https://store.test/data/disk.img?sig=secret")
-
-
-class Clock:
-    """A clock that the test sets."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def content(name: str, size: int, location: Location | None = FILE) -> Content:

@@ -5,19 +5,12 @@ from dataclasses import dataclass
 import pytest
 
 from app.operations.jobs import ENDED_MAX, KEPT_SECONDS, RUNNING_MAX, JobList, TooManyJobs
+from tests.support.clock import Clock
 
 
 @dataclass
 class Job:
     ended: bool = False
-
-
-@dataclass
-class Clock:
-    now: float = 0.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def test_the_number_of_running_jobs_is_limited() -> None:
@@ -38,7 +31,7 @@ def test_a_finished_job_is_kept_for_a_while() -> None:
     kept.put("a", job := Job())
     job.ended = True
     assert kept.get("a") is job
-    clock.now = KEPT_SECONDS - 1
+    clock.now += KEPT_SECONDS - 1
     assert kept.get("a") is job
     clock.now += 1
     assert kept.get("a") is None
@@ -48,7 +41,7 @@ def test_a_running_job_is_never_removed() -> None:
     clock = Clock()
     kept: JobList[Job] = JobList(clock)
     kept.put("a", job := Job())
-    clock.now = 10 * KEPT_SECONDS
+    clock.now += 10 * KEPT_SECONDS
     assert kept.get("a") is job
 
 

@@ -4,16 +4,7 @@ import pytest
 
 from app.content.source import SourceKind
 from app.observability.transfers import RATE_SECONDS, Transfers
-
-
-class Clock:
-    """A clock that the test sets."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
+from tests.support.clock import Clock
 
 
 class Client:

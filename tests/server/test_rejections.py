@@ -6,13 +6,7 @@ from starlette.responses import PlainTextResponse
 from app.server.messages import CLIENT_NAMES
 from app.server.rejections import LOG_SECONDS, REASONS_MAX, Rejections, names_in
 from app.swarm.server.members_only import MembersOnly
-
-
-class Clock:
-    now = 0.0
-
-    def __call__(self):
-        return self.now
+from tests.support.clock import Clock
 
 
 def test_reason_is_logged_once_a_minute_with_its_repetitions(caplog):
