@@ -202,7 +202,6 @@ async def _build(
     goals = keeping.start(
         cache,
         consent,
-        hubs,
         operations.puller,
         has_clients=lambda: bool(transfers),
         read_labels=read_labels,

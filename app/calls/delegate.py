@@ -28,7 +28,6 @@ from cachetools import TTLCache
 from pydantic import AliasChoices, Field
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from app.calls import table
 from app.concurrency.single_flight import mark_retrieved
@@ -205,11 +204,7 @@ class NameRoutes:
         self._manifests = manifests
         self._hubs = {hub.source.url: hub for hub in hubs}
         self._further = further
-
-    @property
-    def routes(self) -> list[Route]:
-        """Routes for the peer listener."""
-        return [
+        self.routes = [
             route("POST", table.RESOLVE_PATH, _answering(self._resolve)),
             route("POST", table.MANIFEST_PATH, _answering(self._manifest)),
             route("POST", table.PUBLIC_PATH, _answering(self._public)),

@@ -10,9 +10,7 @@ from dataclasses import dataclass
 from starlette.routing import Route
 
 from app.cache import advertised
-from app.calls.documents import (
-    ReplacedFile,
-)
+from app.calls.documents import ReplacedFile
 from app.calls.nodes import OtherNodes
 from app.calls.table import REPLACED
 from app.concurrency.tasks import Tasks

@@ -19,7 +19,6 @@ from app.consent.outages import SILENT_SECONDS
 from app.content.json_text import parsed
 from app.content.location import FileAtUrl
 from app.content.names import Name
-from app.content.source import Delegate
 from app.errors import ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.hub.authorities import Answered, Listed, RepositoryAuthority, ResponseAuthority
 from app.hub.files import HubFile, HubFiles
@@ -32,7 +31,7 @@ from app.hub.target import Target, parse_target
 from app.observability.labels import Labels
 from app.reading.build import Core
 from app.reading.documents import Documents
-from app.reading.library import Found, Library
+from app.reading.library import Found
 from app.settings.values import HubLocation
 from app.upstream.hub_api import HubApi
 
@@ -57,19 +56,12 @@ class Hub:
     """
 
     def __init__(
-        self,
-        name: str,
-        source: HubSource,
-        library: Library,
-        documents: Documents,
-        delegate: Delegate,
-        access: Access,
-        labels: Labels,
+        self, name: str, source: HubSource, core: Core, documents: Documents, access: Access, labels: Labels
     ) -> None:
         self.source = source
-        self.library = library
-        self.memory = HubMemory(source, library, documents, delegate, ttl_seconds=access.gate.ttl_seconds)
-        self.files = HubFiles(name, source, library, access, labels)
+        self.library = core.library
+        self.memory = HubMemory(source, core, documents, ttl_seconds=access.gate.ttl_seconds)
+        self.files = HubFiles(name, source, core.library, access, labels)
         self._access = access
         self._gate = access.gate
 
@@ -250,10 +242,7 @@ def open_hubs(
         size_max=RESPONSE_SIZE_MAX,
         is_type=lambda media_type: media_type in (MEDIA_TYPE, LISTING_TYPE),
     )
-    return {
-        one.name: Hub(one.name, HubSource(one.url, api), core.library, documents, core.sources.delegate, access, labels)
-        for one in locations
-    }
+    return {one.name: Hub(one.name, HubSource(one.url, api), core, documents, access, labels) for one in locations}
 
 
 async def _files_of(repository: Repository, tree: Target, is_wanted: Callable[[str], bool]) -> list[HubFile]:

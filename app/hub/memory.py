@@ -29,8 +29,8 @@ from app.hub.listing import LISTING_TYPE, ListedFile, Listing, commit_in
 from app.hub.response import HEAD_BYTES_MAX, MEDIA_TYPE, HubRefused, HubResponse, Streamed
 from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
+from app.reading.build import Core
 from app.reading.documents import Documents, bytes_of
-from app.reading.library import Library
 
 FILES_REMEMBERED = 4096
 """For how many files the hub's response stays in memory, with about 500 bytes each. A full cache may evict it from the
@@ -69,21 +69,18 @@ class HubMemory:
 
     Args:
         source: the hub itself.
-        library: has the cache and the resolver.
+        core: has the cache, the resolver, and the nodes that send anonymous requests to the hub for all nodes.
         documents: stores responses and listings.
-        delegate: the nodes that send anonymous requests to the hub for all nodes.
         ttl_seconds: `--consent-ttl`, for what changes only if the owner gates the repository. Commits, descriptions
             and lists of branches expire after `--tag-ttl`.
     """
 
-    def __init__(
-        self, source: HubSource, library: Library, documents: Documents, delegate: Delegate, *, ttl_seconds: float
-    ) -> None:
+    def __init__(self, source: HubSource, core: Core, documents: Documents, *, ttl_seconds: float) -> None:
         self._source = source
-        self._cache = library.cache
-        self._resolver = library.resolver
+        self._cache = core.cache
+        self._resolver = core.resolver
         self._documents = documents
-        self._delegate = delegate
+        self._delegate = core.sources.delegate
         self._ttl_seconds = ttl_seconds
         self._hash = KeyedHash()
         self._files: LRUCache[Digest, HubResponse] = LRUCache(FILES_REMEMBERED)

@@ -1,7 +1,7 @@
 """Builds what keeps and prepares content."""
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from starlette.routing import Route
 
@@ -13,7 +13,6 @@ from app.concurrency.tasks import Tasks
 from app.consent.build import Consent
 from app.containerd.store import ContainerdStore
 from app.content.reference import ImageReference
-from app.hub.hub import Hub
 from app.keeping.facts import Facts
 from app.keeping.fetcher import Fetcher
 from app.keeping.goal import GoalSource
@@ -56,7 +55,6 @@ class Keeping:
         self,
         cache: ChunkCache,
         consent: Consent,
-        hubs: Mapping[str, Hub],
         puller: Puller,
         *,
         has_clients: Callable[[], bool],
@@ -71,7 +69,6 @@ class Keeping:
             puller,
             self.versions,
             access,
-            hubs,
             upstream=self._upstream,
             pull_through=settings.pull_through,
             credentials=CredentialFile(settings.registry_auth),

@@ -5,7 +5,6 @@ If upstream fails, the node keeps the newest version that any holder has, and co
 
 import asyncio
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -42,7 +41,6 @@ class Fetcher:
         puller: downloads.
         versions: what this node and others keep.
         access: with this node's credentials.
-        hubs: by name.
         upstream: is asked directly where a remembered answer will not do.
         pull_through: whether this node fetches from registries.
         credentials: the password of a hub's host is this node's token for it.
@@ -53,7 +51,6 @@ class Fetcher:
         puller: Puller,
         versions: KeptVersions,
         access: Access,
-        hubs: Mapping[str, Hub],
         *,
         upstream: UpstreamSource,
         pull_through: bool,
@@ -63,7 +60,6 @@ class Fetcher:
         self._versions = versions
         self._holdings = versions.list.holdings
         self._access = access
-        self._hubs = hubs
         self._upstream = upstream
         self._pull_through = pull_through
         self._credentials = credentials
@@ -224,7 +220,7 @@ class Fetcher:
                 self._holdings.put(goal.id, replace(holding, is_private=is_private, is_deleted=is_deleted))
 
     def _hub(self, model: ModelReference) -> Hub:
-        if (hub := self._hubs.get(model.hub)) is None:
+        if (hub := self._puller.hubs.get(model.hub)) is None:
             raise ContentUnknown(f"{model.hub} is not a hub of this node (--hub)")
         return hub
 

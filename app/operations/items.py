@@ -278,10 +278,9 @@ def _item(group: _Group, held: Sequence[_Held]) -> Item:
 class ClusterItems:
     """The items of all nodes. Each node is asked for each list, so nothing is exchanged while nobody looks."""
 
-    def __init__(self, own: Items, others: OtherNodes, *, seconds: float = CLUSTER_SECONDS) -> None:
+    def __init__(self, own: Items, others: OtherNodes) -> None:
         self._own = own
         self._others = others
-        self._seconds = seconds
         self._asking: SingleFlight[None, ItemList] = SingleFlight()
 
     async def for_client(self, limit: int, expected: Sequence[str]) -> ItemList:
@@ -298,7 +297,7 @@ class ClusterItems:
         own = await self._own.for_client(CLUSTER_ITEMS_MAX)
         lists, parts = [own.items], set(own.parts)
         missing: dict[str, Reason] = dict.fromkeys([*expected, *names], "no_answer")
-        answers, errors = await self._others.ask_all(names, ITEMS, request, self._seconds)
+        answers, errors = await self._others.ask_all(names, ITEMS, request, CLUSTER_SECONDS)
         missing.update({name: "older_version" for name, error in errors.items() if isinstance(error, UnknownToNode)})
         for name, answer in answers.items():
             lists.append(answer.items[: request.limit])

@@ -88,6 +88,7 @@ class _Download:
         return ContentKey.of_digest(location.digest)
 
 
+@dataclass(eq=False, repr=False)
 class PullJob:
     """An instruction in progress. `progress` can be read at any time.
 
@@ -102,28 +103,20 @@ class PullJob:
         total: number of bytes of the whole instruction, as soon as it is known.
     """
 
-    def __init__(
-        self,
-        instruction: PullInstruction,
-        authorization: str | None = None,
-        *,
-        via: Via = Via.ANY,
-        only: Collection[Digest] | None = None,
-    ) -> None:
-        self.instruction = instruction
-        self.via = via
-        self.only = only
-        self.authorization = authorization
-        self.private_commits: dict[str, str] = {}
-        self.grantees: dict[str, tuple[str, ...]] = {}
-        self.versions: list[str] = []
-        self.parts: dict[str, int] = {}
-        self.state: PullState = "waiting"
-        self.total: int | None = None
-        self.done = 0
-        self._readings: set[Readable] = set()
-        self.errors: dict[int, Exception] = {}
-        self._left_out: list[str] = []
+    instruction: PullInstruction
+    authorization: str | None = None
+    via: Via = Via.ANY
+    only: Collection[Digest] | None = None
+    private_commits: dict[str, str] = field(default_factory=dict)
+    grantees: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    versions: list[str] = field(default_factory=list)
+    parts: dict[str, int] = field(default_factory=dict)
+    errors: dict[int, Exception] = field(default_factory=dict)
+    state: PullState = "waiting"
+    total: int | None = None
+    done: int = 0
+    _readings: set[Readable] = field(default_factory=set)
+    _left_out: list[str] = field(default_factory=list)
 
     @property
     def progress(self) -> PullProgress:
@@ -197,7 +190,7 @@ class Puller:
         """`is_announced` returns whether another live node is known to hold a key of `advertised`."""
         self._cache = cache
         self._access = access
-        self._hubs = hubs
+        self.hubs = hubs
         self._registry_hosts = registry_hosts
         self._is_announced = is_announced
 
@@ -267,7 +260,7 @@ class Puller:
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:
         tree, selection = parse_target(reference.files), job.instruction.selection
-        if (hub := self._hubs.get(reference.hub)) is None or tree is None:
+        if (hub := self.hubs.get(reference.hub)) is None or tree is None:
             raise ContentUnknown(f"{reference.hub} is not a hub of this node (--hub)")
         if (commit := job.instruction.private_commits.get(text)) is not None:
             grantees = job.instruction.grantees.get(text, ())

@@ -138,9 +138,10 @@ class Thousand(FakeOtherNodes):
         return answers.get(name, listed(item(None, 5)))
 
 
-async def test_thousand_nodes() -> None:
+async def test_thousand_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     others = Thousand()
-    cluster = ClusterItems(cast("Items", Own()), others, seconds=2.0)
+    cluster = ClusterItems(cast("Items", Own()), others)
+    monkeypatch.setattr("app.operations.items.CLUSTER_SECONDS", 2.0)
     found, same = await asyncio.gather(*(cluster.for_client(10, ["failed"]) for _ in range(2)))
     assert found == same
     assert [(one.name, one.nodes, one.complete_nodes, one.held_bytes) for one in found.items] == [
