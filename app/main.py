@@ -25,9 +25,9 @@ from app.observability import logs
 from app.observability.request import instrument
 from app.routes import error_responses
 from app.routes.node import Node
-from app.routes.request_body import LimitedBody
 from app.server.handover import Handover, Inherited, take_over
 from app.server.limits import set_soft_limit
+from app.server.restricted import LimitedBody
 from app.server.sockets import ListenError, taken_address
 from app.settings import Settings, misspelt_variables
 from peerd_gossip import GossipError

@@ -1,11 +1,15 @@
-"""Restricts the application to some of its paths and clients, for additional listeners that other hosts can reach."""
+"""Restricts the application to small bodies, and on listeners that other hosts can reach, to some paths and clients."""
 
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address
 
+from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse
 
 from app.server.messages import App, Message, Receive, Send
+
+REQUEST_BYTES_MAX = 2 << 20
+"""The largest valid requests, which preheat a hundred images or URLs, have a few hundred thousand bytes."""
 
 _OPERATIONS = ("/metrics/prometheus", "/healthz", "/readyz")
 
@@ -45,3 +49,24 @@ def _restricted(app: App, is_served: Callable[[str], bool], served: str) -> App:
         await app(scope, receive, send)
 
     return listener
+
+
+class LimitedBody:
+    """ASGI middleware, because FastAPI reads bodies into memory. It responds 413 once REQUEST_BYTES_MAX were read."""
+
+    def __init__(self, app: App) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        """Handle a request."""
+        left = REQUEST_BYTES_MAX
+
+        async def receive_limited() -> Message:
+            nonlocal left
+            message = await receive()
+            left -= len(message.get("body", b""))
+            if left < 0:
+                raise HTTPException(413, f"the request's body is longer than {REQUEST_BYTES_MAX >> 20} MiB")
+            return message
+
+        await self._app(scope, receive_limited, send)

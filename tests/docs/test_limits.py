@@ -15,7 +15,7 @@ DOCUMENTED = {
 # The text of each row, up to a semicolon, and the constant that enforces the limit.
 CONSTANTS = {
     "size of a request's head, or of its trailers": "app.server.limits:HEAD_BYTES_MAX",
-    "size of a request's body": "app.routes.request_body:REQUEST_BYTES_MAX",
+    "size of a request's body": "app.server.restricted:REQUEST_BYTES_MAX",
     "length of a URL behind `/blobs/`": "app.upstream.policy.url:URL_LENGTH_MAX",
     "characters in a repository's name": "app.content.reference:_REPOSITORY_LENGTH_MAX",
     "ranges in one request": "app.routes.responses.http_range:RANGES_MAX",

@@ -1,4 +1,4 @@
-"""Parses `Range` headers (RFC 9110, section 14).
+"""Parses `Range` headers, and frames several ranges in one response (RFC 9110, section 14).
 
 The last position of an HTTP range is inclusive, the `stop` of a `ByteRange` is not. This module converts between them.
 
@@ -16,12 +16,16 @@ programs and proxies that send `Range` with each request take a 416 for an error
 """
 
 import itertools
+import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import TypeVar
 
-from app.content.byte_range import ByteRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.errors import BadRequest, RangeNotSatisfiable
+
+T = TypeVar("T")
 
 RANGES_MAX = 1024
 """Podman and CRI-O request up to this number when they pull a part of a zstd:chunked layer. Section 14.2 describes many
@@ -105,3 +109,34 @@ def _overlap(ranges: Sequence[ByteRange]) -> bool:
     """Whether any byte would be sent twice (section 14.2, on overlapping ranges)."""
     in_order = sorted(ranges)
     return any(after.start < before.stop for before, after in itertools.pairwise(in_order))
+
+
+class ByteRanges:
+    """The text around the ranges of one response: `multipart/byteranges` (section 14.6).
+
+    Attributes:
+        content_type: the media type, including the boundary.
+        content_length: size of the whole body.
+    """
+
+    def __init__(self, ranges: Sequence[ByteRange], media_type: str, size: int) -> None:
+        boundary = os.urandom(16).hex()
+        self.content_type = f"multipart/byteranges; boundary={boundary}"
+        self._ranges = ranges
+        self._size = size
+        self._start = f"\r\n--{boundary}\r\nContent-Type: {media_type}\r\nContent-Range: "
+        self._end = f"\r\n--{boundary}--\r\n".encode()
+        self.content_length = len(self._end) + sum(len(self._before(one)) + len(one) for one in ranges)
+
+    def around(self, bodies: Iterable[T]) -> Iterator[bytes | T]:
+        """Yield the whole body. `bodies` has the bytes of each range, and each is only taken when it is next."""
+        for one, body in zip(self._ranges, bodies, strict=True):
+            yield self._before(one)
+            yield body
+        yield self._end
+
+    def _before(self, one: ByteRange) -> bytes:
+        text = f"{self._start}{ContentRange(one, self._size)}\r\n\r\n"
+        if one is self._ranges[0]:
+            text = text.removeprefix("\r\n")
+        return text.encode("latin-1")  # The encoding of the response's head.

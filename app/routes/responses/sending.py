@@ -26,9 +26,8 @@ from app.observability.transfers import Transfer, Transfers
 from app.reading.library import Found, Library
 from app.reading.reader import Reading
 from app.routes.responses.clients import falls_back
-from app.routes.responses.http_range import RequestedRange, resolve
+from app.routes.responses.http_range import ByteRanges, RequestedRange, resolve
 from app.routes.responses.mirror_timeout import MirrorTimeout
-from app.routes.responses.multipart import ByteRanges
 from app.server.messages import BodyBrokenOff, Send, send_slice
 
 log = logging.getLogger(__name__)
