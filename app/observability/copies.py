@@ -16,11 +16,13 @@ other.
 
 import hashlib
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 
 from cachetools import FIFOCache
 
+from app.api.models import Image
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.location import BlobInRegistry, Location
 from app.content.source import Content
@@ -132,35 +134,18 @@ def combined(reported: Iterable[Received]) -> list[Received]:
     return sorted(known.values(), key=lambda one: one.at, reverse=True)[:CONTENTS_MAX]
 
 
-@dataclass(frozen=True, slots=True)
-class ImageCopies:
-    """What upstream sent of one image or file, in bytes. `size` counts only blobs of which upstream sent any bytes."""
-
-    name: str
-    size: int
-    received: int
-    distinct: int
-    at: int
-
-    @property
-    def copies(self) -> float:
-        """How often upstream sent the same bytes on average."""
-        return self.received / self.distinct
-
-
-def images_in(received: Sequence[Received]) -> list[ImageCopies]:
-    """Group records, one for each blob, by image; newest first."""
+def images_in(reported: Iterable[Received]) -> Iterator[Image]:
+    """Combine the records of several nodes by image; newest first."""
     by_name: dict[str, list[Received]] = {}
-    for one in received:
+    for one in combined(reported):
         by_name.setdefault(one.name, []).append(one)
-    images = [
-        ImageCopies(
-            name,
-            sum(one.size for one in parts),
-            sum(one.count for one in parts),
-            sum(one.distinct for one in parts),
-            max(one.at for one in parts),
+    for name, parts in by_name.items():
+        count, distinct = sum(one.count for one in parts), sum(one.distinct for one in parts)
+        yield Image(
+            name=name,
+            size_bytes=sum(one.size for one in parts),
+            upstream_bytes=count,
+            distinct_bytes=distinct,
+            copies=round(count / distinct, 3),
+            last_at=datetime.fromtimestamp(min(parts[0].at, int(time.time())), UTC),  # A node's clock may be ahead.
         )
-        for name, parts in by_name.items()
-    ]
-    return sorted(images, key=lambda image: image.at, reverse=True)

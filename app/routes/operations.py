@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
+from itertools import islice
 
 from fastapi import Request
 from prometheus_client.exposition import choose_encoder
@@ -18,7 +19,7 @@ from app.calls.documents import Load
 from app.content.reference import Selection, parse_reference
 from app.doctor.checks import unmirrored_text
 from app.errors import TooManyJobs
-from app.observability.copies import combined, images_in
+from app.observability.copies import images_in
 from app.observability.metrics import value_of
 from app.operations.loads import load_of
 from app.operations.preheat import Preheat
@@ -240,23 +241,8 @@ async def get_history(request: Request) -> models.SampleList:
 async def list_images(request: Request) -> models.ImageList:
     """How much of each image and file upstream has sent to this node, and to the other nodes that reported it."""
     node = node_of(request)
-    now = int(time.time())
-    images = images_in(combined([*node.copies.newest_first(), *node.operations.loads.from_upstream]))
-    return models.ImageList(
-        members=1 + node.operations.loads.answered,
-        images=[
-            models.Image(
-                name=one.name,
-                size_bytes=one.size,
-                upstream_bytes=one.received,
-                distinct_bytes=one.distinct,
-                copies=round(one.copies, 3),
-                # Another node's clock may be ahead.
-                last_at=datetime.fromtimestamp(min(one.at, now), UTC),
-            )
-            for one in images[:IMAGES_SHOWN]
-        ],
-    )
+    images = images_in([*node.copies.newest_first(), *node.operations.loads.from_upstream])
+    return models.ImageList(members=1 + node.operations.loads.answered, images=list(islice(images, IMAGES_SHOWN)))
 
 
 async def stream_events(request: Request) -> Response:

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from app.api.models import Image
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -17,7 +18,6 @@ from app.observability.copies import (
     NAME_LENGTH_MAX,
     PIECES_MAX,
     Copies,
-    ImageCopies,
     combined,
     images_in,
     name_of,
@@ -39,11 +39,11 @@ def blob(repository: str, data: bytes, key: str | None = None) -> Content:
     return Content(ContentKey(key or str(digest)), digest, len(data), Stat(len(data), None), location)
 
 
-def combined_copies(nodes: Sequence[Copies]) -> list[ImageCopies]:
-    return images_in(combined(one for node in nodes for one in node.newest_first()))
+def combined_copies(nodes: Sequence[Copies]) -> list[Image]:
+    return list(images_in(one for node in nodes for one in node.newest_first()))
 
 
-def single_image(nodes: Sequence[Copies]) -> ImageCopies:
+def single_image(nodes: Sequence[Copies]) -> Image:
     [image] = combined_copies(nodes)
     return image
 
@@ -53,7 +53,7 @@ def test_three_nodes_that_share_the_download_make_one_copy() -> None:
     for number, node in enumerate(nodes):
         node.record_upstream_bytes(shared, ByteRange(number * MIB, (number + 1) * MIB))
     image = single_image(nodes)
-    assert (image.name, image.size, image.received) == ("store.test/data/disk.img", 3 * MIB, 3 * MIB)
+    assert (image.name, image.size_bytes, image.upstream_bytes) == ("store.test/data/disk.img", 3 * MIB, 3 * MIB)
     assert image.copies == 1
 
 
@@ -70,7 +70,7 @@ def test_a_piece_that_two_nodes_fetched_counts_twice() -> None:
     for node in nodes:
         node.record_upstream_bytes(large, ByteRange(7 * MIB, 9 * MIB))
     image = single_image(nodes)
-    assert (image.received, image.distinct, image.size) == (4 * MIB, 2 * MIB, 300 * MIB)
+    assert (image.upstream_bytes, image.distinct_bytes, image.size_bytes) == (4 * MIB, 2 * MIB, 300 * MIB)
     assert image.copies == 2
 
 
@@ -84,8 +84,8 @@ def test_the_copies_of_an_image_include_all_its_blobs() -> None:
         node.record_upstream_bytes(small, ByteRange(0, 5))
     nodes[1].record_upstream_bytes(large, ByteRange(0, MIB))
     image = single_image(nodes)
-    assert (image.name, image.size, image.received) == ("reg.test/team/app", MIB + 5, MIB + 10)
-    assert image.distinct == MIB + 5
+    assert (image.name, image.size_bytes, image.upstream_bytes) == ("reg.test/team/app", MIB + 5, MIB + 10)
+    assert image.distinct_bytes == MIB + 5
 
 
 def test_a_blob_is_counted_as_the_same_after_its_verification() -> None:
@@ -101,7 +101,7 @@ def test_versions_of_a_file_are_counted_separately() -> None:
     node.record_upstream_bytes(content("old", MIB), ByteRange(0, MIB))
     node.record_upstream_bytes(content("new", MIB), ByteRange(0, MIB))
     assert single_image([node]).copies == 1
-    assert single_image([node]).size == 2 * MIB
+    assert single_image([node]).size_bytes == 2 * MIB
 
 
 def test_a_restarted_download_is_more_than_one_copy() -> None:
@@ -127,8 +127,8 @@ def test_the_result_is_at_least_one_and_at_most_the_real_number(size: int, parts
         differing += max(0, span.stop - max(reached, span.start))
         reached = max(reached, span.stop)
     image = single_image(nodes)
-    assert image.received == sum(map(len, spans))
-    assert differing <= image.distinct <= image.received
+    assert image.upstream_bytes == sum(map(len, spans))
+    assert differing <= image.distinct_bytes <= image.upstream_bytes
 
 
 @pytest.mark.parametrize("size", [1, 64 * KIB, 64 * KIB + 1, 64 * MIB, 64 * MIB + 1, 10 << 30, 1 << 59])
@@ -211,7 +211,7 @@ def test_images_are_sorted_newest_first() -> None:
     for repository in ("first", "second", "first"):
         node.record_upstream_bytes(blob(repository, repository.encode() * round(clock.now)), ByteRange(0, 5))
         clock.now += 1
-    assert [(image.name, image.at) for image in combined_copies([node])] == [
+    assert [(image.name, image.last_at.timestamp()) for image in combined_copies([node])] == [
         ("reg.test/first", 1002),
         ("reg.test/second", 1001),
     ]
@@ -221,7 +221,7 @@ def test_different_sizes_from_nodes_are_counted_separately() -> None:
     nodes = [Copies("cluster"), Copies("cluster")]
     nodes[0].record_upstream_bytes(content("a", 100 * MIB), ByteRange(99 * MIB, 100 * MIB))
     nodes[1].record_upstream_bytes(content("a", 10), ByteRange(0, 10))
-    assert single_image(nodes).distinct == MIB + 10
+    assert single_image(nodes).distinct_bytes == MIB + 10
 
 
 def test_credentials_are_not_kept() -> None:
