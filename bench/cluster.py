@@ -86,7 +86,7 @@ class _Cluster:
         replica = Replica(me, store=SharedStore(me, truth), now=now, rng=self._rng)
         replica.members_changed([member.id for member in self._members], now=now)
         size_log2 = max(10, (keys * 10 * 3 // 2).bit_length())
-        replica.advertise(self._rng.getrandbits(64) for _ in range(keys))
+        replica.publisher.advertise(self._rng.getrandbits(64) for _ in range(keys))
         replica.messages_to_send(now=now)  # publishes
         images = []
         for member in self._members[1:]:
@@ -120,7 +120,7 @@ class _Cluster:
             await asyncio.sleep(self._rng.expovariate(1 / limits.exchange_s))
             if self._node is not None:
                 (member,) = asking.sample(1)
-                self._listeners[member].send(self._node, Digest(self._replica.versions().sums()))
+                self._listeners[member].send(self._node, Digest(self._replica.versions.sums()))
 
     def connected(self, node: Member) -> None:
         """Handle the node's Hello."""

@@ -86,15 +86,15 @@ class Gossip:
     def __init__(
         self, config: GossipConfig, membership: Membership, clock: Callable[[], float], rng: random.Random
     ) -> None:
-        self._config = config
         self._membership = membership
         self._clock = clock
-        self._rng = rng
         self._transport = GrpcTransport(self, config.tls)
         self._index = Index(bytes_max=config.index_bytes_max)
-        self._me = config.me
         self._roster = Roster(config.me, members_max=config.members_max)
-        self._replica = self._new_replica()
+        limits, store = config.limits, FilterStore(config.me.id, self._index)
+        if config.interval_s is not None:
+            limits = dataclasses.replace(limits, interval_s=config.interval_s)
+        self._replica = Replica(config.me.id, store=store, now=clock(), rng=rng, limits=limits, fp_rate=config.fp_rate)
         self._refused: Counter[str] = Counter()  # filters, by reason
         self._watchers: set[asyncio.Queue[MembershipEvent]] = set()
         self._wake = asyncio.Event()
@@ -126,16 +126,16 @@ class Gossip:
     @property
     def me(self) -> Member:
         """This member, with the port to which its gossip listener is bound."""
-        return self._me
+        return self._roster.me
 
     def advertise(self, keys: Iterable[int]) -> None:
         """Add keys that this member holds. Only changes memory; other members learn of them within the interval."""
-        self._replica.advertise(keys)
+        self._replica.publisher.advertise(keys)
         self._wake.set()
 
     def withdraw(self, keys: Iterable[int]) -> None:
         """Remove keys that this member no longer holds. Only changes memory."""
-        self._replica.withdraw(keys)
+        self._replica.publisher.withdraw(keys)
         self._wake.set()
 
     def holders(self, key: int) -> list[Member]:
@@ -152,8 +152,8 @@ class Gossip:
 
     def keys_held_by(self, member: Member) -> int:
         """Return how many keys the member holds, by its filter's own count; 0 until its filter arrives."""
-        if member.id == self._me.id:
-            return len(self._replica.keys)
+        if member.id == self.me.id:
+            return len(self._replica.publisher.keys)
         bloom = self._index.bloom(member.id)
         return bloom.keys if bloom is not None else 0
 
@@ -162,8 +162,8 @@ class Gossip:
 
         None until the filter arrives, and for this member while it has changes that are not published yet.
         """
-        stamp = self._replica.versions().get(member.id)
-        if stamp is None or (member.id == self._me.id and self._replica.has_unpublished_changes):
+        stamp = self._replica.versions.get(member.id)
+        if stamp is None or (member.id == self.me.id and self._replica.publisher.pending):
             return None
         return f"{member.life}.{stamp.epoch}.{stamp.version}"
 
@@ -199,7 +199,7 @@ class Gossip:
         replication, transport = self._replica.counters, self._transport.counters
         states = [state for _, state in self._roster.members()]
         refused = self._refused + transport.refused + Counter(member=self._roster.refused)
-        exchanged = (self._roster.by_id(stamp.member) for stamp in self._replica.versions())
+        exchanged = (self._roster.by_id(stamp.member) for stamp in self._replica.versions)
         return GossipStatistics(
             bytes_sent=transport.bytes_sent,
             bytes_received=transport.bytes_received,
@@ -209,7 +209,7 @@ class Gossip:
             filters_received=replication.filters_received,
             frames_dropped=transport.frames_dropped,
             refused=dict(refused),
-            index_keys=self._index.keys + len(self._replica.keys),
+            index_keys=self._index.keys + len(self._replica.publisher.keys),
             index_bytes=self._index.bytes_used,
             members={state: states.count(state) for state in MemberState},
             missing=self._replica.missing,
@@ -253,7 +253,7 @@ class Gossip:
         else:
             self._membership.heard_from(greeting.member)
         members = self._roster.members()
-        return tuple(members if not self._left else [(self._me, MemberState.LEFT), *members[1:]])
+        return tuple(members if not self._left else [(self.me, MemberState.LEFT), *members[1:]])
 
     def on_hello(self, member: Member) -> None:
         """Tell membership about a node that has opened a stream."""
@@ -261,25 +261,11 @@ class Gossip:
 
     # The driver
 
-    def _new_replica(self) -> Replica:
-        limits = self._config.limits
-        if self._config.interval_s is not None:
-            limits = dataclasses.replace(limits, interval_s=self._config.interval_s)
-        return Replica(
-            self._me.id,
-            store=FilterStore(self._me.id, self._index),
-            now=self._clock(),
-            rng=self._rng,
-            limits=limits,
-            fp_rate=self._config.fp_rate,
-        )
-
     def _bound(self, port: int) -> Member:
-        host, configured_port = split_address(self._me.gossip_addr)
+        host, configured_port = split_address(self.me.gossip_addr)
         if configured_port == 0:
-            self._me = dataclasses.replace(self._me, gossip_addr=join_address(host, port))
-            self._roster.me = self._me
-        return self._me
+            self._roster.me = dataclasses.replace(self.me, gossip_addr=join_address(host, port))
+        return self.me
 
     async def _drive(self) -> None:
         """Send messages, process events, and wait until the next deadline or change."""
@@ -318,7 +304,7 @@ class Gossip:
 
     def _report(self, member: Member, state: MemberState, *, final: bool = False) -> None:
         """Record a member's state, reported by membership or by the member itself."""
-        if member.name == self._me.name and member.life > self._me.life and state is MemberState.ALIVE:
+        if member.name == self.me.name and member.life > self.me.life and state is MemberState.ALIVE:
             self._note_namesake(member)
         events = self._roster.report(member, state, now=self._clock(), final=final)
         if not events:
@@ -343,7 +329,7 @@ class Gossip:
         On the same host, it is the process that replaces this one.
         """
         host, _ = split_address(member.gossip_addr)
-        if not self._is_displaced and host != split_address(self._me.gossip_addr)[0]:
+        if not self._is_displaced and host != split_address(self.me.gossip_addr)[0]:
             self._is_displaced = True
             log.warning(
                 "the node at %s is also named %s and started later, so others ignore this node: give each its own name",

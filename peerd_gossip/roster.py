@@ -82,29 +82,24 @@ class Roster:
                 self._drop(entry)
 
     def _enter(self, member: Member, state: MemberState, now: float) -> list[MembershipEvent]:
-        if len(self._entries) >= self._members_max and not self._make_space():
-            self.refused += 1
-            return []
+        if len(self._entries) >= self._members_max:
+            gone = [entry for entry in self._entries.values() if entry.state is not MemberState.ALIVE]
+            if not gone:
+                self.refused += 1
+                return []
+            self._drop(min(gone, key=lambda entry: entry.since))
         self._entries[member.name] = _Entry(member, state, now, final=False)
         self._by_id[member.id] = member
         return [MembershipEvent(member, state)]
 
-    def _make_space(self) -> bool:
-        gone = [entry for entry in self._entries.values() if entry.state is not MemberState.ALIVE]
-        if gone:
-            self._drop(min(gone, key=lambda entry: entry.since))
-        return bool(gone)
-
     def _change(self, entry: _Entry, state: MemberState, now: float) -> list[MembershipEvent]:
         if state is entry.state:
             return []
-        if {state, entry.state} == {MemberState.FAILED, MemberState.LEFT} and state is MemberState.FAILED:
+        if entry.state is MemberState.LEFT and state is MemberState.FAILED:
             return []  # a member that left does not fail afterwards
         entry.state = state
         entry.since = now
-        if state is MemberState.ALIVE:
-            self._by_id[entry.member.id] = entry.member
-        else:
+        if state is not MemberState.ALIVE:
             self._by_id.pop(entry.member.id, None)
         return [MembershipEvent(entry.member, state)]
 

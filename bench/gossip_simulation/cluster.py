@@ -118,12 +118,12 @@ class Cluster:
 
     def advertise(self, node: SimulatedNode, keys: Iterable[int]) -> None:
         """Add keys to a member."""
-        node.replica.advertise(keys)
+        node.replica.publisher.advertise(keys)
         self._pump(node)
 
     def withdraw(self, node: SimulatedNode, keys: Iterable[int]) -> None:
         """Remove keys from a member."""
-        node.replica.withdraw(keys)
+        node.replica.publisher.withdraw(keys)
         self._pump(node)
 
     def kill(self, nodes: Iterable[SimulatedNode]) -> None:
@@ -152,7 +152,7 @@ class Cluster:
         for old, held in zip(nodes, keys, strict=True):
             node = self._node(old.name, old.life + 1, index=old.index is not None)
             self.nodes[node.replica.me] = node
-            node.replica.advertise(held)
+            node.replica.publisher.advertise(held)
             back.append(node)
             self.faults["restarted"] += 1
         ids = {node.replica.me for node in back}
@@ -183,16 +183,16 @@ class Cluster:
     def identical(self) -> bool:
         """Whether every member has the current filter of every member."""
         nodes = iter(self.nodes.values())
-        first = next(nodes).replica.versions()
+        first = next(nodes).replica.versions
         return len(first) == len(self.nodes) and all(
-            node.replica.versions().sums() == first.sums() and node.replica.versions() == first for node in nodes
+            node.replica.versions.sums() == first.sums() and node.replica.versions == first for node in nodes
         )
 
     def false_negatives(self, sample: int) -> int:
         """Look up `sample` keys of each member in all real indexes; returns how many were wrongly not found."""
         wrong = 0
         held = {
-            member: self.rng.sample(sorted(node.replica.keys), min(sample, len(node.replica.keys)))
+            member: self.rng.sample(sorted(node.replica.publisher.keys), min(sample, len(node.replica.publisher.keys)))
             for member, node in self.nodes.items()
         }
         for node in self.nodes.values():
@@ -217,11 +217,11 @@ class Cluster:
         for node in self.nodes.values():
             node.view = set(all_members)
             node.replica.members_changed(all_members, now=self.now)
-            node.replica.advertise(self.rng.getrandbits(64) for _ in range(keys))
+            node.replica.publisher.advertise(self.rng.getrandbits(64) for _ in range(keys))
             node.replica.messages_to_send(now=self.now)  # publishes the filter; all members receive it below
         images = []
         for member, node in self.nodes.items():
-            stamp = node.replica.versions().get(member)
+            stamp = node.replica.versions.get(member)
             if stamp is not None:
                 images.append(self.truth.image(stamp))
         for node in self.nodes.values():

@@ -71,7 +71,7 @@ def busy(cluster: Cluster, *, seconds: float = 10, keys: int = 100, batches: int
 def restart(cluster: Cluster, *, members: int = 100) -> Outcome:
     """Members crash together and restart a second later as new incarnations; measure when all indexes are identical."""
     killed = cluster.rng.sample(list(cluster.nodes.values()), min(members, len(cluster.nodes) // 2))
-    held = [node.replica.keys for node in killed]
+    held = [node.replica.publisher.keys for node in killed]
     cluster.kill(killed)
     cluster.run(1)
     before = cluster.bytes_sent
@@ -100,7 +100,7 @@ def partition(cluster: Cluster, *, seconds: float = 30) -> Outcome:
         cluster.run(1)
         for node in cluster.rng.sample(list(cluster.nodes.values()), max(1, len(cluster.nodes) // 50)):
             cluster.advertise(node, [cluster.rng.getrandbits(64) for _ in range(5)])
-            cluster.withdraw(node, cluster.rng.sample(sorted(node.replica.keys), 2))
+            cluster.withdraw(node, cluster.rng.sample(sorted(node.replica.publisher.keys), 2))
     before = cluster.bytes_sent
     began = cluster.now
     cluster.heal()
@@ -138,14 +138,14 @@ def churn(cluster: Cluster, *, seconds: float = 30) -> Outcome:
     for _ in range(int(seconds)):
         cluster.run(1)
         leaving, killed = cluster.rng.sample(list(cluster.nodes.values()), 2)
-        stopped += [(leaving, leaving.replica.keys), (killed, killed.replica.keys)]
+        stopped += [(leaving, leaving.replica.publisher.keys), (killed, killed.replica.publisher.keys)]
         cluster.leave(leaving)
         cluster.kill([killed])
         node, keys = stopped.pop(0)
         cluster.restart([node], [keys])
         for node in cluster.rng.sample(list(cluster.nodes.values()), max(1, len(cluster.nodes) // 20)):
             cluster.advertise(node, [cluster.rng.getrandbits(64) for _ in range(3)])
-            cluster.withdraw(node, cluster.rng.sample(sorted(node.replica.keys), 3))
+            cluster.withdraw(node, cluster.rng.sample(sorted(node.replica.publisher.keys), 3))
     began = cluster.now
     settled = cluster.run(60, until=cluster.identical)
     return _outcome(
@@ -173,14 +173,14 @@ SCENARIOS: dict[str, Callable[[Cluster], Outcome]] = {
 def _spread(cluster: Cluster, node: SimulatedNode, among: list[SimulatedNode]) -> tuple[float, float]:
     """A member adds a key; returns the seconds until 99 % of the members `among` know it, and until all do."""
     me = node.replica.me
-    before = node.replica.versions().get(me)
+    before = node.replica.versions.get(me)
     began = cluster.now
     cluster.advertise(node, [cluster.rng.getrandbits(64)])
-    cluster.run(30, until=lambda: node.replica.versions().get(me) != before, check_every=0.001)
-    wanted = node.replica.versions().get(me) or Stamp(me, 0, 0)
+    cluster.run(30, until=lambda: node.replica.versions.get(me) != before, check_every=0.001)
+    wanted = node.replica.versions.get(me) or Stamp(me, 0, 0)
 
     def count_informed() -> int:
-        return sum((other.replica.versions().get(me) or before or wanted) >= wanted for other in among)
+        return sum((other.replica.versions.get(me) or before or wanted) >= wanted for other in among)
 
     cluster.run(30, until=lambda: count_informed() >= 0.99 * len(among), check_every=0.01)
     most = cluster.now - began

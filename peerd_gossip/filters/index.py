@@ -28,10 +28,6 @@ class Index:
     def __contains__(self, member: MemberId) -> bool:
         return member in self._blooms
 
-    def __repr__(self) -> str:
-        sizes = {1 << size: len(table) for size, table in sorted(self._tables.items())}
-        return f"<Index members={len(self)} keys={self.keys} by size in bits={sizes}>"
-
     @property
     def keys(self) -> int:
         """Number of keys of all members, by their filters' own counts."""

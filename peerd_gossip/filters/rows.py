@@ -56,9 +56,6 @@ class RowTable:
     def __len__(self) -> int:
         return len(self._slots)
 
-    def __contains__(self, member: MemberId) -> bool:
-        return member in self._slots
-
     @property
     def bytes_used(self) -> int:
         """Approximate size of the rows: for each, an int header, four bytes per 30 slots, and its place in the list."""

@@ -14,7 +14,7 @@ import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 
 from peerd_gossip._tasks import owned_tasks, sleep_until_set
 from peerd_gossip.errors import SerfError, SerfUnavailable
@@ -171,19 +171,22 @@ class SerfMembership:
     async def _connected(self, me: Member) -> AsyncIterator[SerfClient]:
         config = self._config
         async with AsyncExitStack() as stack:
-            rpc_addr, auth_key = config.rpc_addr, config.rpc_auth
-            if rpc_addr is None:
+            if config.rpc_addr is None:
                 agent = await stack.enter_async_context(agent_running(config, f"{me.name}.{me.life}", tags_of(me)))
                 self._agent = agent
-                rpc_addr, auth_key = agent.rpc_addr, agent.auth_key
                 await self._wait_until_ready(agent)
-            client = await stack.enter_async_context(SerfClient.connected(rpc_addr, auth_key=auth_key))
+            client = await stack.enter_async_context(self._connect())
             await self._keep_tags(client, me)
             self._client = client
             try:
                 yield client
             finally:
                 self._client = self._agent = None
+
+    def _connect(self) -> AbstractAsyncContextManager[SerfClient]:
+        if self._agent is not None:
+            return SerfClient.connected(self._agent.rpc_addr, auth_key=self._agent.auth_key)
+        return SerfClient.connected(self._config.rpc_addr or "", auth_key=self._config.rpc_auth)
 
     async def _wait_until_ready(self, agent: Agent) -> None:
         """Wait until the agent's RPC answers; raises SerfUnavailable if the agent ends or takes too long."""
@@ -208,15 +211,9 @@ class SerfMembership:
         await self._sync(client, me, report, settled=False)
         if not started.done():
             started.set_result(None)
-        async with AsyncExitStack() as stack:
-            rpc_addr = self._config.rpc_addr or (self._agent.rpc_addr if self._agent else "")
-            auth_key = self._agent.auth_key if self._agent else self._config.rpc_auth
-            connections = [
-                await stack.enter_async_context(SerfClient.connected(rpc_addr, auth_key=auth_key)) for _ in range(2)
-            ]
-            tasks = await stack.enter_async_context(owned_tasks())
-            tasks.start(self._events(connections[0], me, report), name="serf events")
-            tasks.start(self._keep_joining(connections[1]), name="serf join")
+        async with self._connect() as listening, self._connect() as joining, owned_tasks() as tasks:
+            tasks.start(self._events(listening, me, report), name="serf events")
+            tasks.start(self._keep_joining(joining), name="serf join")
             while True:
                 self._sync_now.clear()
                 await self._keep_tags(client, me)
@@ -338,15 +335,8 @@ def tags_of(me: Member) -> dict[str, str]:
 
 def member_of(seen: SerfMember) -> Member | None:
     """Return the member described by an agent's tags, or None if there is none."""
-    tags = seen.tags
+    fields = {field: seen.tags.get(tag, "") for tag, field in _TAGS.items()}
     try:
-        return Member(
-            name=tags["pn"],
-            life=int(tags["pl"]),
-            peer_addr=tags["pp"],
-            gossip_addr=tags["pg"],
-            zone=tags.get("pz", ""),
-            version=tags.get("pv", ""),
-        )
-    except (KeyError, ValueError):
+        return Member(life=int(fields.pop("life")), **fields)
+    except ValueError:
         return None

@@ -14,7 +14,7 @@ from __future__ import annotations
 import ipaddress
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Annotated, Any, TypeVar, cast
 
@@ -172,15 +172,12 @@ class SerfConnection:
 
     def _body(self, body: Body) -> Response | StreamItem | None:
         header, self._body_of = self._body_of, None
-        match header:
-            case Response(seq, error):
-                return Response(seq, error, body)
-            case StreamItem(seq):
-                return StreamItem(seq, body)
-            case None if self._body_may_come:
-                self._body_may_come = False
-                return None
-        raise SerfError("the agent sent a body without a header")
+        if header is not None:
+            return replace(header, body=body)
+        if not self._body_may_come:
+            raise SerfError("the agent sent a body without a header")
+        self._body_may_come = False
+        return None
 
 
 def _new_unpacker() -> Any:

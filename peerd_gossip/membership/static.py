@@ -79,8 +79,9 @@ class StaticMembership:
         self._own_addresses: set[str] = set()  # addresses that turned out to be this node
         self._wake = asyncio.Event()
         self._me: Member | None = None
-        self._greeter: Greeter | None = None
-        self._report: Report | None = None
+        self._greeter: Greeter
+        self._report: Report
+        self._at_once = asyncio.Semaphore(GREETINGS_AT_ONCE)
         self._tasks: OwnedTasks | None = None
 
     @asynccontextmanager
@@ -89,7 +90,7 @@ class StaticMembership:
         self._me, self._greeter, self._report = me, greeter, report
         async with owned_tasks() as self._tasks:
             self._tasks.start(self._resolve(), name="addresses of the list")
-            self._tasks.start(self._rounds(me, greeter, report), name="static membership")
+            self._tasks.start(self._rounds(me), name="static membership")
             yield
 
     def heard_from(self, member: Member) -> None:
@@ -110,9 +111,8 @@ class StaticMembership:
 
     async def leave(self) -> None:
         """Say goodbye to all members that may consider this one alive; each gets up to `answer_s` to answer."""
-        if self._greeter is None or self._tasks is None:
+        if self._tasks is None:
             return
-        greeter = self._greeter
         self._tasks.cancel()  # a greeting after the goodbye would look like a return
         recent = self._clock() - self._timing.failed_after_s
         # Members greeted recently know this one, even if their answer has not arrived yet.
@@ -125,7 +125,7 @@ class StaticMembership:
 
         async def goodbye(address: str, name: str | None) -> None:
             try:
-                await greeter.greet(address, name, leaving=True, timeout_s=self._timing.answer_s)
+                await self._greeter.greet(address, name, leaving=True, timeout_s=self._timing.answer_s)
             except (PeerUnavailable, MessageRefused) as error:
                 log.info("could not say goodbye to %s: %s", name or address, error)
 
@@ -137,32 +137,27 @@ class StaticMembership:
         """Return nothing, because this engine does not measure round-trip times."""
         return {}
 
-    async def _rounds(self, me: Member, greeter: Greeter, report: Report) -> None:
-        at_once = asyncio.Semaphore(GREETINGS_AT_ONCE)
+    async def _rounds(self, me: Member) -> None:
         while True:
             self._wake.clear()
             async with asyncio.TaskGroup() as tasks:
                 for known in self._members_to_greet():
-                    tasks.create_task(self._greet_member(known, at_once, greeter, report))
+                    tasks.create_task(self._greet_member(known))
                 for address in self._seeds_to_greet():
-                    tasks.create_task(self._greet_seed(address, at_once, greeter, me))
-            self._mark_failed(report)
+                    tasks.create_task(self._greet_seed(address, me))
+            self._mark_failed()
             await sleep_until_set(self._wake, self._timing.greet_s * self._rng.uniform(0.75, 1.25))
 
     def _members_to_greet(self) -> list[_Known]:
         now = self._clock()
-        gone = [
-            known
-            for known in self._known.values()
-            if not known.alive
-            and known.claim is None
-            and now - max(known.answered, known.heard_at) > self._timing.failed_after_s
-        ]
-        chosen = {id(known) for known in gone}
-        return [
-            *(known for known in self._known.values() if id(known) not in chosen and self._is_due(known, now)),
-            *self._rng.sample(gone, min(GONE_AT_ONCE, len(gone))),
-        ]
+        due, gone = [], []
+        for known in self._known.values():
+            is_silent = now - max(known.answered, known.heard_at) > self._timing.failed_after_s
+            if not known.alive and known.claim is None and is_silent:
+                gone.append(known)
+            elif self._is_due(known, now):
+                due.append(known)
+        return due + self._rng.sample(gone, min(GONE_AT_ONCE, len(gone)))
 
     def _is_due(self, known: _Known, now: float) -> bool:
         """Skip the greeting if this member greeted us recently.
@@ -200,30 +195,28 @@ class StaticMembership:
         seeds = [seed for seed in every if seed not in known and seed not in self._own_addresses]
         return self._rng.sample(seeds, min(SEEDS_AT_ONCE, len(seeds)))
 
-    async def _greet_seed(self, address: str, at_once: asyncio.Semaphore, greeter: Greeter, me: Member) -> None:
-        """Ask an address for members. This marks none as alive, because with TLS the node has not proven its name."""
+    async def _greet(self, address: str, name: str | None) -> Sequence[tuple[Member, MemberState]]:
         try:
-            async with at_once:
-                roster = await greeter.greet(address, None, timeout_s=self._timing.answer_s)
+            async with self._at_once:
+                return await self._greeter.greet(address, name, timeout_s=self._timing.answer_s)
         except (PeerUnavailable, MessageRefused) as error:
-            log.debug("no answer at %s: %s", address, error)
-            return
+            log.debug("no answer from %s at %s: %s", name or "a node", address, error)
+            return ()
+
+    async def _greet_seed(self, address: str, me: Member) -> None:
+        """Ask an address for members. This marks none as alive, because with TLS the node has not proven its name."""
+        roster = await self._greet(address, None)
         if roster and (roster[0][0].name, roster[0][0].life) == (me.name, me.life):
             self._own_addresses.add(address)
         self._add_reported(roster)
 
-    async def _greet_member(self, known: _Known, at_once: asyncio.Semaphore, greeter: Greeter, report: Report) -> None:
+    async def _greet_member(self, known: _Known) -> None:
         name = known.member.name
         for address in {member.gossip_addr: None for member in (known.claim, known.member) if member is not None}:
-            try:
-                async with at_once:
-                    roster = await greeter.greet(address, name, timeout_s=self._timing.answer_s)
-            except (PeerUnavailable, MessageRefused) as error:
-                log.debug("no answer from %s at %s: %s", name, address, error)
-                continue
+            roster = await self._greet(address, name)
             self._add_reported(roster[1:])
             if not roster or roster[0][0].name != name:
-                continue  # another node has this address now
+                continue  # no answer, or another node has this address now
             answered, state = roster[0]
             if state is MemberState.ALIVE and (answered.life >= known.member.life or not known.alive):
                 known.member = answered
@@ -231,7 +224,7 @@ class StaticMembership:
                 known.alive, known.missed = True, False
                 if known.claim is not None and known.claim.life <= answered.life:
                     known.claim = None
-                report(answered, MemberState.ALIVE)
+                self._report(answered, MemberState.ALIVE)
                 return
         known.missed = True
 
@@ -248,7 +241,7 @@ class StaticMembership:
     def _add_known(self, member: Member) -> bool:
         """Greet this member in the next round. Returns False if it is already known or the list is full."""
         if self._me is not None and member.name == self._me.name:
-            if member.life > self._me.life and self._report is not None:
+            if member.life > self._me.life:
                 self._report(member, MemberState.ALIVE)  # Another node with this node's name; it is refused.
             return False
         known = self._known.get(member.name)
@@ -262,7 +255,7 @@ class StaticMembership:
         self._known[member.name] = _Known(member, self._clock())
         return True
 
-    def _mark_failed(self, report: Report) -> None:
+    def _mark_failed(self) -> None:
         now = self._clock()
         for name, known in list(self._known.items()):
             silent_s = now - known.answered
@@ -270,6 +263,6 @@ class StaticMembership:
             # live one was not greeted.
             if silent_s > self._timing.failed_after_s and known.alive and known.missed:
                 known.alive = False
-                report(known.member, MemberState.FAILED)
+                self._report(known.member, MemberState.FAILED)
             if silent_s > self._timing.forget_after_s and not known.alive:
                 del self._known[name]

@@ -143,21 +143,18 @@ def encode_frame(frame: Frame) -> bytes:
     """Return the frame as bytes for the wire."""
     match frame:
         case Hello(member):
-            return pb.Frame(hello=pb.Hello(protocol=PROTOCOL, member=_member(member))).SerializeToString()
+            out = pb.Frame(hello=pb.Hello(protocol=PROTOCOL, member=_member(member)))
         case Rumours(deltas, haves):
-            return pb.Frame(
-                rumours=pb.Rumours(deltas=[_delta(d) for d in deltas], haves=_stamps(haves) if haves else None)
-            ).SerializeToString()
+            out = pb.Frame(rumours=pb.Rumours(deltas=map(_delta, deltas), haves=_stamps(haves) if haves else None))
         case Digest(buckets):
-            return pb.Frame(digest=pb.Digest(buckets=buckets)).SerializeToString()
+            out = pb.Frame(digest=pb.Digest(buckets=buckets))
         case Versions(buckets, stamps):
-            return pb.Frame(versions=pb.Versions(buckets=buckets, stamps=_stamps(stamps))).SerializeToString()
+            out = pb.Frame(versions=pb.Versions(buckets=buckets, stamps=_stamps(stamps)))
         case Want(have):
-            return pb.Frame(want=pb.Want(have=_stamps(have))).SerializeToString()
+            out = pb.Frame(want=pb.Want(have=_stamps(have)))
         case Answer(deltas, filters):
-            return pb.Frame(
-                answer=pb.Answer(deltas=[_delta(d) for d in deltas], filters=[_image(f) for f in filters])
-            ).SerializeToString()
+            out = pb.Frame(answer=pb.Answer(deltas=map(_delta, deltas), filters=map(_image, filters)))
+    return out.SerializeToString()
 
 
 def encode_greeting(greeting: Greeting) -> bytes:
@@ -220,8 +217,7 @@ def _image(image: FilterImage) -> pb.FilterImage:
 
 def decode_frame(data: bytes) -> Frame:
     """Parse a frame; raises MessageRefused if it is invalid."""
-    if len(data) > FRAME_BYTES_MAX:
-        raise MessageRefused("oversize", f"a frame of {len(data)} bytes; the limit is {FRAME_BYTES_MAX}")
+    _check_count("a frame of {} bytes", len(data), FRAME_BYTES_MAX)
     frame = pb.Frame()
     _parse(frame, data)
     match frame.WhichOneof("kind"):
@@ -255,8 +251,7 @@ def decode_roster(data: bytes) -> Roster:
     """Parse a roster; raises MessageRefused if it is invalid."""
     roster = pb.Roster()
     _parse(roster, data)
-    if len(roster.entries) > ROSTER_MAX:
-        raise MessageRefused("oversize", f"a roster of {len(roster.entries)} members; the limit is {ROSTER_MAX}")
+    _check_count("a roster of {} members", len(roster.entries), ROSTER_MAX)
     return tuple((_member_from(entry.member), _state_from(entry.state)) for entry in roster.entries)
 
 
@@ -265,6 +260,11 @@ def _parse(message: pb.Frame | pb.Greeting | pb.Roster, data: bytes) -> None:
         message.ParseFromString(data)
     except DecodeError as error:
         raise MessageRefused("malformed", f"{len(data)} bytes that are not protobuf") from error
+
+
+def _check_count(what: str, count: int, limit: int) -> None:
+    if count > limit:
+        raise MessageRefused("oversize", f"{what.format(count)}; the limit is {limit}")
 
 
 def _check_protocol(protocol: int) -> None:
@@ -292,8 +292,7 @@ def _stamp(member: int, epoch: int, version: int, epoch_min: int = 1) -> Stamp:
 
 
 def _stamps_from(stamps: pb.Stamps, epoch_min: int = 1) -> tuple[Stamp, ...]:
-    if len(stamps.members) > STAMPS_MAX:
-        raise MessageRefused("oversize", f"{len(stamps.members)} stamps; the limit is {STAMPS_MAX}")
+    _check_count("{} stamps", len(stamps.members), STAMPS_MAX)
     if not len(stamps.members) == len(stamps.epochs) == len(stamps.versions):
         raise MessageRefused("malformed", "the columns of the stamps differ in length")
     return tuple(
@@ -303,23 +302,18 @@ def _stamps_from(stamps: pb.Stamps, epoch_min: int = 1) -> tuple[Stamp, ...]:
 
 
 def _deltas_from(deltas: Sequence[pb.Delta]) -> tuple[Delta, ...]:
-    if len(deltas) > DELTAS_MAX:
-        raise MessageRefused("oversize", f"{len(deltas)} deltas; the limit is {DELTAS_MAX}")
+    _check_count("{} deltas", len(deltas), DELTAS_MAX)
     return tuple(_delta_from(delta) for delta in deltas)
 
 
 def _delta_from(delta: pb.Delta) -> Delta:
-    if len(delta.added) + len(delta.withdrawn) > DELTA_KEYS_MAX:
-        raise MessageRefused(
-            "oversize", f"a delta of {len(delta.added) + len(delta.withdrawn)} keys; the limit is {DELTA_KEYS_MAX}"
-        )
+    _check_count("a delta of {} keys", len(delta.added) + len(delta.withdrawn), DELTA_KEYS_MAX)
     stamp = _stamp(delta.member, delta.epoch, delta.version)
     return Delta(stamp, tuple(delta.added), tuple(delta.withdrawn), delta.farewell)
 
 
 def _images_from(images: Sequence[pb.FilterImage]) -> tuple[FilterImage, ...]:
-    if len(images) > FILTERS_MAX:
-        raise MessageRefused("oversize", f"{len(images)} filters; the limit is {FILTERS_MAX}")
+    _check_count("{} filters", len(images), FILTERS_MAX)
     if sum(1 << max(min(image.size_log2, SIZE_LOG2_MAX) - 3, 0) for image in images) > ANSWER_BITS_BYTES_MAX:
         raise MessageRefused("oversize", f"{len(images)} filters with more than {ANSWER_BITS_BYTES_MAX} bytes together")
     return tuple(_image_from(image) for image in images)

@@ -33,12 +33,6 @@ class Partners:
         self._chosen = [member for member in self._chosen if member in live]
         self._fill(others)
 
-    def drop(self, member: MemberId, others: Sequence[MemberId]) -> None:
-        """Replace this member."""
-        if member in self._chosen:
-            self._chosen.remove(member)
-            self._fill(others)
-
     def change(self, others: Sequence[MemberId]) -> None:
         """Replace the oldest partner, so that random choices cannot isolate a member for long."""
         if len(self._chosen) < len(others):

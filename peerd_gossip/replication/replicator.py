@@ -82,7 +82,12 @@ class Counters:
 
 
 class Replica:
-    """State machine of one member: methods receive events, and return the messages to send and the next deadline."""
+    """State machine of one member: methods receive events, and return the messages to send and the next deadline.
+
+    Attributes:
+        publisher: this member's keys; the next `messages_to_send` announces their changes.
+        versions: of every filter. Callers must not change it.
+    """
 
     def __init__(
         self,
@@ -99,8 +104,8 @@ class Replica:
         self._limits = limits or Limits()
         self._store = store
         self._rng = rng
-        self._publisher = Publisher(me, fp_rate)
-        self._versions = VersionVector()
+        self.publisher = Publisher(me, fp_rate)
+        self.versions = VersionVector()
         self._live: dict[MemberId, int] = {}  # other members, with their position in `_others`
         self._others: list[MemberId] = []
         self._missing: set[MemberId] = set()  # live members without a filter here
@@ -122,26 +127,10 @@ class Replica:
         self._leaving = False
         self._publish()
 
-    def __repr__(self) -> str:
-        return (
-            f"<Replica {self.me:016x} at {self._publisher.stamp.epoch}.{self._publisher.stamp.version} "
-            f"live={len(self._live)} missing={len(self._missing)} news={len(self._rumours)} early={len(self._early)}>"
-        )
-
-    # Calls by the application
-
-    def advertise(self, keys: Iterable[int]) -> None:
-        """Add keys that this member holds; the next `messages_to_send` announces them."""
-        self._publisher.advertise(keys)
-
-    def withdraw(self, keys: Iterable[int]) -> None:
-        """Remove keys that this member no longer holds."""
-        self._publisher.withdraw(keys)
-
     def leave(self) -> None:
         """Send a farewell to all partners with the next `messages_to_send`. Nothing is advertised afterwards."""
         self._leaving = True
-        stamp = self._publisher.stamp
+        stamp = self.publisher.stamp
         farewell = Delta(Stamp(self.me, stamp.epoch, stamp.version + 1), farewell=True)
         self._outbox += [(member, Rumours(deltas=(farewell,))) for member in self._partners]
 
@@ -168,14 +157,14 @@ class Replica:
             # A few members start a push/pull with a new member at once and spread the news. In a small cluster all
             # members do.
             if self._rng.random() < 8 / len(self._others):
-                self._outbox.append((member, Digest(self._versions.sums())))
+                self._outbox.append((member, Digest(self.versions.sums())))
         if joined:
             self._soon_s = self._limits.exchange_soon_s
             self._next_exchange = min(self._next_exchange, now + self._soon_s * (1 + self._rng.random()))
 
     def forget(self, member: MemberId) -> None:
         """This incarnation will not return: delete everything about it and ignore later messages about it."""
-        self._versions.remove(member)
+        self.versions.remove(member)
         self._missing.discard(member)
         self._ignored.discard(member)
         self._wanted.pop(member, None)
@@ -190,10 +179,10 @@ class Replica:
         if last != member:
             self._others[place] = last
             self._live[last] = place
-        self._partners.drop(member, self._others)
+        self._partners.keep(self._live, self._others)
 
     def _hide(self, member: MemberId, now: float) -> None:
-        stamp = self._versions.remove(member)
+        stamp = self.versions.remove(member)
         self._missing.discard(member)
         self._wanted.pop(member, None)
         self._rumours.forget(member)
@@ -206,7 +195,7 @@ class Replica:
     def _show(self, member: MemberId) -> None:
         kept = self._hidden.pop(member, None)
         if kept is not None and self._store.show(member):
-            self._versions.set(kept[0])
+            self.versions.set(kept[0])
         else:
             self._missing.add(member)
 
@@ -226,9 +215,9 @@ class Replica:
                     self._receive_delta(delta, sender, now)
                 self._request(sender, haves, now)
             case Digest(buckets):
-                differing = self._versions.differing(buckets)
+                differing = self.versions.differing(buckets)
                 if differing:
-                    self._outbox.append((sender, Versions(differing, tuple(self._versions.within(differing)))))
+                    self._outbox.append((sender, Versions(differing, tuple(self.versions.within(differing)))))
             case Versions(buckets, stamps):
                 self._compare(sender, buckets, stamps, now)
             case Want(have):
@@ -251,7 +240,7 @@ class Replica:
             return
         if not self._is_newer(stamp):
             return
-        mine = self._versions.get(stamp.member)
+        mine = self.versions.get(stamp.member)
         if mine is None or stamp.epoch != mine.epoch:
             self._request(sender, (stamp,), now)
         elif stamp.version == mine.version + 1:
@@ -266,7 +255,7 @@ class Replica:
             reason = self._store.apply(delta)
             if reason is not None:
                 self._ignore(member, reason)
-        self._versions.set(delta.stamp)
+        self.versions.set(delta.stamp)
         self._wanted.pop(member, None)
         self._rumours.add(delta)
 
@@ -286,7 +275,7 @@ class Replica:
         refused = self._store.learn(list(newer.values()))
         for member, image in newer.items():
             self.counters.filters_received += 1
-            self._versions.set(image.stamp)
+            self.versions.set(image.stamp)
             self._missing.discard(member)
             self._wanted.pop(member, None)
             self._ignored.discard(member)
@@ -306,18 +295,18 @@ class Replica:
 
     def _is_newer(self, stamp: Stamp) -> bool:
         """Whether this is newer than what we have, and about a live member."""
-        mine = self._versions.get(stamp.member)
+        mine = self.versions.get(stamp.member)
         if mine is not None and stamp <= mine:
             return False
         if stamp.member == self.me:  # only this member creates its versions, so this one is false
-            self._publisher.refute(stamp.epoch)
+            self.publisher.refute(stamp.epoch)
             return False
         return stamp.member in self._live
 
     def _compare(self, sender: MemberId, buckets: int, stamps: tuple[Stamp, ...], now: float) -> None:
         """Second step of a push/pull: request what is newer there, send what is newer here."""
         self._request(sender, stamps, now)
-        theirs, mine = {stamp.member: stamp for stamp in stamps}, self._versions.within(buckets)
+        theirs, mine = {stamp.member: stamp for stamp in stamps}, self.versions.within(buckets)
         self._answer(sender, [theirs[one.member] for one in mine if one.member in theirs])
         # The other side may not know these members. It requests their filters if it does.
         if lacking := tuple(one for one in mine if one.member not in theirs):
@@ -331,7 +320,7 @@ class Replica:
             member = stamp.member
             if not self._is_newer(stamp) or self._wanted.get(member, now) > now:
                 continue
-            mine = self._versions.get(member)
+            mine = self.versions.get(member)
             if mine is None or mine.epoch != stamp.epoch:
                 if filters == self._limits.want_filters:
                     continue
@@ -354,7 +343,7 @@ class Replica:
         filters: list[FilterImage] = []
         size = 0
         for stamp in have:
-            mine = self._versions.get(stamp.member)
+            mine = self.versions.get(stamp.member)
             if mine is None or mine <= stamp:
                 continue
             steps = self._store.since(stamp, mine)
@@ -376,7 +365,7 @@ class Replica:
         """Return all messages to send now, with their receivers."""
         if not self._leaving:
             self._request_missing(now)
-            if now >= self._next_round and (self._publisher.pending or self._rumours):
+            if now >= self._next_round and (self.publisher.pending or self._rumours):
                 self._round(now)
             if now >= self._next_exchange:
                 self._exchange(now)
@@ -390,7 +379,7 @@ class Replica:
     def next_deadline(self) -> float:
         """Return when to call `messages_to_send` again if nothing happens before."""
         deadline = min(self._next_exchange, self._next_partner)
-        if self._publisher.pending or self._rumours:
+        if self.publisher.pending or self._rumours:
             deadline = min(deadline, self._next_round)
         if self._early:
             deadline = min(deadline, next(iter(self._early.values()))[2])
@@ -402,37 +391,21 @@ class Replica:
         self._events = []
         return events
 
-    def versions(self) -> VersionVector:
-        """Version of every filter. Callers must not change it."""
-        return self._versions
-
-    @property
-    def keys(self) -> frozenset[int]:
-        """The keys that this member advertises."""
-        return self._publisher.keys
-
-    @property
-    def has_unpublished_changes(self) -> bool:
-        """Whether this member's keys have changed since the latest version of its filter."""
-        return self._publisher.pending
-
     @property
     def missing(self) -> int:
         """Number of live members whose filter is missing."""
         return len(self._missing)
 
     def _publish(self) -> None:
-        match self._publisher.publish():
+        match self.publisher.publish():
             case Delta() as delta:
                 self._store.apply(delta)
-                self._versions.set(delta.stamp)
+                self.versions.set(delta.stamp)
                 self._rumours.add(delta)
             case FilterImage() as image:
                 self._store.learn([image])
-                self._versions.set(image.stamp)
+                self.versions.set(image.stamp)
                 self._rumours.add_stamp(image.stamp)
-            case None:
-                pass
 
     def _round(self, now: float) -> None:
         """Send the news to a few partners."""
@@ -454,7 +427,7 @@ class Replica:
         """Start a push/pull: with one of the newest partners, or with any member while filters are missing."""
         if self._others:
             among = self._others if self._missing else self._partners.newest(self._limits.exchange_partners)
-            self._outbox.append((self._rng.choice(among), Digest(self._versions.sums())))
+            self._outbox.append((self._rng.choice(among), Digest(self.versions.sums())))
         pause = self._limits.exchange_s
         if self._missing:
             pause = min(pause, self._soon_s)

@@ -6,6 +6,7 @@ listed. Two members with the same data thus confirm it with 512 bytes, whatever 
 """
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 
 from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import BUCKETS, Stamp
@@ -21,26 +22,18 @@ def stamp_hash(stamp: Stamp) -> int:
     return x ^ (x >> 31)
 
 
+@dataclass(slots=True)
 class VersionVector:
     """Stamps by member."""
 
-    def __init__(self) -> None:
-        self._stamps: dict[MemberId, Stamp] = {}
-        self._sums = [0] * BUCKETS
+    _stamps: dict[MemberId, Stamp] = field(default_factory=dict)
+    _sums: list[int] = field(default_factory=lambda: [0] * BUCKETS)
 
     def __len__(self) -> int:
         return len(self._stamps)
 
     def __iter__(self) -> Iterator[Stamp]:
         return iter(self._stamps.values())
-
-    def __contains__(self, member: MemberId) -> bool:
-        return member in self._stamps
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, VersionVector) and self._stamps == other._stamps
-
-    __hash__ = None  # type: ignore[assignment]  # mutable
 
     def get(self, member: MemberId) -> Stamp | None:
         """Return the stamp of the member's filter, or None if there is none."""

@@ -101,14 +101,14 @@ class TransportCounters:
 
 
 class Link:
-    """Frames waiting to be sent to one peer."""
+    """Frames waiting to be sent to one peer. `drained` is set while all are sent."""
 
     def __init__(self) -> None:
         self._frames: deque[bytes] = deque()
         self._bytes = 0
         self._filled = asyncio.Event()
-        self._drained = asyncio.Event()
-        self._drained.set()
+        self.drained = asyncio.Event()
+        self.drained.set()
         self._closed = False
         self.used_at = time.monotonic()
 
@@ -119,7 +119,7 @@ class Link:
         self._frames.append(frame)
         self._bytes += len(frame)
         self._filled.set()
-        self._drained.clear()
+        self.drained.clear()
         self.used_at = time.monotonic()
         return True
 
@@ -134,7 +134,7 @@ class Link:
         Calling this means that the previous frame has been sent.
         """
         while not self._frames:
-            self._drained.set()
+            self.drained.set()
             if self._closed:
                 return None
             self._filled.clear()
@@ -142,10 +142,6 @@ class Link:
         frame = self._frames.popleft()
         self._bytes -= len(frame)
         return frame
-
-    async def drained(self) -> None:
-        """Wait until all frames are sent."""
-        await self._drained.wait()
 
 
 class GrpcTransport:
@@ -176,7 +172,13 @@ class GrpcTransport:
         Raises GossipUnavailable if the address cannot be bound or the certificates cannot be used.
         """
         server = grpc.aio.server(options=_SERVER_OPTIONS, maximum_concurrent_rpcs=CALLS_MAX)
-        server.add_generic_rpc_handlers((self._handlers(),))
+        # They receive requests as bytes, because messages.py parses them and reports errors.
+        handlers = {
+            "Exchange": grpc.stream_stream_rpc_method_handler(self._counted(self._serve_exchange)),
+            # The same on the wire as a unary call, whose request gRPC would read before it is counted.
+            "Greet": grpc.stream_unary_rpc_method_handler(self._counted(self._serve_greet)),
+        }
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
         self._me = named(self._bind(server, bind))
         self._hello = encode_frame(Hello(self._me))
         await server.start()
@@ -224,7 +226,7 @@ class GrpcTransport:
         if self._clients:
             await asyncio.wait(list(self._clients.values()))
         for link in links:
-            await link.drained()
+            await link.drained.wait()
 
     async def greet(self, address: str, name: str | None, *, leaving: bool = False, timeout_s: float) -> Roster:
         """Greet the node at `address`, and return the members that it knows. Raises as `Greeter.greet`."""
@@ -318,17 +320,6 @@ class GrpcTransport:
             return int(server.add_secure_port(bind, server_credentials(self._tls)))
         except (RuntimeError, ValueError) as error:
             raise GossipUnavailable(f"cannot open the gossip listener at {bind}: {error}") from error
-
-    def _handlers(self) -> grpc.GenericRpcHandler:
-        """Handlers that receive requests as bytes, because messages.py parses them and reports errors."""
-        return grpc.method_handlers_generic_handler(
-            SERVICE,
-            {
-                "Exchange": grpc.stream_stream_rpc_method_handler(self._counted(self._serve_exchange)),
-                # The same on the wire as a unary call, whose request gRPC would read before it is counted.
-                "Greet": grpc.stream_unary_rpc_method_handler(self._counted(self._serve_greet)),
-            },
-        )
 
     def _counted(
         self, serve: Callable[[bytes, grpc.aio.ServicerContext], Awaitable[bytes | None]]

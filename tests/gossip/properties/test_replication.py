@@ -98,13 +98,13 @@ class Replicas(RuleBasedStateMachine):
 
     def _add(self, one: int, keys: list[int]) -> None:
         self.held[one] |= set(keys)
-        self.replicas[one].advertise(keys)
+        self.replicas[one].publisher.advertise(keys)
 
     def _withdraw(self, one: int, count: int, seed: int) -> list[int]:
         held = sorted(self.held[one])
         keys = random.Random(seed).sample(held, min(count, len(held)))
         self.held[one] -= set(keys)
-        self.replicas[one].withdraw(keys)
+        self.replicas[one].publisher.withdraw(keys)
         return keys
 
     @rule(seconds=st.floats(0.01, 3))
@@ -146,8 +146,8 @@ class Replicas(RuleBasedStateMachine):
             while self.in_flight:
                 self._deliver(*self.in_flight.pop(0))
                 self._send()
-            if all(replica.versions() == self.replicas[0].versions() for replica in self.replicas) and not any(
-                replica.missing or replica.has_unpublished_changes for replica in self.replicas
+            if all(replica.versions == self.replicas[0].versions for replica in self.replicas) and not any(
+                replica.missing or replica.publisher.pending for replica in self.replicas
             ):
                 break
         else:

@@ -79,7 +79,7 @@ def test_filter_is_requested_from_another_member_only_after_a_time_out() -> None
 def test_request_is_answered_with_missing_deltas_or_the_whole_filter() -> None:
     node = Node(A)
     for key in range(3):
-        node.replica.advertise([key])
+        node.replica.publisher.advertise([key])
         node.output(after=1)
     steps = tuple(Delta(Stamp(ME, 1, version), (version - 1,)) for version in (2, 3))
     assert node.receive(A, Want((Stamp(ME, 1, 1),))) == [(A, Answer(deltas=steps))]
@@ -90,7 +90,7 @@ def test_request_is_answered_with_missing_deltas_or_the_whole_filter() -> None:
 
 def test_new_key_is_sent_at_once_and_repeated() -> None:
     node = Node(A)
-    node.replica.advertise([KEY])
+    node.replica.publisher.advertise([KEY])
     label = (A, Rumours(deltas=(Delta(Stamp(ME, 1, 1), (KEY,)),)))
     assert node.output(after=10) == [label]
     assert node.output() == []
@@ -121,7 +121,7 @@ def test_only_new_deltas_are_forwarded() -> None:
 
 def test_long_delta_is_announced_by_its_stamp() -> None:
     node = Node(A)
-    node.replica.advertise(range(10))
+    node.replica.publisher.advertise(range(10))
     assert node.output(after=1) == [(A, Rumours(haves=(Stamp(ME, 1, 1),)))]
 
 
@@ -130,9 +130,9 @@ def test_reordered_deltas_are_applied_in_order() -> None:
     node.receive(A, Answer(filters=(filter_of(A),)))
     first, second = Delta(Stamp(A, 1, 1), (KEY,)), Delta(Stamp(A, 1, 2), (), (KEY,))
     node.receive(A, Rumours(deltas=(second,)))
-    assert node.replica.versions().get(A) == Stamp(A, 1, 0)
+    assert node.replica.versions.get(A) == Stamp(A, 1, 0)
     node.receive(A, Rumours(deltas=(first,)))
-    assert node.replica.versions().get(A) == Stamp(A, 1, 2)
+    assert node.replica.versions.get(A) == Stamp(A, 1, 2)
     assert node.index.holders(KEY) == []
 
 
@@ -157,7 +157,7 @@ def test_older_filter_is_ignored() -> None:
     node.receive(A, Answer(filters=(filter_of(A, KEY, epoch=3, version=7),)))
     node.receive(A, Answer(filters=(filter_of(A, epoch=3, version=6), filter_of(A, epoch=2, version=9))))
     assert node.index.holders(KEY) == [A]
-    assert node.replica.versions().get(A) == Stamp(A, 3, 7)
+    assert node.replica.versions.get(A) == Stamp(A, 3, 7)
 
 
 def test_push_pull_makes_versions_equal() -> None:
@@ -168,7 +168,7 @@ def test_push_pull_makes_versions_equal() -> None:
     other.receive(B, Answer(filters=(filter_of(B, version=1),)))
     for one in (node, other):
         one.output(after=1), one.output(after=1)
-    digest = Digest(node.replica.versions().sums())
+    digest = Digest(node.replica.versions.sums())
     [(to, versions)] = other.receive(ME, digest)
     assert to == ME
     assert isinstance(versions, Versions)
@@ -181,7 +181,7 @@ def test_push_pull_makes_versions_equal() -> None:
         sender, receiver = (A, node) if to == ME else (ME, other)
         pending += [(t, m) for t, m in receiver.receive(sender, message) if t in (ME, A)]
     assert kinds >= {Want, Answer}
-    assert node.replica.versions() == other.replica.versions()
+    assert node.replica.versions == other.replica.versions
     assert set(node.index.holders(KEY)) == set(other.index.holders(KEY)) == {B, C}
 
 
@@ -190,7 +190,7 @@ def test_digest_of_an_equal_member_needs_no_answer() -> None:
     node.receive(A, Answer(filters=(filter_of(A),)))
     other.receive(ME, Answer(filters=(filter_of(ME),)))
     node.output(after=1), node.output(after=1)
-    assert node.receive(A, Digest(other.replica.versions().sums())) == []
+    assert node.receive(A, Digest(other.replica.versions.sums())) == []
 
 
 def test_new_member_spreads_its_requests() -> None:
@@ -221,9 +221,9 @@ def test_failed_member_leaves_the_index_until_it_returns() -> None:
     node = Node(A, B)
     node.receive(A, Answer(filters=(filter_of(A, KEY),)))
     node.replica.members_changed({B}, now=10)
-    assert (node.index.holders(KEY), node.replica.versions().get(A)) == ([], None)
+    assert (node.index.holders(KEY), node.replica.versions.get(A)) == ([], None)
     node.replica.members_changed({A, B}, now=20)
-    assert (node.index.holders(KEY), node.replica.versions().get(A)) == ([A], Stamp(A, 1, 0))
+    assert (node.index.holders(KEY), node.replica.versions.get(A)) == ([A], Stamp(A, 1, 0))
 
 
 def test_filter_of_a_failed_member_is_deleted_after_a_while() -> None:
@@ -276,7 +276,7 @@ def test_message_from_an_unknown_sender_is_dropped() -> None:
 
 def test_false_version_of_this_member_is_exceeded() -> None:
     node = Node(A)
-    node.replica.advertise([KEY])
+    node.replica.publisher.advertise([KEY])
     node.output(after=1), node.output(after=1)
     messages = node.receive(A, Rumours(haves=(Stamp(ME, 700, 3),))) + node.output(after=1)
     assert messages == [(A, Rumours(haves=(Stamp(ME, 701, 0),)))]
@@ -304,13 +304,13 @@ def test_filters_grow_and_shrink_without_losing_keys() -> None:
     rng = random.Random(4)
     keys = [rng.getrandbits(64) for _ in range(3000)]
     for step in range(0, 3000, 500):
-        node.replica.advertise(keys[step : step + 500])
+        node.replica.publisher.advertise(keys[step : step + 500])
         for to, message in node.output(after=1):
             for _, want in other.receive(ME, message):
                 for _, found in node.receive(to, want):
                     other.receive(ME, found)
     assert all(other.index.holders(key) == [ME] for key in keys)
-    node.replica.withdraw(keys[100:])
+    node.replica.publisher.withdraw(keys[100:])
     for _, message in node.output(after=1):
         for _, want in other.receive(ME, message):
             for _, found in node.receive(A, want):
@@ -322,9 +322,9 @@ def test_filters_grow_and_shrink_without_losing_keys() -> None:
 
 def test_checksum_of_one_bucket_changes_per_member() -> None:
     node = Node(A)
-    before = node.replica.versions().sums()
+    before = node.replica.versions.sums()
     node.receive(A, Answer(filters=(filter_of(A),)))
-    after = node.replica.versions().sums()
+    after = node.replica.versions.sums()
     assert [place for place in range(BUCKETS) if before[place] != after[place]] == [A % BUCKETS]
 
 
