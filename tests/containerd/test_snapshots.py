@@ -77,7 +77,7 @@ async def test_pulls_are_noticed_without_listing_again_and_again(
     monkeypatch.setattr(snapshots, "LISTED_SECONDS", 3600.0)
     monkeypatch.setattr(snapshots, "BUSY_SECONDS", 0.0)
     methods: list[str] = []
-    monkeypatch.setattr(snapshots, "stub", lambda *given: methods.append(given[-1]) or stub(*given))
+    monkeypatch.setattr("app.containerd.store.api.stub", lambda *given: methods.append(given[-1]) or stub(*given))
     async with Snapshots(containerd.socket, containerd.namespace) as api, asyncio.timeout(60):
         for command, expected in (("ls", False), ("prepare", True), ("rm", False)):
             await asyncio.to_thread(containerd.ctr, "snapshots", command, *["extract-1 sha256:0"] * (command != "ls"))

@@ -133,11 +133,8 @@ def _header(plugin: str) -> str:
 
 def _pull_settings_1(path: Path, documents: list[dict[str, Any]]) -> tuple[str, dict[str, Any]]:
     """Name and settings of the plugin that configures pulls in containerd 1.x."""
-    version = 1
-    plugins: dict[str, Any] = {}
-    for document in documents:
-        version = _version(document, version)
-        plugins |= _table(document, "plugins")
+    version = _version(*documents)
+    plugins = {name: table for document in documents for name, table in _table(document, "plugins").items()}
     if version >= 2 and (short := [name for name in plugins if "." not in name]):
         raise ConfigUnreadable(
             f"{path} cannot be read by containerd 1.x: [plugins.{short[0]}] belongs to version 1 of its format, and the file has version {version}"
@@ -152,10 +149,7 @@ def _pull_settings_2(documents: list[dict[str, Any]], running: Release | None) -
     Up to 2.2 it merges the files first, and uses the last version that any of them names for all.
     """
     if running is not None and running < _HAS_VERSION_4:
-        version = 1
-        for document in documents:
-            version = _version(document, version)
-        plugins = _migrated(_merged(_table(document, "plugins") for document in documents), version, 3)
+        plugins = _migrated(_merged(_table(document, "plugins") for document in documents), _version(*documents), 3)
     else:
         plugins = _merged(_migrated(_table(document, "plugins"), _version(document), 4) for document in documents)
     return _NEWEST, _table(plugins, _NEWEST)
@@ -271,11 +265,11 @@ def _load(file: Path, running: Release | None) -> dict[str, Any]:
     return document
 
 
-def _version(document: dict[str, Any], previous: int = 1) -> int:
-    """The version that a file names; without one, `previous`, the version of the files before it."""
-    return document.get("version") or previous
+def _version(*documents: dict[str, Any]) -> int:
+    """The last version that any of these files names, or 1."""
+    return next((document["version"] for document in reversed(documents) if document.get("version")), 1)
 
 
-def _table(table: Any, key: str) -> dict[str, Any]:
-    found = table.get(key) if isinstance(table, dict) else None
+def _table(table: dict[str, Any], key: str) -> dict[str, Any]:
+    found = table.get(key)
     return found if isinstance(found, dict) else {}

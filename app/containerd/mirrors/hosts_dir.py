@@ -117,7 +117,9 @@ class HostsDir:
             HostsDirRefused: nothing was changed for this registry.
         """
         with self._reporting(registry.text):
-            self._create_root()
+            if not self.path.exists():
+                self.path.mkdir(_FOLDER_MODE, parents=True)
+                _write(self.path / _MADE_BY_PEERD, "")
             with self._locked():
                 if only is not None and not only(registry):
                     return Outcome.NOT_INSTALLED
@@ -130,11 +132,23 @@ class HostsDir:
 
     def restore(self, registry: RegistryName) -> Outcome:
         """Restore the original state, byte for byte. Raises HostsDirRefused."""
-        return self._restore_first(registry.folders)
+        return self.restore_folder(*registry.folders)
 
-    def restore_folder(self, name: str) -> Outcome:
-        """Restore one of the `installed_folders`, byte for byte. Raises HostsDirRefused."""
-        return self._restore_first((name,))
+    def restore_folder(self, *names: str) -> Outcome:
+        """Restore the first of these `installed_folders` that exists, byte for byte. Raises HostsDirRefused."""
+        if not self.path.exists():
+            return Outcome.NOT_INSTALLED
+        with self._reporting(names[0]), self._locked():
+            managed_list.release(self.path, names)
+            folder = self._existing_folder(names)
+            self._remove_leftovers(folder)
+            outcome = self._restore(folder) if folder is not None else Outcome.NOT_INSTALLED
+            if not self.installed_folders():
+                unlink_joined_paths(self.path)
+            if [entry.name for entry in self.path.iterdir()] == [_MADE_BY_PEERD]:
+                (self.path / _MADE_BY_PEERD).unlink()
+                self.path.rmdir()
+            return outcome
 
     def files(self) -> list[MirrorFile]:
         """All mirror files, with and without peerd, by folder. Raises HostsDirRefused."""
@@ -214,19 +228,6 @@ class HostsDir:
     def _existing_folder(self, names: tuple[str, ...]) -> Path | None:
         return next((path for name in names if (path := self.path / name).exists()), None)
 
-    def _restore_first(self, names: tuple[str, ...]) -> Outcome:
-        if not self.path.exists():
-            return Outcome.NOT_INSTALLED
-        with self._reporting(names[0]), self._locked():
-            managed_list.release(self.path, names)
-            folder = self._existing_folder(names)
-            self._remove_leftovers(folder)
-            outcome = self._restore(folder) if folder is not None else Outcome.NOT_INSTALLED
-            if not self.installed_folders():
-                unlink_joined_paths(self.path)
-            self._remove_root()
-            return outcome
-
     def _restore(self, folder: Path) -> Outcome:
         file = folder / FILE
         record = _record_of(folder)
@@ -256,17 +257,6 @@ class HostsDir:
             before.unlink()
         _sync(folder)
         return Outcome.RESTORED
-
-    def _create_root(self) -> None:
-        if not self.path.exists():
-            self.path.mkdir(_FOLDER_MODE, parents=True)
-            _write(self.path / _MADE_BY_PEERD, "")
-
-    def _remove_root(self) -> None:
-        """Remove the whole folder if it was made here and nothing is left in it."""
-        if [entry.name for entry in self.path.iterdir()] == [_MADE_BY_PEERD]:
-            (self.path / _MADE_BY_PEERD).unlink()
-            self.path.rmdir()
 
     def _remove_leftovers(self, folder: Path | None) -> None:
         """Remove temporary files that a crash left behind. containerd never reads them."""

@@ -194,10 +194,7 @@ def rebase(text: str, prefix: str) -> str:
     """
     parse(text)
     document = tomlkit.parse(text.removeprefix(_BYTE_ORDER_MARK))
-    tables: list[Any] = [document]
-    found = document.get("host")
-    if isinstance(found, dict):
-        tables += [table for table in found.values() if isinstance(table, dict)]
+    tables: list[Any] = [document, *(table for table in document.get("host", {}).values() if isinstance(table, dict))]
     for table in tables:
         for key in ("ca", "client"):
             if key in table:
@@ -272,29 +269,15 @@ def _find_block(text: str) -> tuple[re.Match[str], re.Match[str]] | None:
 
 def _with_block(text: str, root: dict[str, Any], hosts: dict[str, Any]) -> str:
     """`text`, followed by a block with these keys outside of all tables, and these hosts."""
-    document = tomlkit.document()
-    for key, value in root.items():
-        document.add(key, tomlkit.item(value))
-    super_table = tomlkit.table(is_super_table=True)
-    for url, keys in hosts.items():
-        host = tomlkit.table()
-        for key, value in keys.items():
-            host.add(key, tomlkit.item(value))
-        super_table.add(url, host)
-    document.add("host", super_table)
+    document = {**root, "host": hosts}
     begin = _BEGIN if text == "" or text.endswith("\n") else f"\n{_BEGIN}{_NO_LINE_END}"
     return f"{text}{begin}{tomlkit.dumps(document)}\n{_END}"
 
 
-def _root_keys(mirror: Mirror, settings: dict[str, Any]) -> dict[str, Any]:
-    """Keys outside of all tables that the file lacks."""
-    keys: dict[str, Any] = {"server": mirror.server, "ca": list(mirror.ca), "client": [list(p) for p in mirror.client]}
-    return {key: value for key, value in keys.items() if value and key not in settings}
-
-
 def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any], dict[str, Any]]:
     """The keys to add outside of all tables, the hosts to add before those of the file, and those to add after them."""
-    root = _root_keys(mirror, settings)
+    wanted = {"server": mirror.server, "ca": list(mirror.ca), "client": [list(pair) for pair in mirror.client]}
+    root: dict[str, Any] = {key: value for key, value in wanted.items() if value and key not in settings}
     keys, again = settings | root, f"{mirror.url}/v2"
     other_root, never = _other_root(mirror, settings, keys), {"Cache-Control": "max-stale=0"}
     registry = _registry_host(mirror, keys)

@@ -149,15 +149,12 @@ class MirrorKeeper:
 
         This includes containerd's socket, because containerd creates a new one when it starts.
         """
-        settings = self._settings
-        return frozenset(_stamped([settings.containerd_config, settings.containerd_socket, *self._entries()]))
-
-    def _entries(self) -> Iterator[Path]:
+        paths = [self._settings.containerd_config, self._settings.containerd_socket]
         for root in (self._folder.path, *self._folder.later):
             with suppress(OSError):
-                for entry in root.iterdir():
-                    if entry.is_dir():
-                        yield from (entry, *entry.iterdir())
+                for entry in filter(Path.is_dir, root.iterdir()):
+                    paths += (entry, *entry.iterdir())
+        return frozenset(_stamped(paths))
 
 
 def _stamped(paths: Iterable[Path]) -> Iterator[tuple[Path, int, int, int]]:

@@ -23,9 +23,6 @@ from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import BadRequest, SourceUnavailable
 
-# For calls that containerd answers from its database. There is no limit for reading bytes and waiting for events.
-_CALL_TIMEOUT_SECONDS = 10.0
-
 # Labels with this prefix name blobs that the garbage collector keeps for as long as the labelled one.
 _PROTECTS = "containerd.io/gc.ref.content"
 
@@ -48,6 +45,14 @@ class BlobAbsent(SourceUnavailable):
     """containerd does not have this blob, or no longer has it."""
 
 
+class AlreadyExists(ContainerdUnavailable):
+    """containerd has the blob or snapshot that a call would create."""
+
+
+class NotFound(ContainerdUnavailable):
+    """containerd does not have what a call names."""
+
+
 class ContainerdApi:
     """One connection to one containerd, in one of its namespaces.
 
@@ -56,16 +61,15 @@ class ContainerdApi:
         namespace: of the images; the kubelet's is `k8s.io`.
     """
 
+    # For calls that containerd answers from its database. There is no limit for reading bytes and waiting for events.
+    _timeout_seconds = 10.0
+
     def __init__(self, socket: Path, namespace: str) -> None:
         self._socket = socket
         self._metadata = (("containerd-namespace", namespace),)
         self._namespace = namespace
         self._channel: Any = grpc.aio.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS)
-        self._version = stub(self._channel, version_pb2, "Version", "Version")
-        self._images = stub(self._channel, images_pb2, "Images", "List")
-        self._contents = stub(self._channel, content_pb2, "Content", "List")
         self._read = stub(self._channel, content_pb2, "Content", "Read")
-        self._subscribe = stub(self._channel, events_pb2, "Events", "Subscribe")
 
     async def __aenter__(self) -> Self:
         return self
@@ -75,15 +79,11 @@ class ContainerdApi:
 
     async def version(self) -> str:
         """The version, e.g. `1.6.20~ds1`. Raises ContainerdUnavailable."""
-        with self._calling():
-            return str((await self._version(Empty(), timeout=_CALL_TIMEOUT_SECONDS)).version)
+        return str((await self._call(version_pb2, "Version", "Version", Empty())).version)
 
     async def images(self) -> list[Image]:
         """All images of the namespace, except those with an unknown kind of digest. Raises ContainerdUnavailable."""
-        with self._calling():
-            response = await self._images(
-                images_pb2.ListImagesRequest(), timeout=_CALL_TIMEOUT_SECONDS, metadata=self._metadata
-            )
+        response = await self._call(images_pb2, "Images", "List", images_pb2.ListImagesRequest())
         images = []
         for image in response.images:
             digest = _digest(image.target.digest)
@@ -96,14 +96,11 @@ class ContainerdApi:
     async def blobs(self) -> dict[Digest, HeldBlob]:
         """All complete blobs of the namespace. Raises ContainerdUnavailable."""
         held: dict[Digest, HeldBlob] = {}
-        request = content_pb2.ListContentRequest()
-        with self._calling():
-            async for response in self._contents(request, timeout=_CALL_TIMEOUT_SECONDS, metadata=self._metadata):
-                for info in response.info:
-                    digest = _digest(info.digest)
-                    if digest is not None:
-                        is_pulled = any(name.startswith(_SOURCE) for name in info.labels)
-                        held[digest] = HeldBlob(info.size, _protected_by(info.labels), is_pulled)
+        async for info in self._listed(content_pb2, "Content", content_pb2.ListContentRequest()):
+            digest = _digest(info.digest)
+            if digest is not None:
+                is_pulled = any(name.startswith(_SOURCE) for name in info.labels)
+                held[digest] = HeldBlob(info.size, _protected_by(info.labels), is_pulled)
         return held
 
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:
@@ -140,8 +137,8 @@ class ContainerdApi:
         listing directly after this may miss changes. The iterator raises ContainerdUnavailable when the connection
         ends.
         """
-        call = self._subscribe(events_pb2.SubscribeRequest(filters=_EVENT_FILTERS), metadata=self._metadata)
-        return self._topics(call)
+        call = stub(self._channel, events_pb2, "Events", "Subscribe")
+        return self._topics(call(events_pb2.SubscribeRequest(filters=_EVENT_FILTERS), metadata=self._metadata))
 
     async def _topics(self, call: Any) -> AsyncGenerator[str, None]:
         try:
@@ -154,8 +151,25 @@ class ContainerdApi:
             call.cancel()
         raise ContainerdUnavailable(f"containerd at {self._socket} ended the stream of events")
 
+    async def _listed(self, module: Any, service: str, request: Any) -> AsyncGenerator[Any, None]:
+        call = stub(self._channel, module, service, "List")
+        with self._calling():
+            async for response in call(request, timeout=self._timeout_seconds, metadata=self._metadata):
+                for info in response.info:
+                    yield info
+
+    async def _call(self, module: Any, service: str, method: str, request: Any, lease: str | None = None) -> Any:
+        """Call a method. Work under a lease has no time limit, because a large layer takes many minutes."""
+        metadata, timeout = (self._leased(lease), None) if lease else (self._metadata, self._timeout_seconds)
+        with self._calling():
+            return await stub(self._channel, module, service, method)(request, timeout=timeout, metadata=metadata)
+
+    def _leased(self, lease: str) -> tuple[tuple[str, str], ...]:
+        return (*self._metadata, ("containerd-lease", lease))
+
     def _unavailable(self, error: grpc.aio.AioRpcError) -> ContainerdUnavailable:
-        return ContainerdUnavailable(f"containerd at {self._socket}: {reason_of(error)}")
+        kinds = {grpc.StatusCode.ALREADY_EXISTS: AlreadyExists, grpc.StatusCode.NOT_FOUND: NotFound}
+        return kinds.get(error.code(), ContainerdUnavailable)(f"containerd at {self._socket}: {reason_of(error)}")
 
     @contextmanager
     def _calling(self) -> Iterator[None]:

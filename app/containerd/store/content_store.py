@@ -107,7 +107,6 @@ class ContainerdStore:
         self._timing = timing or Timing()
         self._events = Coalescer(self._timing.quiet_seconds, self._timing.max_seconds)
         self._api: ContainerdApi | None = None
-        self._version: str | None = None
         self._shared = Inventory()
         self._names: dict[Name, Resolution] = {}
         self._children: dict[Digest, tuple[BlobDescriptor, ...]] = {}
@@ -118,7 +117,7 @@ class ContainerdStore:
         self._hashed_bytes: dict[Digest, int] = {}
 
     def __repr__(self) -> str:
-        state = f"version {self._version}" if self._version else "disconnected"
+        state = "connected" if self._api else "disconnected"
         return f"<ContainerdStore {self._socket} {self._namespace}: {state}, {len(self._shared.blobs)} blobs shared>"
 
     def follow(self, follower: Callable[[Change], None]) -> None:
@@ -328,13 +327,13 @@ class ContainerdStore:
                 async with ContainerdApi(self._socket, self._namespace) as api:
                     await self._session(api)
             except* ContainerdUnavailable as errors:
-                if self._version is not None:
+                if self._api is not None:
                     disconnected_at, retry_seconds, is_logged = loop.time(), self._timing.retry_seconds_min, False
                 if not is_logged:
                     # Once for each absence, which may last for as long as the node runs.
                     _log.info("%s; peerd keeps looking for it", errors.exceptions[0])
                     is_logged = True
-            self._api = self._version = None
+            self._api = None
             if self._content_dir is None and loop.time() - disconnected_at > self._timing.grace_seconds:
                 self._set_shared(Inventory())
             await asyncio.sleep(retry_seconds)
@@ -344,7 +343,7 @@ class ContainerdStore:
         """Use one connection until it ends. Always raises ContainerdUnavailable."""
         version = await api.version()
         _log.info("containerd %s at %s: images of namespace %s are shared", version, self._socket, self._namespace)
-        self._api, self._version = api, version
+        self._api = api
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._listen(api.events()), name="containerd events")
             tasks.create_task(self._list_repeatedly(api), name="containerd listings")
@@ -458,23 +457,21 @@ class Coalescer:
 
     async def wait_for_burst(self, *, timeout_seconds: float) -> bool:
         """Wait for the end of a burst. Returns False if none begins within `timeout_seconds`."""
+        now = asyncio.get_running_loop().time
+        if not await self._take_event(timeout_seconds):
+            return False
+        deadline = now() + self.max_seconds
+        while now() < deadline and await self._take_event(min(self.quiet_seconds, deadline - now())):
+            pass
+        return True
+
+    async def _take_event(self, seconds: float) -> bool:
         try:
-            async with asyncio.timeout(timeout_seconds):
+            async with asyncio.timeout(seconds):
                 await self._notified.wait()
         except TimeoutError:
             return False
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.max_seconds
-        while self._notified.is_set():
-            self._notified.clear()
-            try:
-                async with asyncio.timeout_at(min(loop.time() + self.quiet_seconds, deadline)):
-                    await self._notified.wait()
-            except TimeoutError:
-                break
-            if loop.time() >= deadline:
-                # The latest events belong to the burst that is reported now.
-                self._notified.clear()
+        self._notified.clear()
         return True
 
 

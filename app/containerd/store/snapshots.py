@@ -8,18 +8,18 @@ import asyncio
 import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import grpc
 import grpc.aio
 
 from app.containerd._pb import content_pb2, cri_pb2, descriptor_pb2, diff_pb2, events_pb2, leases_pb2, snapshots_pb2
-from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
-from app.containerd.store.api import ContainerdUnavailable
+from app.containerd.rpc import stub
+from app.containerd.store.api import AlreadyExists, ContainerdApi, NotFound
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import DigestMismatch
@@ -37,16 +37,7 @@ from when on a subscription is active."""
 BUSY_SECONDS = 1.0
 """How long it counts despite events, if it shows a pull. That has several for each layer."""
 
-_CALL_TIMEOUT_SECONDS = 60.0
 _OWNER_LABEL = "peerd/node"
-
-
-class _AlreadyExists(ContainerdUnavailable):
-    """containerd has the blob or snapshot that a call would create."""
-
-
-class _NotFound(ContainerdUnavailable):
-    """containerd does not have what a call names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,24 +56,21 @@ class Layer:
     parent: Digest | None
 
 
-class Snapshots:
+class Snapshots(ContainerdApi):
     """One connection to a namespace of containerd. All methods raise ContainerdUnavailable if a call fails."""
 
+    _timeout_seconds = 60.0
+
     def __init__(self, socket: Path, namespace: str) -> None:
-        self._socket = socket
-        self._metadata = (("containerd-namespace", namespace),)
-        self._channel: Any = grpc.aio.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS)
+        super().__init__(socket, namespace)
         self._watching: asyncio.Task[None] | None = None
         self._extractions: dict[str, int] = {}
         self._listed_at, self._has_changed = -math.inf, False
 
-    async def __aenter__(self) -> Self:
-        return self
-
     async def __aexit__(self, *_: object) -> None:
         if self._watching is not None:
             self._watching.cancel()
-        await self._channel.close()
+        await super().__aexit__()
 
     async def folder(self) -> Path:
         """The folder of the snapshotter that pulls of the kubelet use, as containerd sees it."""
@@ -141,7 +129,7 @@ class Snapshots:
 
     async def release(self, lease: str, *, collects: bool = True) -> None:
         """Delete a lease. `collects`: make containerd delete what nothing else needs now, and wait for that."""
-        with suppress(_NotFound):
+        with suppress(NotFound):
             await self._call(leases_pb2, "Leases", "Delete", leases_pb2.DeleteRequest(id=lease, sync=collects))
 
     # Unpacking
@@ -160,7 +148,7 @@ class Snapshots:
             await call.read()
 
         try:
-            with suppress(_AlreadyExists), self._calling():
+            with suppress(AlreadyExists), self._calling():
                 await send(first)
                 offset = 0
                 async for piece in pieces:
@@ -188,7 +176,7 @@ class Snapshots:
         blob = descriptor_pb2.Descriptor(
             media_type=layer.blob.media_type, digest=str(layer.blob.digest), size=layer.blob.size
         )
-        with suppress(_AlreadyExists):
+        with suppress(AlreadyExists):
             prepare = snapshots_pb2.PrepareSnapshotRequest(parent=str(layer.parent or ""), **common)
             mounts = (await self._call(snapshots_pb2, "Snapshots", "Prepare", prepare, lease)).mounts
             apply = diff_pb2.ApplyRequest(diff=blob, mounts=mounts, sync_fs=flushes)
@@ -201,25 +189,4 @@ class Snapshots:
     async def _list(self, filters: Iterable[str]) -> dict[str, int]:
         """When each snapshot that matches one of the filters was created, by name."""
         request = snapshots_pb2.ListSnapshotsRequest(snapshotter=SNAPSHOTTER, filters=filters)
-        call = stub(self._channel, snapshots_pb2, "Snapshots", "List")
-        with self._calling():
-            responses = call(request, timeout=_CALL_TIMEOUT_SECONDS, metadata=self._metadata)
-            return {info.name: info.created_at.seconds async for response in responses for info in response.info}
-
-    async def _call(self, module: Any, service: str, method: str, request: Any, lease: str | None = None) -> Any:
-        """Call a method. Work under a lease has no time limit, because a large layer takes many minutes."""
-        metadata, timeout = (self._leased(lease), None) if lease else (self._metadata, _CALL_TIMEOUT_SECONDS)
-        with self._calling():
-            return await stub(self._channel, module, service, method)(request, timeout=timeout, metadata=metadata)
-
-    def _leased(self, lease: str) -> tuple[tuple[str, str], ...]:
-        return (*self._metadata, ("containerd-lease", lease))
-
-    @contextmanager
-    def _calling(self) -> Iterator[None]:
-        try:
-            yield
-        except grpc.aio.AioRpcError as error:
-            kinds = {grpc.StatusCode.ALREADY_EXISTS: _AlreadyExists, grpc.StatusCode.NOT_FOUND: _NotFound}
-            kind = kinds.get(error.code(), ContainerdUnavailable)
-            raise kind(f"containerd at {self._socket}: {reason_of(error)}") from error
+        return {info.name: info.created_at.seconds async for info in self._listed(snapshots_pb2, "Snapshots", request)}
