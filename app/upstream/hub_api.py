@@ -55,7 +55,8 @@ class HubApi:
             UpstreamForbidden: this node may not ask the hub, or a host that it redirects to.
             UpstreamUnavailable: the hub cannot be reached, or keeps answering 429 or 5xx; or this node is too busy.
         """
-        async with _place(self._requests), AsyncExitStack() as large, self._open(method, url, authorization) as answer:
+        request = self._open(method, url, authorization, {}, None)
+        async with _place(self._requests), AsyncExitStack() as large, request as answer:
             body, is_whole = await beginning_of(answer.body, SHORT_BYTES_MAX)
             if not is_whole and answer.stated_size <= size_max:
                 await large.enter_async_context(_place(self._large_bodies))
@@ -73,12 +74,7 @@ class HubApi:
 
     @asynccontextmanager
     async def _open(
-        self,
-        method: str,
-        url: str,
-        authorization: str | None,
-        headers: Mapping[str, str] | None = None,
-        content: bytes | None = None,
+        self, method: str, url: str, authorization: str | None, headers: Mapping[str, str], content: bytes | None
     ) -> AsyncIterator[StreamedAnswer]:
         responses: list[StreamedAnswer] = []
 
@@ -86,9 +82,7 @@ class HubApi:
             if responses:  # A redirect or a temporary error. Reading it keeps its connection.
                 await beginning_of(responses.pop().body, SHORT_BYTES_MAX)
                 await stack.aclose()
-            request = self._client.stream(
-                method, hop, headers=headers or {}, content=content, head_seconds=ANSWER_SECONDS
-            )
+            request = self._client.stream(method, hop, headers=headers, content=content, head_seconds=ANSWER_SECONDS)
             answer = await stack.enter_async_context(request)
             if method == "HEAD" and ("X-Linked-Etag" in answer.headers or "X-Xet-Hash" in answer.headers):
                 # This describes the file. Where it redirects to, the repository is unknown.

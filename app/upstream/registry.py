@@ -79,26 +79,20 @@ class ListPage:
     filters_applied: str | None
 
 
+@dataclass(eq=False, repr=False)
 class Registry:
-    """All registries. `hosts` are those of containerd's mirror files, by the name of the registry."""
+    """All registries. `_read_hosts` has the hosts of containerd's mirror files, by the name of the registry."""
 
-    def __init__(
-        self,
-        names: RegistryNames,
-        hosts: Followed[str, RegistryHosts],
-        guard: Guard,
-        tokens: Tokens,
-        client: ControlClient,
-        retries: RetryPolicy,
-    ) -> None:
-        self._names = names
-        self._read_hosts = hosts
-        self._guard = guard
-        self._tokens = tokens
-        self._client = client
-        self._retries = retries
-        self._api_roots = ApiRoots(retries.clock)
-        self._dead: TTLCache[str | None, None] = TTLCache(_DEAD_MAX, _DEAD_SECONDS, retries.clock)
+    _names: RegistryNames
+    _read_hosts: Followed[str, RegistryHosts]
+    _guard: Guard
+    _tokens: Tokens
+    _client: ControlClient
+    _retries: RetryPolicy
+
+    def __post_init__(self) -> None:
+        self._api_roots = ApiRoots(self._retries.clock)
+        self._dead: TTLCache[str | None, None] = TTLCache(_DEAD_MAX, _DEAD_SECONDS, self._retries.clock)
         self._with_unused_login: set[RegistryHosts] = set()
 
     def is_trusted(self, registry: str) -> bool:

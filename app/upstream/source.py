@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Self
 
@@ -65,35 +65,28 @@ never combined. The larger number is for files that seem to have such replicas."
 _FILES_MAX = 1000
 
 
+@dataclass(eq=False, repr=False)
 class UpstreamSource:
     """Registries, blob stores and model hubs, all checked by one guard. Created by `open`.
 
     `registry_hosts` is as in `digest_in_url`.
     """
 
-    def __init__(
-        self,
-        registry: Registry,
-        tokens: Tokens,
-        guard: Guard,
-        client: ControlClient,
-        connections: ByteConnections,
-        retries: RetryPolicy,
-        registry_hosts: frozenset[str],
-    ) -> None:
-        self.registry_hosts = registry_hosts
-        self.is_trusted = registry.is_trusted
-        self.node_secret = registry.node_secret
-        self.list_page = registry.list_page
-        self.hub_api = HubApi(guard, client, retries)
-        self._registry = registry
-        self._tokens = tokens
-        self._guard = guard
-        self._client = client
-        self._connections = connections
-        self._retries = retries
-        self._gates = retries.gates
-        self._locations = Locations(retries.clock)
+    _registry: Registry
+    _tokens: Tokens
+    _guard: Guard
+    _client: ControlClient
+    _connections: ByteConnections
+    _retries: RetryPolicy
+    registry_hosts: frozenset[str]
+
+    def __post_init__(self) -> None:
+        self.is_trusted = self._registry.is_trusted
+        self.node_secret = self._registry.node_secret
+        self.list_page = self._registry.list_page
+        self.hub_api = HubApi(self._guard, self._client, self._retries)
+        self._gates = self._retries.gates
+        self._locations = Locations(self._retries.clock)
         self._doubts: FIFOCache[Hashable, threading.Event] = FIFOCache(_FILES_MAX)
 
     @classmethod
@@ -143,15 +136,8 @@ class UpstreamSource:
             connections = ByteConnections(dialler, executor, pool, read_timeout_seconds=read_timeout_seconds)
             tokens = Tokens(client, guard, credentials, retries.clock)
             hosts = Followed(config.registry_hosts, mirror_files, time.monotonic)
-            yield cls(
-                Registry(names, hosts, guard, tokens, client, retries),
-                tokens,
-                guard,
-                client,
-                connections,
-                retries,
-                names.origins(),
-            )
+            registry = Registry(names, hosts, guard, tokens, client, retries)
+            yield cls(registry, tokens, guard, client, connections, retries, names.origins())
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
@@ -166,17 +152,15 @@ class UpstreamSource:
 
         `client_only`: use only the client's credential, never this node's, and ignore remembered 404 responses.
         """
-        if client_only:
-            return await self._stat(location, client_only=True)
-        key = request_hash(location)
-        return await self._gates.unless_failed(key, ContentUnknown, lambda: self._stat(location, client_only=False))
 
-    async def _stat(self, location: Location, *, client_only: bool) -> Stat:
         async def ask_for(headers: Mapping[str, str]) -> Answer:
             send = sending(self._client.peek, headers)
             return await self._ask(location, send, self._retries.begin(), client_only=client_only)
 
-        return await probe_file(ask_for, str(location))
+        probe = partial(probe_file, ask_for, str(location))
+        if client_only:
+            return await probe()
+        return await self._gates.unless_failed(request_hash(location), ContentUnknown, probe)
 
     async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
         """The current manifest of `location`; `client_only` and errors as in `stat`."""

@@ -69,12 +69,8 @@ def _run(name: str, server: str) -> Mapping[str, str] | None:
                 result.returncode,
             )
         return None
-    return _entry(result.stdout, name, server)
-
-
-def _entry(output: bytes, name: str, server: str) -> Mapping[str, str] | None:
     try:
-        answer = json.loads(output)
+        answer = json.loads(result.stdout)
         username, secret = str(answer["Username"]), str(answer["Secret"])
     except (ValueError, KeyError, TypeError):
         _log.warning("no credential for %s: %s get prints no Username and Secret", server, program(name))

@@ -198,7 +198,7 @@ class Guard:
         self._timeout_seconds = timeout_seconds
         # A file of a thousand chunks is requested by the same URL a thousand times, and neither policy nor proxies
         # change.
-        self._allowed_urls = lru_cache(_ALLOWED_URLS_MAX)(self._parsed)
+        self._allowed_urls = lru_cache(_ALLOWED_URLS_MAX)(lambda text: self._checked(UpstreamUrl.parse(text)))
 
     def url(self, text: str) -> UpstreamUrl:
         """Parse and check a client's URL. Never blocks. Raises BadRequest or UpstreamForbidden."""
@@ -212,14 +212,7 @@ class Guard:
         """As `url`, for a URL at a host that one of containerd's mirror files names."""
         with self.counting_refusals():
             url = UpstreamUrl.parse(text)
-            url = replace(url, referrer=url.origin)
-            self._check(url)
-            return url
-
-    def _parsed(self, text: str) -> UpstreamUrl:
-        url = UpstreamUrl.parse(text)
-        self._check(url)
-        return url
+            return self._checked(replace(url, referrer=url.origin))
 
     def redirected(self, url: UpstreamUrl, location: str, *, by_registry: bool = False) -> UpstreamUrl:
         """Check where `url` redirects to.
@@ -237,8 +230,7 @@ class Guard:
                 target = replace(target, referrer=url.referrer, headers=url.headers)
             elif by_registry and self._policy_for(url).is_registry(url.origin) and not self.is_listed(target):
                 target = replace(target, referrer=url.origin)
-            self._check(target)
-            return target
+            return self._checked(target)
 
     def proxy_for(self, url: UpstreamUrl) -> Proxy | None:
         """The proxy for requests to `url`, if any."""
@@ -300,11 +292,12 @@ class Guard:
     def _policy_for(self, url: UpstreamUrl) -> Policy:
         return self._policy.with_mirror(url.origin) if url.referrer == url.origin else self._policy
 
-    def _check(self, url: UpstreamUrl) -> None:
+    def _checked(self, url: UpstreamUrl) -> UpstreamUrl:
         policy, proxy = self._policy_for(url), self.proxy_for(url)
         policy.check_host(url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None)
         if proxy is not None:
             policy.check_proxied_name(url.origin.host, url.origin.port)
+        return url
 
 
 async def resolve(host: str, port: int) -> Sequence[Address]:

@@ -90,16 +90,12 @@ class Proxies:
     def proxy_for(self, origin: Origin) -> Proxy | None:
         """The proxy for requests to `origin`; None for a direct connection."""
         proxy = self.https if origin.scheme == "https" else self.http
-        if proxy is None or self._is_exempt(origin):
+        if proxy is None:
             return None
-        return proxy
-
-    def _is_exempt(self, origin: Origin) -> bool:
         address = literal(origin.host)
         # As in Go, there is no proxy for this machine itself.
-        if origin.host == "localhost" or (address is not None and address.is_loopback):
-            return True
-        return any(_exempts(entry, origin) for entry in self.exempt)
+        is_local = origin.host == "localhost" or (address is not None and address.is_loopback)
+        return None if is_local or any(_exempts(entry, origin) for entry in self.exempt) else proxy
 
 
 def _exempts(entry: str, origin: Origin) -> bool:

@@ -104,14 +104,12 @@ class UpstreamUrl:
             raise BadRequest(f"the URL has {len(text)} characters; the maximum is {URL_LENGTH_MAX}")
         if _UNSENDABLE.search(text):
             raise BadRequest("the URL contains a space, a control character or a non-ASCII character; escape it as %XX")
-        parts = _PARTS.fullmatch(text)
-        if parts is None:
-            if _SCHEME.match(text):
-                raise UpstreamForbidden("only http:// and https:// URLs are allowed", reason="scheme")
+        if not _SCHEME.match(text):
             raise BadRequest("this is not an absolute URL; expected https://… or http://…")
-        scheme, netloc, path, query = parts[1].lower(), parts[2], parts[3], parts[4] or ""
-        if scheme not in DEFAULT_PORT:
+        parts = _PARTS.fullmatch(text)
+        if parts is None or parts[1].lower() not in DEFAULT_PORT:
             raise UpstreamForbidden("only http:// and https:// URLs are allowed", reason="scheme")
+        scheme, netloc, path, query = parts[1].lower(), parts[2], parts[3], parts[4] or ""
         return cls(_origin(scheme, netloc), netloc, (path or "/") + query)
 
     def redirected(self, location: str) -> Self:
