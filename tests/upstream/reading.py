@@ -11,6 +11,7 @@ from app.content.validator import Validator
 from app.upstream.config import UpstreamConfig
 from app.upstream.retry.backoff import RetryPolicy
 from app.upstream.source import UpstreamSource
+from tests.support.clock import Clock
 
 LOOPBACK = UpstreamConfig(allow=("127.0.0.1:*",))
 
@@ -33,22 +34,14 @@ class BytesSink:
         raise AssertionError("upstream knows no checksum of a chunk")
 
 
-class VirtualTime:
-    """A clock that `sleep` advances without waiting. `pauses` lists the requested times."""
+class VirtualTime(Clock):
+    """A clock that starts at 0, for retries."""
 
     def __init__(self) -> None:
-        self.now = 0.0
-        self.pauses: list[float] = []
-
-    def clock(self) -> float:
-        return self.now
-
-    async def sleep(self, seconds: float) -> None:
-        self.pauses.append(seconds)
-        self.now += seconds
+        super().__init__(0.0)
 
     def retries(self, deadline_seconds: float = 10.0) -> RetryPolicy:
-        return RetryPolicy(deadline_seconds, rng=random.Random(0), sleep=self.sleep, clock=self.clock)
+        return RetryPolicy(deadline_seconds, rng=random.Random(0), sleep=self.sleep, clock=self)
 
 
 def file(url: str, **rest) -> FileAtUrl:

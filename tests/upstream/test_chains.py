@@ -19,8 +19,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from app.errors import UpstreamUntrusted
 from app.upstream.config import UpstreamConfig
 from tests.support.needs import installed
+from tests.upstream.connecting import FakeDns, failures, honest, stat_and_fetch
 from tests.upstream.conversation import upstream
-from tests.upstream.test_connecting import FakeDns, failures, honest, stat_and_fetch
 
 PEM = serialization.Encoding.PEM
 SIGNS_ONLY_DATA = x509.KeyUsage(True, *[False] * 8)

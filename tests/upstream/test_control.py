@@ -13,8 +13,8 @@ from app.upstream.messages import Answer, Hop
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.transport import httpx_transport
 from app.upstream.transport.async_client import ControlClient
+from tests.upstream.connecting import FakeDns
 from tests.upstream.conversation import Asked, Script, Wire, response, upstream
-from tests.upstream.test_connecting import FakeDns
 
 TIMEOUT_SECONDS = 1.0
 

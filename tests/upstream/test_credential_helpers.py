@@ -100,7 +100,7 @@ def test_missing_helper_is_logged_at_start(tmp_path: Path, caplog: pytest.LogCap
 
 
 def test_credential_is_cached(install_helper: InstallHelper, time: VirtualTime) -> None:
-    requests, helpers = install_helper(OUTPUT), CredentialHelpers(time.clock)
+    requests, helpers = install_helper(OUTPUT), CredentialHelpers(time)
     for _ in range(3):
         assert helpers.get("test", ECR) == {"username": "AWS", "password": "for-12-hours"}
     assert requests.read_text().split() == [ECR]

@@ -21,7 +21,7 @@ def remember(known: Locations, location: FileAtUrl = FILE, status: int = 206, ho
 
 
 def test_location_is_remembered_for_its_credential(time: VirtualTime) -> None:
-    known_locations = Locations(time.clock)
+    known_locations = Locations(time)
     assert known_locations.remembered(FILE) is None
     remember(known_locations)
     assert known_locations.remembered(FILE) == HOP
@@ -32,7 +32,7 @@ def test_location_is_remembered_for_its_credential(time: VirtualTime) -> None:
 
 def test_redirect_is_remembered_longer_than_client_token(time: VirtualTime) -> None:
     """Otherwise the registry would refuse the rest of a large layer."""
-    known_locations, signed = Locations(time.clock), Hop(UpstreamUrl.parse("http://blobs.test/x?signature=1"))
+    known_locations, signed = Locations(time), Hop(UpstreamUrl.parse("http://blobs.test/x?signature=1"))
     remember(known_locations, hop=signed)
     time.now += 1200
     assert known_locations.remembered(FILE) == signed
@@ -40,7 +40,7 @@ def test_redirect_is_remembered_longer_than_client_token(time: VirtualTime) -> N
 
 @pytest.mark.parametrize("status", [403, 404, 416, 503])
 def test_failed_location_is_forgotten(time: VirtualTime, status: int) -> None:
-    known_locations = Locations(time.clock)
+    known_locations = Locations(time)
     remember(known_locations)
     remember(known_locations, status=status)
     assert known_locations.remembered(FILE) is None
@@ -48,7 +48,7 @@ def test_failed_location_is_forgotten(time: VirtualTime, status: int) -> None:
 
 def test_oldest_location_is_forgotten(time: VirtualTime, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locations, "_LOCATIONS_MAX", 2)
-    known_locations = Locations(time.clock)
+    known_locations = Locations(time)
     files = [FileAtUrl(f"http://store.test/{number}") for number in range(3)]
     for one in files:
         remember(known_locations, one)

@@ -20,10 +20,10 @@ from app.upstream.policy import trust
 from app.upstream.policy.url import Origin, RegistryAt
 from app.upstream.source import UpstreamSource
 from tests.upstream.certificates import Authority
+from tests.upstream.connecting import FakeDns, failures
 from tests.upstream.conversation import listening, response, upstream
 from tests.upstream.reading import VirtualTime, content, fetch
 from tests.upstream.registry import BLOB, DIGEST, Registry, TokenServer, blob
-from tests.upstream.test_connecting import FakeDns, failures
 
 HOST = "127.0.0.1"
 
@@ -181,7 +181,7 @@ async def test_earlier_settings_are_used_while_the_disk_hangs(time: VirtualTime)
 
     registry = RegistryAt("reg.test", Origin("https", "reg.test", 443))
     with ThreadPoolExecutor(1) as thread:
-        under_test = trust.Trust(None, read, thread, time.clock)
+        under_test = trust.Trust(None, read, thread, time)
         first = await under_test.for_registry(registry)
         assert await under_test.for_registry(registry) is first
         time.now += 3

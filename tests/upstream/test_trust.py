@@ -9,9 +9,9 @@ import pytest
 from app.upstream.config import UpstreamConfig
 from app.upstream.policy.trust import Trust
 from tests.upstream.certificates import Authority
+from tests.upstream.connecting import FakeDns
 from tests.upstream.conversation import Asked, Wire, part, upstream
 from tests.upstream.reading import file
-from tests.upstream.test_connecting import FakeDns
 
 
 @pytest.fixture

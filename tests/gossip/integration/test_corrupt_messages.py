@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable
 
 import grpc
 import grpc.aio
@@ -32,10 +31,10 @@ from peerd_gossip.replication.messages import (
 )
 from peerd_gossip.replication.store import image_of
 from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
+from tests.gossip.nodes import Until
 
 pytestmark = pytest.mark.slow
 
-Until = Callable[..., Awaitable[None]]
 MUTANTS = 10_000
 KEYS = [key_hash(str(i)) for i in range(50)]
 

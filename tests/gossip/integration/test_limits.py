@@ -17,7 +17,7 @@ from peerd_gossip.member import split_address
 from peerd_gossip.replication.messages import FRAME_BYTES_MAX, Greeting, Hello, encode_frame, encode_greeting
 from peerd_gossip.transport.channels import Channels
 from peerd_gossip.transport.grpc_transport import CONNECTIONS_MAX, EXCHANGE, GREET, MEMBER_CALLS_MAX
-from tests.gossip.integration.test_tls_nodes import Authority, Until, alive, node
+from tests.gossip.nodes import Authority, Until, alive, node
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -10,13 +9,12 @@ import pytest
 
 from peerd_gossip import Gossip, GossipConfig, Member, StaticMembership, key_hash
 from peerd_gossip.member import join_address
-from tests.gossip.integration.test_tls_nodes import INCARNATIONS, Authority
+from tests.gossip.nodes import INCARNATIONS, Authority, Until
 from tests.support.ports import free_port
 from tests.support.slow_line import slow_line
 
 pytestmark = pytest.mark.slow
 
-Until = Callable[..., Awaitable[None]]
 ROUND_TRIP_S = 0.5
 BLOB = key_hash("blob")
 

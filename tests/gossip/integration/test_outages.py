@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Awaitable, Callable
 
 import pytest
 
 from peerd_gossip import PeerUnavailable
 from peerd_gossip.member import join_address
 from peerd_gossip.transport.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNINGS_MAX, Outages
-from tests.gossip.integration.test_transport import running_transport
+from tests.gossip.nodes import Until, running_transport
 from tests.support.clock import Clock
 from tests.support.ports import free_port
-
-Until = Callable[..., Awaitable[None]]
 
 
 class TestOutages:

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import textwrap
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 
@@ -34,10 +34,10 @@ from peerd_gossip import (
 )
 from peerd_gossip.membership.serf_agent import SerfTiming
 from peerd_gossip.membership.serf_client import SerfClient
+from tests.gossip.nodes import Until
 from tests.support.needs import installed
 from tests.support.nodes import running_alone
 
-Until = Callable[..., Awaitable[None]]
 INCARNATIONS = itertools.count(int(time.time() * 1000))
 KEY = base64.b64encode(bytes(range(32))).decode()
 BLOB = key_hash("blob")

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 
 import pytest
 
 from peerd_gossip import Gossip, GossipConfig, Member, MembershipEvent, MemberState, StaticMembership, key_hash
 from peerd_gossip.membership.static import StaticTiming
+from tests.gossip.nodes import Until
 
 INCARNATIONS = itertools.count(1_700_000_000_000)
-Until = Callable[..., Awaitable[None]]
 QUICK = StaticTiming(greet_s=0.1, answer_s=0.5, failed_after_s=1.0)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import datetime as dt
 import ipaddress
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -19,21 +19,11 @@ from peerd_gossip import Member, PeerUnavailable, TlsFiles
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
 from peerd_gossip.transport.tls_errors import REFUSED_S, REPEAT_S, WARNINGS_MAX, TlsErrors
-from tests.gossip.integration.test_transport import RecordingHandler
+from tests.gossip.nodes import RecordingHandler, Until
+from tests.support.clock import Clock
 
 NOW = dt.datetime.now(dt.UTC)
 LONG_AGO = NOW - dt.timedelta(days=400)
-Until = Callable[..., Awaitable[None]]
-
-
-class Clock:
-    """A clock that tests advance."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 @pytest.fixture
@@ -62,7 +52,7 @@ def certificate_files(
 
 @asynccontextmanager
 async def running_transport(name: str, host: str, tls: TlsFiles) -> AsyncIterator[tuple[GrpcTransport, Member, Clock]]:
-    transport, clock, bound = GrpcTransport(RecordingHandler(), tls), Clock(), []
+    transport, clock, bound = GrpcTransport(RecordingHandler(), tls), Clock(0.0), []
     transport._tls_errors = TlsErrors(clock=clock)
 
     def named(port: int) -> Member:

@@ -4,64 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import grpc
 import grpc.aio
 import pytest
 
 from peerd_gossip.errors import PeerUnavailable
-from peerd_gossip.member import Member, MemberId, MemberState
+from peerd_gossip.member import Member, MemberId
 from peerd_gossip.replication.messages import (
     Answer,
     Delta,
     Digest,
-    Greeting,
     Hello,
-    Message,
-    Roster,
     Stamp,
     encode_frame,
 )
-from peerd_gossip.transport.grpc_transport import QUEUE_BYTES_MAX, SERVICE, GrpcTransport
+from peerd_gossip.transport.grpc_transport import QUEUE_BYTES_MAX, SERVICE
+from tests.gossip.nodes import Until, running_transport
 
-Until = Callable[..., Awaitable[None]]
 LARGE = Answer(
     tuple(Delta(Stamp(MemberId(1), 1, version), tuple(range(1 << 63, (1 << 63) + 100))) for version in range(500))
 )
 SMALL = Digest(tuple(range(64)))
-
-
-class RecordingHandler:
-    """Records all messages."""
-
-    def __init__(self) -> None:
-        self.messages: list[tuple[Message, MemberId]] = []
-
-    def on_message(self, message: Message, sender: MemberId) -> None:
-        self.messages.append((message, sender))
-
-    def on_greeting(self, greeting: Greeting) -> Roster:
-        return ((greeting.member, MemberState.ALIVE),)
-
-    def on_hello(self, member: Member) -> None:
-        pass
-
-
-@contextlib.asynccontextmanager
-async def running_transport(
-    host: str, name: str, incarnation: int = 1
-) -> AsyncIterator[tuple[GrpcTransport, RecordingHandler, Member]]:
-    handler = RecordingHandler()
-    transport = GrpcTransport(handler, None)
-    bound: list[Member] = []
-
-    def named(port: int) -> Member:
-        bound.append(Member(name, incarnation, f"{host}:1", f"{host}:{port}"))
-        return bound[0]
-
-    async with transport.running(f"{host}:0", named):
-        yield transport, handler, bound[0]
 
 
 @contextlib.asynccontextmanager
