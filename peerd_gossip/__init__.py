@@ -14,12 +14,15 @@ from peerd_gossip.errors import (
     SerfError,
     SerfUnavailable,
 )
-from peerd_gossip.filters import key_hash
+from peerd_gossip.filters.bloom import key_hash
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MembershipEvent, MemberState
-from peerd_gossip.membership import Membership, SerfConfig, SerfMembership, StaticMembership, read_key, read_rpc_token
+from peerd_gossip.membership.interface import Membership
+from peerd_gossip.membership.serf import SerfMembership
+from peerd_gossip.membership.serf_agent import SerfConfig, read_key, read_rpc_token
+from peerd_gossip.membership.static import StaticMembership
 from peerd_gossip.node import Gossip, GossipConfig, GossipStatistics
-from peerd_gossip.transport import TlsFiles
+from peerd_gossip.transport.tls import TlsFiles
 
 __all__ = [
     "Gossip",

@@ -13,15 +13,17 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from peerd_gossip._tasks import owned_tasks, sleep_until_set
-from peerd_gossip.filters import Index
+from peerd_gossip.filters.index import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MemberId, MembershipEvent, MemberState, join_address, split_address
 from peerd_gossip.membership.interface import Membership
-from peerd_gossip.replication import Departed, FilterLearned, FilterRefused, FilterStore, Replica
 from peerd_gossip.replication.messages import Greeting, Message
 from peerd_gossip.replication.messages import Roster as RosterMessage
+from peerd_gossip.replication.replicator import Departed, FilterLearned, FilterRefused, Replica
+from peerd_gossip.replication.store import FilterStore
 from peerd_gossip.roster import Roster
-from peerd_gossip.transport import GrpcTransport, TlsFiles
+from peerd_gossip.transport.grpc_transport import GrpcTransport
+from peerd_gossip.transport.tls import TlsFiles
 
 log = logging.getLogger(__name__)
 

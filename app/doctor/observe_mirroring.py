@@ -27,7 +27,7 @@ from app.containerd.mirrors import (
 from app.containerd.mirrors.registry_name import DEFAULT
 from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts
 from app.settings import Settings
-from app.upstream.auth import CredentialFile
+from app.upstream.auth.credentials import CredentialFile
 
 
 def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFacts:

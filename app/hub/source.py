@@ -15,7 +15,7 @@ from app.hub.listing import ENTRIES_MAX, LISTING_BYTES_MAX, Listing
 from app.hub.response import HubRefused, HubResponse, Streamed
 from app.hub.target import Target, parse_target
 from app.upstream.hub_api import BODY_BYTES_MAX, HubApi, beginning_of, decoded
-from app.upstream.transport import content_length
+from app.upstream.transport.body import content_length
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _OF_BODY = ("Accept-Ranges", "Content-Encoding", "Content-Range", "ETag", "Last-Modified")

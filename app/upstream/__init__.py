@@ -4,7 +4,7 @@ All requests out of the cluster are made here. Each passes the guard in `policy`
 and returns the addresses to connect to. `transport` sends it, `auth` logs in, and `retry` decides whether to repeat it.
 """
 
-from app.upstream.auth import challenges
+from app.upstream.auth.challenge import challenges
 from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry, normal_repository, upstream_config
 from app.upstream.registry import ListPage
 from app.upstream.source import UpstreamSource

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from enum import IntEnum
 
 from app.upstream.messages import Answer
-from app.upstream.policy import UpstreamUrl
+from app.upstream.policy.url import UpstreamUrl
 
 _FOUND_SECONDS = 600.0
 _NEEDS_LOGIN_SECONDS = 60.0

@@ -13,7 +13,10 @@ from app.errors import BadRequest, PeerdError, UpstreamForbidden
 from app.settings import Settings
 from app.settings.registry_hosts import RegistryHosts
 from app.settings.registry_tls import RegistryTls
-from app.upstream.policy import HostPattern, Policy, Proxies, ReadRegistryTls, UpstreamUrl, literal
+from app.upstream.policy.guard import HostPattern, Policy
+from app.upstream.policy.proxies import Proxies
+from app.upstream.policy.trust import ReadRegistryTls
+from app.upstream.policy.url import UpstreamUrl, literal
 
 
 @dataclass(frozen=True, slots=True)

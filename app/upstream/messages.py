@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 
 from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamRejected, UpstreamUnavailable
-from app.upstream.policy import UpstreamUrl
+from app.upstream.policy.url import UpstreamUrl
 
 # Statuses about a proxy, the connection or the load.
 _NOT_ABOUT_THE_REQUEST = (407, 408, 421, 425, 429)

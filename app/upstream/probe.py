@@ -12,7 +12,7 @@ from app.content.source import Stat
 from app.content.validator import Validator
 from app.errors import SourceLied
 from app.upstream.messages import Answer
-from app.upstream.transport import REFUSES_RANGES, content_encoding, content_length, content_range, refuse_partial
+from app.upstream.transport.body import REFUSES_RANGES, content_encoding, content_length, content_range, refuse_partial
 
 RANGE_OF_ONE_BYTE = {"Range": "bytes=0-0"}
 WHOLE: Mapping[str, str] = {}

@@ -15,7 +15,7 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.upstream.config import normal_registry, normal_repository
 from app.upstream.messages import Hop
-from app.upstream.policy import UpstreamUrl
+from app.upstream.policy.url import UpstreamUrl
 
 _REMEMBERED_SECONDS = 240.0
 # Longer than signatures are valid (Docker Hub and Azure's registries: 20 minutes, ghcr.io: 5), because an expired URL

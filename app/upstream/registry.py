@@ -42,13 +42,18 @@ from app.errors import (
 )
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiRoots, Evidence, api_roots
-from app.upstream.auth import LogIns, LoginScope, Tokens, challenges
+from app.upstream.auth.challenge import challenges
+from app.upstream.auth.login import LogIns
+from app.upstream.auth.token import LoginScope, Tokens
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.messages import Answer, Hop, Send, failure, refusal_text, sending
-from app.upstream.policy import Guard, RegistryAt, UpstreamUrl
+from app.upstream.policy.guard import Guard
+from app.upstream.policy.url import RegistryAt, UpstreamUrl
 from app.upstream.probe import RANGE_OF_ONE_BYTE
 from app.upstream.retry import RetryBudget, RetryPolicy
-from app.upstream.transport import ControlClient, ask, content_length, refuse_encoded
+from app.upstream.transport.async_client import ControlClient
+from app.upstream.transport.body import content_length, refuse_encoded
+from app.upstream.transport.exchange import ask
 
 log = logging.getLogger(__name__)
 

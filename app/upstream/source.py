@@ -32,28 +32,25 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.http1 import Pool, Response
-from app.upstream.auth import CredentialFile, LogIns, Tokens
-from app.upstream.auth.token import THIS_PROCESS
+from app.upstream.auth.credentials import CredentialFile
+from app.upstream.auth.login import LogIns
+from app.upstream.auth.token import THIS_PROCESS, Tokens
 from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure, sending
-from app.upstream.policy import Guard, Resolve, Trust, UpstreamUrl, resolve
+from app.upstream.policy.guard import Guard, Resolve, resolve
+from app.upstream.policy.trust import Trust
+from app.upstream.policy.url import UpstreamUrl
 from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations, request_hash
 from app.upstream.registry import Registry
 from app.upstream.retry import RetryBudget, RetryPolicy
-from app.upstream.transport import (
-    REFUSES_RANGES,
-    Accepts,
-    ByteConnections,
-    ControlClient,
-    Dialler,
-    GuardedTransport,
-    ask,
-    check_part,
-    check_whole,
-    copy_body,
-)
+from app.upstream.transport.async_client import ControlClient
+from app.upstream.transport.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body
+from app.upstream.transport.connections import ByteConnections
+from app.upstream.transport.dialler import Dialler
+from app.upstream.transport.exchange import ask
+from app.upstream.transport.httpx_transport import GuardedTransport
 
 _IDLE_CONNECTIONS_MAX = 64
 

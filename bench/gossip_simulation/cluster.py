@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from bench.gossip_simulation.shared_store import RecordingStore, SharedStore, Truth
-from peerd_gossip.filters import Index
+from peerd_gossip.filters.index import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId, member_id
-from peerd_gossip.replication import Replica
 from peerd_gossip.replication.messages import Answer, Message, Rumours, encode_frame
+from peerd_gossip.replication.replicator import Replica
 
 FAILURE_NOTICED_S = (5.0, 9.0)  # Serf on its LAN profile reports a killed member after about 7 s
 JOIN_NOTICED_S = (0.1, 1.5)

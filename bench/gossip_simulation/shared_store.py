@@ -7,10 +7,11 @@ also have a real store and index, whose results are compared with `Truth`.
 
 from collections.abc import Sequence
 
-from peerd_gossip.filters import Bloom, Index
+from peerd_gossip.filters.bloom import Bloom
+from peerd_gossip.filters.index import Index
 from peerd_gossip.member import MemberId
-from peerd_gossip.replication import FilterStore
 from peerd_gossip.replication.messages import Delta, FilterImage, Stamp
+from peerd_gossip.replication.store import FilterStore
 
 LOG_VERSIONS = 64  # a real store also keeps a limited number of deltas
 

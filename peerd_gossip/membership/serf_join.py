@@ -11,7 +11,7 @@ from collections.abc import Set as AbstractSet
 from peerd_gossip.errors import SerfError
 from peerd_gossip.member import join_address, split_address
 from peerd_gossip.membership.serf_client import SerfClient
-from peerd_gossip.transport import Outages
+from peerd_gossip.transport.outages import Outages
 
 log = logging.getLogger(__name__)
 

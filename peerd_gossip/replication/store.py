@@ -10,7 +10,8 @@ from typing import Protocol
 
 from cachetools import FIFOCache
 
-from peerd_gossip.filters import Bloom, Index
+from peerd_gossip.filters.bloom import Bloom
+from peerd_gossip.filters.index import Index
 from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import Delta, FilterImage, Stamp
 

@@ -20,7 +20,7 @@ from app.errors import UpstreamDown
 from app.http1 import Headers
 from app.server.messages import SLICE, BodyBrokenOff
 from app.upstream.messages import Answer, Hop
-from app.upstream.transport import ControlClient
+from app.upstream.transport.async_client import ControlClient
 from peerd_gossip import Member, MemberState
 from tests.histories.loop import PROCESS, blocking
 from tests.histories.machine import Machine, Process

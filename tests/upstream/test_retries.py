@@ -6,7 +6,7 @@ import pytest
 
 from app.errors import UpstreamUnavailable
 from app.upstream.messages import Answer, Hop
-from app.upstream.policy import UpstreamUrl
+from app.upstream.policy.url import UpstreamUrl
 from app.upstream.source import UpstreamSource
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file

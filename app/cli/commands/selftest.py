@@ -20,7 +20,7 @@ from app.demo.image import Document
 from app.demo.registry import Registry, serving
 from app.errors import BadRequest, Unobtainable
 from app.settings import Settings
-from app.upstream.policy import UpstreamUrl
+from app.upstream.policy.url import UpstreamUrl
 
 REGISTRY: Final = "selftest.test"
 """The name in `--registry` by which nodes may use the test's server (`test` is reserved by RFC 6761)."""

@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.token import LoginScope, Tokens
 from app.upstream.messages import Answer, Hop
-from app.upstream.policy import Guard, Origin, UpstreamUrl
+from app.upstream.policy.guard import Guard
+from app.upstream.policy.url import Origin, UpstreamUrl
 from app.upstream.retry import RetryBudget
 
 # distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.

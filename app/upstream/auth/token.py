@@ -26,9 +26,11 @@ from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.auth.challenge import Challenge
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.messages import Answer, Hop, failure
-from app.upstream.policy import Guard, UpstreamUrl
+from app.upstream.policy.guard import Guard
+from app.upstream.policy.url import UpstreamUrl
 from app.upstream.retry import RetryBudget
-from app.upstream.transport import ControlClient, ask
+from app.upstream.transport.async_client import ControlClient
+from app.upstream.transport.exchange import ask
 
 # The specification: "If omitted, this defaults to 60 seconds".
 _EXPIRES_SECONDS = 60.0

@@ -10,7 +10,7 @@ from cachetools import TTLCache
 from app.errors import TooManyConnections, without_frames
 from app.http1 import Connection, Pool, Response, ask
 from app.upstream.messages import Answer, Hop
-from app.upstream.policy import Origin
+from app.upstream.policy.url import Origin
 from app.upstream.transport.dialler import Dialler, Route
 
 # Unneeded bodies up to this size are read to their end, which is cheaper than another TLS handshake.

@@ -17,7 +17,10 @@ from app import linux
 from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
 from app.http1 import HANG_UPS, Connection, NotHttp, TlsHangUp
 from app.upstream.messages import Hop
-from app.upstream.policy import Address, ClientTls, Guard, Origin, Proxy, Trust, UpstreamUrl
+from app.upstream.policy.guard import Guard
+from app.upstream.policy.proxies import Proxy
+from app.upstream.policy.trust import ClientTls, Trust
+from app.upstream.policy.url import Address, Origin, UpstreamUrl
 from app.upstream.transport.tunnels import Rejected, Unreachable, open_tunnel, proxy_refusal
 
 # How long an address is tried alone before the next one is tried too (RFC 8305, section 5), as in Go.

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from app.errors import UpstreamUnavailable
 from app.upstream.messages import Answer, Hop, Send
-from app.upstream.policy import Guard
+from app.upstream.policy.guard import Guard
 from app.upstream.retry import RetryBudget
 
 # Statuses that mean "send the same request there" (RFC 9110, section 15.4). 300 has no single target, and 304 and 305

@@ -3,7 +3,8 @@
 import httpx
 
 from app.http1 import Connection, Parsed
-from app.upstream.policy import Origin, Proxy, literal
+from app.upstream.policy.proxies import Proxy
+from app.upstream.policy.url import Origin, literal
 
 _HEAD_READ_BYTES = 8 << 10
 

@@ -10,7 +10,7 @@ from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId
-from peerd_gossip.replication import Departed, FilterLearned, FilterRefused, store
+from peerd_gossip.replication import store
 from peerd_gossip.replication.messages import (
     BUCKETS,
     EPOCH_MAX,
@@ -24,7 +24,7 @@ from peerd_gossip.replication.messages import (
     Versions,
     Want,
 )
-from peerd_gossip.replication.replicator import Replica
+from peerd_gossip.replication.replicator import Departed, FilterLearned, FilterRefused, Replica
 from peerd_gossip.replication.store import FilterStore, image_of
 
 ME, A, B, C = (MemberId(i) for i in (1, 2, 3, 4))
