@@ -28,8 +28,8 @@ from peerd_gossip.limits import Limits
 from peerd_gossip.member import MemberId, split_address
 from peerd_gossip.membership.serf import tags_of
 from peerd_gossip.replication.messages import Answer, Digest, Greeting, Message, Roster, Stamp
-from peerd_gossip.replication.partners import Partners
 from peerd_gossip.replication.replicator import Replica
+from peerd_gossip.replication.rumours import Partners
 from peerd_gossip.replication.store import image_of
 from peerd_gossip.transport.grpc_transport import GrpcTransport
 from peerd_gossip.transport.tls import TlsFiles

@@ -39,7 +39,7 @@ from app.http1 import Connection, NotHttp, TlsHangUp, ask
 from app.server.certificates import Certificates
 from app.server.rejections import reason_of
 from app.settings import Address, Settings, TlsFiles
-from peerd_gossip.transport.tls_errors import fault_of
+from peerd_gossip.transport.tls import fault_of
 
 _ANSWER_SECONDS = 5.0
 # Enough to find a closed port, without connecting to a thousand members.

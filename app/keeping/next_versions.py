@@ -16,8 +16,7 @@ from app.calls.documents import PulledImage
 from app.calls.nodes import OtherNodes
 from app.calls.table import PULLED
 from app.concurrency.tasks import Tasks
-from app.containerd.store.image import ImageName
-from app.containerd.store.inventory import Change, HeldImage
+from app.containerd.store.inventory import Change, HeldImage, ImageName
 from app.content.manifest_document import Platform
 from app.content.names import Name
 from app.content.reference import ImageReference

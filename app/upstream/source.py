@@ -45,12 +45,11 @@ from app.upstream.probe import probe_file
 from app.upstream.redirects import Locations, request_hash
 from app.upstream.registry import Registry
 from app.upstream.retry import RetryBudget, RetryPolicy
-from app.upstream.transport.async_client import ControlClient
+from app.upstream.transport.async_client import ControlClient, GuardedTransport
 from app.upstream.transport.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body
 from app.upstream.transport.connections import ByteConnections
 from app.upstream.transport.dialler import Dialler
 from app.upstream.transport.exchange import ask
-from app.upstream.transport.httpx_transport import GuardedTransport
 
 _IDLE_CONNECTIONS_MAX = 64
 

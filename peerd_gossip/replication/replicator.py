@@ -38,9 +38,8 @@ from peerd_gossip.replication.messages import (
     Want,
     keys_of,
 )
-from peerd_gossip.replication.partners import Partners
 from peerd_gossip.replication.publisher import Publisher
-from peerd_gossip.replication.rumours import RumourQueue
+from peerd_gossip.replication.rumours import Partners, RumourQueue
 from peerd_gossip.replication.store import Store
 from peerd_gossip.replication.versions import VersionVector
 

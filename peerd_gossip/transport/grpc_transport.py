@@ -36,8 +36,7 @@ from peerd_gossip.replication.messages import (
 )
 from peerd_gossip.transport.channels import CONNECT_S, Channels
 from peerd_gossip.transport.outages import Outages
-from peerd_gossip.transport.tls import TlsFiles, server_credentials, tls_name
-from peerd_gossip.transport.tls_errors import TlsErrors, failure_of
+from peerd_gossip.transport.tls import TlsErrors, TlsFiles, failure_of, server_credentials, tls_name
 
 log = logging.getLogger(__name__)
 

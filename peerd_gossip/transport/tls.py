@@ -2,15 +2,25 @@
 
 A member's certificate contains the name `<member's name>.peerd`; both sides of a connection check that it belongs to
 the expected member.
+
+`TlsErrors` logs when certificates prevent two nodes from talking, which it recognizes by gRPC's error for a call.
+It does not log nodes that are down, restart, or have given their address to another node: such failures end without
+help.
 """
 
 import logging
+import re
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
+import grpc.aio
+from cachetools import LRUCache
 
 from peerd_gossip.errors import GossipUnavailable
+from peerd_gossip.throttle import Throttle
 
 log = logging.getLogger(__name__)
 
@@ -70,3 +80,87 @@ def client_credentials(files: TlsFiles) -> grpc.ChannelCredentials:
 def _configuration(pem: tuple[bytes, bytes, bytes]) -> grpc.ServerCertificateConfiguration:
     ca, cert, key = pem
     return grpc.ssl_server_certificate_configuration([(key, cert)], root_certificates=ca)
+
+
+REPEAT_S = 3600.0
+"""A warning about the same reason at the same address is logged again after this time."""
+
+WARNINGS_MAX = 10
+"""Warnings within that time. When a thousand nodes fail, one CA is the reason for all."""
+
+REFUSED_S = 3.0
+"""How long a node must keep disconnecting us before that counts as a refusal; a node that is stopping does it for a
+moment."""
+
+REFUSING_MAX = 1024  # addresses
+
+_VERIFY_FAILED = re.compile(r"CERTIFICATE_VERIFY_FAILED: ([^:]+)")
+_OTHER_CA = re.compile(r"issuer|signature|self.signed")
+# The peer closed an established connection before sending anything. If it closes during the handshake, gRPC reports
+# that instead.
+_CLOSED = re.compile(r"last error: UNAVAILABLE: \S+ (Socket closed|recvmsg:Connection reset)")
+
+
+class TlsErrors:
+    """Examines failed calls between nodes with certificates. `clock` returns seconds."""
+
+    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._warnings = Throttle(REPEAT_S, WARNINGS_MAX, clock)
+        self._refused_since = LRUCache[str, float](REFUSING_MAX)  # by address
+
+    def answered(self, address: str) -> None:
+        """The node at `address` answered."""
+        self._refused_since.pop(address, None)
+
+    def failed(self, address: str, name: str | None, error: Exception) -> bool:
+        """Handle a failed call.
+
+        Returns whether certificates are the reason. `name` None means that any node of the cluster was expected.
+        """
+        if not isinstance(error, grpc.aio.AioRpcError):
+            return False
+        reason = _reason(error, name) or self._refusal(address, error.details() or "")
+        if reason is None:
+            return False
+        advice = "run `peerd doctor` on both nodes, and replace the certificate that it reports"
+        text = f"no gossip with {name or 'a node'} at {address}: {reason}; {advice}"
+        self._warnings.warn(log, (address, reason), text)
+        return True
+
+    def _refusal(self, address: str, details: str) -> str | None:
+        """With TLS 1.3 a client learns only after the handshake that its certificate is refused.
+
+        GRPC then reports a closed connection.
+        """
+        if not _CLOSED.search(details):
+            self._refused_since.pop(address, None)
+            return None
+        now = self._clock()
+        refuses = now - self._refused_since.setdefault(address, now) >= REFUSED_S
+        return "it closes the connection after receiving this node's certificate" if refuses else None
+
+
+def fault_of(words: str) -> str:
+    """Describe what is wrong with a certificate, given OpenSSL's message."""
+    return "was issued by another CA" if _OTHER_CA.search(words) else f"is refused: {words.rstrip('.')}"
+
+
+def failure_of(error: Exception) -> str:
+    """Return why a call failed, for the log."""
+    if isinstance(error, TimeoutError) or (
+        isinstance(error, grpc.aio.AioRpcError) and error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+    ):
+        return "it did not answer in time"
+    return (error.details() if isinstance(error, grpc.aio.AioRpcError) else None) or repr(error)
+
+
+def _reason(error: grpc.aio.AioRpcError, name: str | None) -> str | None:
+    details = error.details() or ""
+    if found := _VERIFY_FAILED.search(details):
+        return f"its certificate {fault_of(found[1])}"
+    if name is None and "Hostname Verification Check failed" in details:
+        return "its certificate does not name this address"
+    if error.code() is grpc.StatusCode.INVALID_ARGUMENT and details.startswith("impostor"):
+        return f"it refuses this node ({details})"
+    return None

@@ -120,7 +120,7 @@ def test_pull_with_a_right_password_causes_one_401(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """containerd 2 first asks without a credential, both to resolve an image and to fetch it."""
-    monkeypatch.setattr("app.upstream.retry.rate_limits._FAILURE_SECONDS", 3600.0)  # However slow this machine is.
+    monkeypatch.setattr("app.upstream.retry._FAILURE_SECONDS", 3600.0)  # However slow this machine is.
     private = image(world, "alice/app")
     with local_node(tmp_path, *world.options) as node:
         assert [gets(node, target) for target in private] == [None] * len(private)

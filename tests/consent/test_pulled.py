@@ -6,8 +6,7 @@ from app.cache.layout import Meta
 from app.cache.small import store
 from app.consent import ANONYMOUS
 from app.consent.pulled import PulledImages
-from app.containerd.store.image import Image, ShareRule
-from app.containerd.store.inventory import HeldBlob, Inventory, difference, take_inventory
+from app.containerd.store.inventory import HeldBlob, Image, Inventory, ShareRule, difference, take_inventory
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.manifest_document import BlobDescriptor

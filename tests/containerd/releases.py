@@ -8,7 +8,7 @@ from functools import cache
 
 import pytest
 
-from app.containerd.config.version import Release
+from app.containerd.config import Release
 from tests.support.go_programs import folder_of
 from tests.support.needs import installed, need_root, unavailable
 

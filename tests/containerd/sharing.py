@@ -8,8 +8,7 @@ from types import SimpleNamespace
 
 from app.cache.entry import Entry
 from app.containerd.store.content_store import ContainerdStore
-from app.containerd.store.image import ShareRule
-from app.containerd.store.inventory import Inventory, SharedBlob
+from app.containerd.store.inventory import Inventory, SharedBlob, ShareRule
 from app.containerd.store.shared_blobs import SharedBlobs
 from app.content.digest import Digest
 from app.content.key import ContentKey

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd.config.config_toml import (
+from app.containerd.config import (
     USUAL_MIRROR_FOLDER,
     ConfigUnreadable,
     ContainerdConfig,
+    Release,
     plugin_section,
     read_config,
 )
-from app.containerd.config.version import Release
 from app.containerd.mirrors import install
 from app.containerd.mirrors.install import mirror_folder
 from app.doctor import Severity

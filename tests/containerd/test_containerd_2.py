@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.containerd.config.config_toml import read_config
+from app.containerd.config import read_config
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from app.containerd.store.image import ImageName, ShareRule
+from app.containerd.store.inventory import ImageName, ShareRule
 
 HEX = "a" * 64
 

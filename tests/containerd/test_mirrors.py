@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import tomlkit
 
-from app.containerd.config.version import Release
+from app.containerd.config import Release
 from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, restore_mirrors
 from app.doctor.observe_mirroring import observe_mirrors

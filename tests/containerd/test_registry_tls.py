@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd.mirrors.registry_tls import registry_tls
+from app.containerd.mirrors.servers import registry_tls
 from app.settings.registry_tls import RegistryTls
 
 ENTRY = "first/reg.test"

@@ -11,8 +11,7 @@ import pytest
 
 from app.cache.hashing import checksum_of
 from app.containerd.store.content_store import ContainerdStore, Timing
-from app.containerd.store.image import ShareRule
-from app.containerd.store.inventory import Change, SharedBlob
+from app.containerd.store.inventory import Change, SharedBlob, ShareRule
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey

@@ -5,8 +5,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from app.containerd.store.image import Image, ShareRule
-from app.containerd.store.inventory import HeldBlob, Unmirrored, find_unmirrored
+from app.containerd.store.inventory import HeldBlob, Image, ShareRule, Unmirrored, find_unmirrored
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor, Platform
 from app.doctor.checks import unmirrored_text

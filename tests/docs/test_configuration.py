@@ -9,7 +9,7 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from app.cli import main
-from app.containerd.config.config_toml import USUAL_MIRROR_FOLDER, read_config
+from app.containerd.config import USUAL_MIRROR_FOLDER, read_config
 from app.settings import Settings, load_settings
 from tests.docs.markdown import Page
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from app.containerd.config.config_toml import ContainerdConfig, plugin_section
+from app.containerd.config import ContainerdConfig, plugin_section
 from app.doctor.checks import (
     CertificateFacts,
     ClockFacts,

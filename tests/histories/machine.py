@@ -15,8 +15,8 @@ from typing import Any, Self
 from app.assembly import running
 from app.cache.layout import Layout, read_whole
 from app.cache.room import Disk
-from app.containerd.store.image import Image as StoredImage
 from app.containerd.store.inventory import HeldBlob
+from app.containerd.store.inventory import Image as StoredImage
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.manifest_document import BlobDescriptor

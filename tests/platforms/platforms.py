@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.containerd.config.version import Release
+from app.containerd.config import Release
 
 FOLDER = Path(__file__).parent
 

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.containerd.config.version import Release
+from app.containerd.config import Release
 from app.containerd.mirrors import install
 from app.containerd.mirrors.watcher import MirrorKeeper
 from app.doctor import Finding, Severity, observe_mirroring

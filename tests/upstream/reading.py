@@ -9,7 +9,7 @@ from app.content.location import FileAtUrl, Location
 from app.content.source import Abandoned, Content, Stat
 from app.content.validator import Validator
 from app.upstream.config import UpstreamConfig
-from app.upstream.retry.backoff import RetryPolicy
+from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.support.clock import Clock
 

@@ -11,7 +11,7 @@ from app.observability.logs import silence_http_libraries
 from app.upstream.config import UpstreamConfig
 from app.upstream.messages import Answer, Hop
 from app.upstream.policy.url import UpstreamUrl
-from app.upstream.transport import httpx_transport
+from app.upstream.transport import async_client
 from app.upstream.transport.async_client import ControlClient
 from tests.upstream.connecting import FakeDns
 from tests.upstream.conversation import Asked, Script, Wire, response, upstream
@@ -139,7 +139,7 @@ async def test_error_of_the_caller_passes_and_closes_the_connection(client: Cont
 
 
 async def test_full_pool_is_no_outage(client: ControlClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(httpx_transport, "_CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(async_client, "_CONNECTIONS_MAX", 1)
     async with upstream(always(response(length=1))) as server, client.stream("GET", hop(server.url), headers={}):
         with pytest.raises(UpstreamUnavailable, match="in use") as error:
             await get(client, server.url)

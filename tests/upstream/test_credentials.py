@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from app.upstream.auth.credentials import Credential, CredentialFile
-from app.upstream.auth.docker_config import read_docker_config
+from app.upstream.auth.credentials import Credential, CredentialFile, read_docker_config
 
 AUTH = b64encode(b"me:pass:word").decode()
 ME = Credential("me", "pass:word")

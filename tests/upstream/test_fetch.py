@@ -21,7 +21,7 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.upstream.config import UpstreamConfig
-from app.upstream.retry.backoff import RetryPolicy
+from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import LOOPBACK, BytesSink, content, etag, fetch, file

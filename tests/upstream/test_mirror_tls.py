@@ -11,7 +11,7 @@ import pytest
 
 from app.concurrency import followed
 from app.configured import opened_upstream
-from app.containerd.mirrors.registry_tls import registry_tls
+from app.containerd.mirrors.servers import registry_tls
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
 from app.settings import load_settings
 from app.settings.registry_tls import RegistryTls

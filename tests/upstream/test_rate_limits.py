@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from app.errors import ContentUnknown, UpstreamUnavailable, UpstreamUntrusted
-from app.upstream.retry.backoff import RetryPolicy
+from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
@@ -19,7 +19,7 @@ DATA = bytes(range(256))
 
 
 async def test_single_request_tests_host_after_429(open_source, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.upstream.retry.backoff._WAIT_SECONDS_MAX", 60.0)  # However slow this machine is.
+    monkeypatch.setattr("app.upstream.retry._WAIT_SECONDS_MAX", 60.0)  # However slow this machine is.
     refused = 0
 
     async def script(asked: Asked, wire: Wire) -> None:

@@ -12,11 +12,9 @@ from app.containerd.mirrors.install import (
     restore_mirrors,
     search_path,
 )
-from app.containerd.mirrors.joined_path import joined_path
-from app.containerd.mirrors.lookup import entry_of, unused_files
-from app.containerd.mirrors.registry_hosts import registry_hosts
+from app.containerd.mirrors.lookup import entry_of, joined_path, unused_files
 from app.containerd.mirrors.registry_name import RegistryName
-from app.containerd.mirrors.registry_tls import registry_tls
+from app.containerd.mirrors.servers import registry_hosts, registry_tls
 from app.containerd.mirrors.watcher import kept_mirrors
 
 __all__ = [

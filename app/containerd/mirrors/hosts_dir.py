@@ -33,8 +33,16 @@ from pathlib import Path
 
 from app.containerd.mirrors import hosts_toml, managed_list
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, Mirror
-from app.containerd.mirrors.joined_path import link_joined_path, unlink_joined_paths
-from app.containerd.mirrors.lookup import FILE, HostSettings, certificates_in, entries, entry_of, settings_in
+from app.containerd.mirrors.lookup import (
+    FILE,
+    HostSettings,
+    certificates_in,
+    entries,
+    entry_of,
+    link_joined_path,
+    settings_in,
+    unlink_joined_paths,
+)
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.errors import PeerdError
 

@@ -4,9 +4,16 @@ containerd's rules (`hostDirFromRoots` of the CRI plugin; `HostDirFromRoot`, `lo
 `remotes/docker/config/hosts.go`; the same in 1.6 and 2.x): it searches the folders of `config_path` in their order. The
 search ends at the first folder that has an entry for the registry or a `_default`, whatever the entry contains.
 Certificates are only searched for in an entry without a `hosts.toml`.
+
+From 2.1 on, containerd pulls by its transfer service unless a setting such as `discard_unpacked_layers` prevents that.
+The service treats `config_path` as one folder. The default of 2.2 and newer,
+"/etc/containerd/certs.d:/etc/docker/certs.d", becomes the folder `certs.d` in `/etc/containerd/certs.d:/etc/docker`
+(containerd's issue 12808). That folder does not exist, so containerd uses no mirror, and logs nothing. peerd creates a
+symbolic link with this path, which leads to the folder that it writes to.
 """
 
-from collections.abc import Iterable
+import os
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -96,3 +103,39 @@ def certificates_in(folder: Path, prefix: str) -> HostSettings:
             key = name.removesuffix(".cert") + ".key"
             client.append((prefix + name, prefix + (key if key in names else name)))
     return HostSettings(ca=tuple(prefix + name for name in names if name.endswith(".crt")), client=tuple(client))
+
+
+def joined_path(folders: Sequence[Path]) -> Path:
+    """The single path that the transfer service makes of the folders of `config_path` in their order."""
+    return Path(":".join(map(str, folders)))
+
+
+def link_joined_path(folder: Path, later: Sequence[Path]) -> None:
+    """Make the path for `folder` and the `later` folders a link to `folder`, unless it exists. Raises OSError."""
+    path = joined_path([folder, *later])
+    if later and not os.path.lexists(path):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.symlink_to(_target(folder, path))
+
+
+def unlink_joined_paths(folder: Path) -> None:
+    """Remove all such links to `folder`, and the folders that were made for them. Raises OSError.
+
+    The links are removed whatever followed `folder` in `config_path`. Links that administrators made usually have an
+    absolute target, and stay.
+    """
+    for root in [path for path in folder.parent.iterdir() if path.name.startswith(f"{folder.name}:")]:
+        links = [path for path in root.rglob("*") if path.is_symlink() and path.readlink() == _target(folder, path)]
+        for path in links:
+            path.unlink()
+            for created in path.parents:
+                if any(created.iterdir()):
+                    break
+                created.rmdir()
+                if created == root:
+                    break
+
+
+def _target(folder: Path, name: Path) -> Path:
+    """A relative target, which is valid wherever the folder above both is mounted."""
+    return Path(os.path.relpath(folder, name.parent))

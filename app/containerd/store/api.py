@@ -17,8 +17,7 @@ from google.protobuf.empty_pb2 import Empty
 
 from app.containerd._pb import content_pb2, events_pb2, images_pb2, version_pb2
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
-from app.containerd.store.image import Image
-from app.containerd.store.inventory import HeldBlob
+from app.containerd.store.inventory import HeldBlob, Image
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import BadRequest, SourceUnavailable

@@ -23,12 +23,12 @@ from typing import Self
 from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
-from app.containerd.store.image import ShareRule
 from app.containerd.store.inventory import (
     Change,
     HeldImage,
     Inventory,
     SharedBlob,
+    ShareRule,
     Unmirrored,
     difference,
     find_unmirrored,

@@ -18,7 +18,7 @@ from app.cli.authority import Credentials, issue, new_authority
 from peerd_gossip import Member, PeerUnavailable, TlsFiles
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
-from peerd_gossip.transport.tls_errors import REFUSED_S, REPEAT_S, WARNINGS_MAX, TlsErrors
+from peerd_gossip.transport.tls import REFUSED_S, REPEAT_S, WARNINGS_MAX, TlsErrors
 from tests.gossip.nodes import RecordingHandler, Until
 from tests.support.clock import Clock
 

@@ -1,22 +1,50 @@
-"""Decides whether to repeat a request, and how long to pause before. The package's docstring has the worst case.
+"""When a failed request to upstream is repeated, and when none is sent.
+
+`RetryPolicy` decides how often and how long to try. `Gates` holds back requests because of a host's earlier responses.
+
+The worst case for one operation, such as the request for a manifest, a file's size or a range of bytes:
+
+    upstream's response                       requests   pauses in all
+    refused or reset connection, 408, 5xx     3          1.5 s (for a range: 1 request, then the chunk's next attempt)
+    time-out, or any failure after 1 s        1          none
+    503, or 429 with `Retry-After`            about 11   10 s
+    429 without `Retry-After`                 5          2 s
+    untrusted certificate                     1          none, and no request for 10 s
+    404; 401 without a client's credential    1          none, and no request for 2 s
+
+A mirror with another host after it gets one request and no pause, unless all those hosts fail too. As in containerd,
+each request to it is sent up to 5 times while it answers 408 or 429 without `Retry-After`.
+
+Up to 20 redirects and the logins of an operation share its retries and its 10 s. That deadline ends only pauses: each
+request has its own time-out, 30 s for a short one, and 5 s, 10 s and then 20 s for the head of a transfer.
+
+A chunk has 3 attempts from the same byte, with up to 1.5 s of pauses; chunks after the first have 6, with up to 15.5 s.
+An attempt that brought bytes adds one, progress starts the count again, and the third time-out or a host that stays
+busy ends all attempts. An attempt is one operation, or up to 65 while replicas answer with another version. It is
+repeated up to five times if the host refuses it while other transfers are running (`app.fetching.hosts`).
 
 Clients get a 429 or 503 only if upstream stays busy until a deadline: overlaybd turns a few quick errors into an I/O
 error inside a running container, and containerd repeats a request five times immediately after a 429.
 """
 
 import asyncio
+import logging
 import math
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
+from typing import TypeVar
+
+from cachetools import LRUCache, TTLCache
 
 from app.content.byte_range import ByteRange
 from app.content.retry_after import retry_after_seconds
 from app.content.source import Offer, Sink, SourceKind
 from app.errors import (
     ContentUnknown,
+    PeerdError,
     SourceLied,
     SourceUnavailable,
     UpstreamDown,
@@ -24,9 +52,95 @@ from app.errors import (
     UpstreamUnavailable,
     UpstreamUntrusted,
     anew,
+    without_frames,
 )
 from app.upstream.messages import Answer, Hop, Send
-from app.upstream.retry.rate_limits import Embargo, Gates
+
+log = logging.getLogger(__name__)
+
+
+Found = TypeVar("Found")
+
+_QUOTAS_MAX = 1000
+# The pause after a 429 without `Retry-After`. It doubles each time, minus a random part of up to a half, so that many
+# nodes do not retry together.
+_EMBARGO_SECONDS, _EMBARGO_SECONDS_MAX = 0.25, 4.0
+# So that a wrong date does not exclude a host forever.
+_RETRY_AFTER_SECONDS_MAX = 3600.0
+_UNTRUSTED_SECONDS = 10.0
+# Clients repeat requests that got a 404 or 401, and those of many nodes send the same ones. Newly pushed content must
+# still appear quickly.
+_FAILURE_SECONDS, _FAILURES_MAX = 2.0, 4096
+
+
+@dataclass(slots=True)
+class Embargo:
+    """A time without requests, after a 429 or an untrusted certificate. A 503 causes none: it may be about one file.
+
+    Attributes:
+        since, until: start of the first consecutive pause, and end of the latest.
+        has_retry_after: whether the host sent `Retry-After`.
+        error: raised for requests meanwhile; None if they may wait.
+        count: how many pauses there were before this one.
+        probe: held by the one request that is sent afterwards, while the others wait for its result.
+    """
+
+    since: float
+    until: float
+    has_retry_after: bool = False
+    error: PeerdError | None = None
+    count: int = 0
+    probe: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False)
+
+
+class Gates:
+    """The gates of all hosts. They share their tables, so that clients who name many hosts cannot fill the memory.
+
+    For use on the event loop only.
+
+    Attributes:
+        pauses: by `Hop.quota`. A pause stays after its time is over, until a request is not refused.
+    """
+
+    def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
+        self.pauses: LRUCache[Hashable, Embargo] = LRUCache(_QUOTAS_MAX)
+        self._clock = clock
+        self._rng = rng
+        self._failures: TTLCache[Hashable, PeerdError] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
+
+    def limited(self, quota: Hashable, retry_after_seconds: float | None) -> None:
+        """Pause after a 429."""
+        now, before = self._clock(), self.pauses.get(quota)
+        if before is not None and before.until > now and not retry_after_seconds:
+            return  # This request was sent before the pause began.
+        since, count = (now, 0) if before is None else (before.since, before.count + 1)
+        if retry_after_seconds:
+            seconds = min(retry_after_seconds, _RETRY_AFTER_SECONDS_MAX)
+        else:
+            seconds = min(_EMBARGO_SECONDS * 2 ** min(count, 10), _EMBARGO_SECONDS_MAX) * self._rng.uniform(0.5, 1)
+        self.pauses[quota] = Embargo(since, now + seconds, bool(retry_after_seconds), count=count)
+
+    def untrusted(self, quota: Hashable, error: UpstreamUntrusted) -> None:
+        """Pause after an untrusted certificate, and log the error if it is new."""
+        now, before = self._clock(), self.pauses.get(quota)
+        self.pauses[quota] = Embargo(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
+        if before is None or str(before.error) != str(error):
+            log.warning("%s", error)
+
+    async def unless_failed(self, key: Hashable, kind: type[PeerdError], ask: Callable[[], Awaitable[Found]]) -> Found:
+        """Call `ask`. After an error of this `kind`, calls with the same `key` raise it for a while without a request.
+
+        `key` must include the credential, because another one may have more permissions.
+        """
+        if (known := self._failures.get(key)) is not None:
+            raise anew(known)
+        try:
+            return await ask()
+        except kind as error:
+            if not isinstance(error, UpstreamRefused) or error.status == 401:  # A 403 may apply to a single image.
+                self._failures[key] = without_frames(error)
+            raise
+
 
 # Statuses for a failure of this one request. A retry often succeeds. Cloudflare answers 520 to 524 if the server behind
 # it fails.
