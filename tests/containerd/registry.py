@@ -3,36 +3,35 @@
 Tests use it in place of peerd, of a cache and of the registry itself.
 """
 
-import socket
 import ssl
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
 
 from app.content.digest import Digest
 from tests.containerd.oci import OciImage
+from tests.support.http_server import Handler, Server
 
 _TLS_HANDSHAKE = b"\x16"
 
 
+@dataclass
 class TinyRegistry:
-    """Serves `image` at `/v2`; without one, answers 404 to all requests."""
+    """Serves `image` below `root`; without one, answers 404 to all requests."""
 
-    def __init__(self, host: str, port: int, image: OciImage | None) -> None:
-        self.port = port
-        self.url = f"http://{host}:{port}"
-        self.image = image
-        self.asked: list[str] = []
-        self.namespaces: set[str] = set()
-        self.namespace_headers: set[str | None] = set()
+    image: OciImage | None
+    order: list[str]
+    root: str
+    port: int = 0
+    url: str = ""
+    asked: list[str] = field(default_factory=list)
+    namespaces: set[str] = field(default_factory=set)
+    namespace_headers: set[str | None] = field(default_factory=set)
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(Handler):
     """Answers TLS handshakes like a Go server without TLS."""
-
-    protocol_version = "HTTP/1.1"
 
     def handle_one_request(self) -> None:
         if self.rfile.peek(1)[:1] == _TLS_HANDSHAKE:
@@ -42,8 +41,23 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             super().handle_one_request()
 
-    def log_message(self, *_: object) -> None:
-        pass
+    def respond(self) -> None:
+        registry, parts = self.server.owner, urlsplit(self.path)
+        registry.asked.append(f"{self.command} {parts.path}")
+        registry.namespaces.update(parse_qs(parts.query).get("ns", []))
+        registry.namespace_headers.add(self.headers.get("OCI-Namespace"))
+        registry.order.append(registry.url)
+        image, reference = registry.image, parts.path.rpartition("/")[2]
+        digest = image and (Digest.parse(reference) if reference.startswith("sha256:") else image.target)
+        if image is None or digest not in image.blobs or not parts.path.startswith(registry.root):
+            self.send_error(404)
+            return
+        data = image.blobs[digest]
+        headers = {"Content-Type": image.media_types[digest], "Docker-Content-Digest": str(digest)}
+        start = int(self.headers.get("Range", "bytes=0-").removeprefix("bytes=").partition("-")[0])
+        if start:  # containerd's ranges have no end.
+            headers["Content-Range"] = f"bytes {start}-{len(data) - 1}/{len(data)}"
+        self.send(206 if start else 200, data[start:], headers)
 
 
 @contextmanager
@@ -58,55 +72,7 @@ def tiny_registry(
 
     Each request appends the registry's URL to `order`. Repositories are below `root`.
     """
-
-    class Handler(_Handler):
-        def do_HEAD(self) -> None:
-            self.do_GET()
-
-        def do_GET(self) -> None:
-            parts = urlsplit(self.path)
-            registry.asked.append(f"{self.command} {parts.path}")
-            registry.namespaces.update(parse_qs(parts.query).get("ns", []))
-            registry.namespace_headers.add(self.headers.get("OCI-Namespace"))
-            if order is not None:
-                order.append(registry.url)
-            is_served = registry.image is not None and parts.path.startswith(root)
-            found = lookup(registry.image, parts.path.rsplit("/", 1)[-1]) if registry.image and is_served else None
-            if found is None:
-                self.send_error(404)
-                return
-            digest, media_type, data = found
-            start = int(self.headers.get("Range", "bytes=0-").removeprefix("bytes=").partition("-")[0])
-            self.send_response(206 if start else 200)
-            if start:  # containerd's ranges have no end.
-                self.send_header("Content-Range", f"bytes {start}-{len(data) - 1}/{len(data)}")
-                data = data[start:]
-            self.send_header("Content-Type", media_type)
-            self.send_header("Content-Length", str(len(data)))
-            self.send_header("Docker-Content-Digest", str(digest))
-            self.end_headers()
-            if self.command == "GET":
-                self.wfile.write(data)
-
-    class Server(ThreadingHTTPServer):
-        address_family = socket.AF_INET6 if ":" in address else socket.AF_INET
-
-    with Server((address, 0), Handler) as server:
-        registry = TinyRegistry(address, server.server_port, image)
-        if tls is not None:
-            server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
-            registry.url = f"https://{address}:{server.server_port}"
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            yield registry
-        finally:
-            server.shutdown()
-            thread.join()
-
-
-def lookup(image: OciImage, reference: str) -> tuple[Digest, str, bytes] | None:
-    digest = Digest.parse(reference) if reference.startswith("sha256:") else image.target
-    if digest not in image.blobs:
-        return None
-    return digest, image.media_types[digest], image.blobs[digest]
+    registry = TinyRegistry(image, [] if order is None else order, root)
+    with closing(Server((address, 0), _Handler, registry, tls)) as server:
+        registry.port, registry.url = server.server_port, server.url
+        yield registry

@@ -1,4 +1,4 @@
-"""The part of the Kubernetes API that Helm, kubectl and the chart's Jobs use, in memory.
+"""The part of the Kubernetes API that Helm, kubectl, the chart's Jobs and nodes use, in memory.
 
 Debian has no package of an API server. This one stores objects, supports lists and watches, and authorises service
 accounts by the stored roles. It does not validate objects: test_rendering.py does that with Kubernetes' own schemas.
@@ -6,13 +6,15 @@ accounts by the stored roles. It does not validate objects: test_rendering.py do
 
 import json
 import re
+import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from dataclasses import dataclass, field
+from email.message import Message
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 from urllib.parse import parse_qs, urlsplit
 
 import yaml
@@ -20,42 +22,18 @@ import yaml
 from tests.helm import protobuf, streams
 from tests.helm.chart import Document
 from tests.helm.patches import patched
+from tests.support.http_server import Handler, Server
 
 ADMINISTRATOR = ""
 """The user of requests without a token. Helm sends no token without TLS; the client of the Jobs does."""
-_RESOURCES = {
-    "v1": [
-        "namespaces",
-        "nodes",
-        "pods",
-        "secrets",
-        "configmaps",
-        "services",
-        "serviceaccounts",
-        "events",
-        "resourcequotas",
-    ],
-    "apps/v1": ["daemonsets"],
-    "batch/v1": ["jobs"],
-    "rbac.authorization.k8s.io/v1": ["roles", "rolebindings", "clusterroles", "clusterrolebindings"],
+_GROUPS = {
+    "v1": ["Namespace", "Node", "Pod", "Secret", "ConfigMap", "Service", "ServiceAccount", "Event", "ResourceQuota"],
+    "apps/v1": ["DaemonSet"],
+    "batch/v1": ["Job"],
+    "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"],
 }
-_KINDS = {
-    "namespaces": "Namespace",
-    "nodes": "Node",
-    "pods": "Pod",
-    "secrets": "Secret",
-    "configmaps": "ConfigMap",
-    "services": "Service",
-    "serviceaccounts": "ServiceAccount",
-    "events": "Event",
-    "resourcequotas": "ResourceQuota",
-    "daemonsets": "DaemonSet",
-    "jobs": "Job",
-    "roles": "Role",
-    "rolebindings": "RoleBinding",
-    "clusterroles": "ClusterRole",
-    "clusterrolebindings": "ClusterRoleBinding",
-}
+_KINDS = {f"{kind.lower()}s": kind for kinds in _GROUPS.values() for kind in kinds}
+_VERBS = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 _CLUSTER_WIDE = {"namespaces", "nodes", "clusterroles", "clusterrolebindings"}
 _PATH = re.compile(
     r"/(?:api/(?P<core>v1)|apis/(?P<group>[^/]+/v1))(?:/namespaces/(?P<namespace>[^/]+)(?=/))?/(?P<resource>[a-z]+)(?:/(?P<name>[^/]+))?(?:/(?P<part>log|exec|ephemeralcontainers)(?=$))?"
@@ -71,6 +49,41 @@ Key = tuple[str, str, str]
 """Resource, namespace (empty for cluster-wide objects) and name."""
 
 
+PARTIAL = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
+
+
+class ApiError(Exception):
+    """Raised to answer the request with this status."""
+
+    def __init__(self, status: int, reason: str, message: str) -> None:
+        super().__init__(message)
+        self.status, self.reason = status, reason
+
+
+@dataclass
+class Faults:
+    """The current faults. `drops_responses`: carry out requests, but close the connection without a response."""
+
+    forbidden: set[tuple[str, str]] = field(default_factory=set)
+    status: int | None = None
+    retry_after: int | None = None
+    delay_seconds: float = 0.0
+    drops_responses: bool = False
+
+
+@dataclass
+class Request:
+    """A parsed request. `part` is a subresource, such as `log`."""
+
+    verb: str
+    group: str
+    key: Key
+    part: str | None
+    query: dict[str, list[str]]
+    headers: Message
+    document: Document
+
+
 class ApiServer:
     """The stored objects, and functions that simulate the rest of a cluster.
 
@@ -78,42 +91,48 @@ class ApiServer:
         changed: called with a verb (`create`, `update`, `delete`) and the object, after each change by a request.
         requests: user, verb and path of all permitted requests, in order.
         refused: user, verb and key of all refused requests.
+        asked: method, target and status of all requests that got a document or an error.
         execute: runs a command in a pod. Returns its output, its errors and its exit code.
         log_of: returns the log of a pod's container.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.changed: Callable[[str, Document], None] = lambda verb, document: None
         self.requests: list[tuple[str, str, str]] = []
         self.refused: list[tuple[str, str, Key]] = []
         self.execute: Callable[[str, list[str]], tuple[bytes, bytes, int]] = lambda pod, command: (b"", b"no pod", 126)
         self.log_of: Callable[[str, str], str] = lambda pod, container: ""
-        self.url = ""
+        self.asked: list[tuple[str, str, int]] = []
+        self.faults = Faults()
+        self.address = "127.0.0.1", 0
+        self._tls = tls
         self._objects: dict[Key, Document] = {}
         self._version = 1
         self._lock = threading.RLock()
 
     @contextmanager
-    def running(self) -> Iterator["ApiServer"]:
+    def running(self) -> Iterator[Self]:
         """Listen on a free port on loopback within this block."""
-        server = ThreadingHTTPServer(("127.0.0.1", 0), type("Handler", (_Handler,), {"api": self}))
-        server.daemon_threads = True
-        self.url = f"http://127.0.0.1:{server.server_address[1]}"
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
+        self.start()
         try:
             yield self
         finally:
-            server.shutdown()
-            thread.join()
-            server.server_close()
+            self.stop()
+
+    def start(self) -> None:
+        """Listen, after a stop on the same port and with the same objects."""
+        self._server = Server(self.address, _Handler, self, self._tls)
+        self.address = self.address[0], self._server.server_port
+
+    def stop(self) -> None:
+        self._server.close()
 
     def kubeconfig(self, path: Path, user: str) -> Path:
         """Write a kubeconfig file for a user; `system:serviceaccount:<namespace>:<name>` is a service account."""
         document = {
             "apiVersion": "v1",
             "kind": "Config",
-            "clusters": [{"name": "test", "cluster": {"server": self.url}}],
+            "clusters": [{"name": "test", "cluster": {"server": self._server.url}}],
             "users": [{"name": "test", "user": {"token": user}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
             "current-context": "test",
@@ -122,7 +141,7 @@ class ApiServer:
         path.chmod(0o600)
         return path
 
-    def store(self, document: Document, **changes: Any) -> None:
+    def store(self, document: Document, **changes: Any) -> Document:
         """Store an object, as a controller would, with fields such as `status` replaced."""
         with self._lock:
             self._version += 1
@@ -130,6 +149,7 @@ class ApiServer:
             document["metadata"] = {"uid": f"uid-{self._version}", "generation": 1, **document["metadata"]}
             document["metadata"]["resourceVersion"] = str(self._version)
             self._objects[_key_of(document)] = document
+            return document
 
     def remove(self, key: Key) -> Document | None:
         """Remove an object. Returns None if it does not exist."""
@@ -178,169 +198,136 @@ class ApiServer:
                     return True
         return False
 
+    def admit(self, request: Request, path: str) -> None:
+        """Raise ApiError unless the request's user may send it."""
+        user = request.headers.get("Authorization", "").partition(" ")[2]
+        verb, key = request.verb, request.key
+        if verb == "get" and request.part:
+            key = (f"{key[0]}/{request.part}", *key[1:])
+        if not self.allows(user, verb, request.group, key) or (verb, key[0]) in self.faults.forbidden:
+            self.refused.append((user, verb, key))
+            raise ApiError(403, "Forbidden", f'{key[0]} is forbidden: the user cannot {verb} resource "{key[0]}"')
+        self.requests.append((user, verb, path))
 
-class _Handler(BaseHTTPRequestHandler):
-    api: ApiServer
-    protocol_version = "HTTP/1.1"
+    def answer(self, request: Request) -> tuple[int, Document]:
+        """Carry out a request. Returns the status and the document, or raises ApiError."""
+        resource, namespace, name = key = request.key
+        document = request.document
+        with self._lock:
+            old = self.get(key)
+            match request.verb:
+                case "list":
+                    items = self.all(resource, namespace=namespace, selectors=_selectors(request.query))
+                    return 200, _list_page(request.group, key, items, request.query)
+                case "create" if old:
+                    raise ApiError(409, "AlreadyExists", f'{resource} "{name}" already exists')
+                case "create":
+                    status = {"status": DAEMON_SET_STATUS} if resource == "daemonsets" else {}
+                    return 201, self.write(request, document | status)
+                case "update":
+                    status = {"status": old["status"]} if old and "status" in old else {}
+                    return 200, self.write(request, document | status)
+                case _ if old is None:
+                    raise ApiError(404, "NotFound", f'{resource} "{name}" not found')
+                case "patch":
+                    new = patched(old, document, request.headers["Content-Type"])
+                    if new["metadata"].get("resourceVersion") not in (None, old["metadata"]["resourceVersion"]):
+                        raise ApiError(409, "Conflict", f'{resource} "{name}": the object has been modified')
+                    return 200, self.write(request, new)
+                case "delete":
+                    self.remove(key)
+                case "get" if request.headers.get("Accept", "").startswith(PARTIAL):
+                    return 200, {
+                        "apiVersion": "meta.k8s.io/v1",
+                        "kind": "PartialObjectMetadata",
+                        "metadata": old["metadata"],
+                    }
+            return 200, old
 
-    def do_GET(self) -> None:
-        parts = urlsplit(self.path)
-        if parts.path == "/openapi/v2":
-            # An empty description in binary form. Helm does not validate objects that it does not describe.
-            self._send(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", b"")
-        elif discovery := _discovery(parts.path):
-            self._answer(200, discovery)
-        elif (parsed := self._parsed_path()) is not None:
-            group, key = parsed
-            query = {name: values[-1] for name, values in parse_qs(parts.query).items()}
-            if subresource := parts.path.partition(f"/pods/{key[2]}/")[2]:
-                self._subresource(subresource, group, key, parse_qs(parts.query))
-                return
-            verb = "get" if key[2] else "watch" if query.get("watch") in ("1", "true") else "list"
-            if not self._is_allowed(verb, group, key):
-                return
-            if verb == "get":
-                document = self.api.get(key)
-                self._answer(200, document) if document else self._send_error(404, f"{key} not found", "NotFound")
-            elif verb == "watch":
-                self._stream(key, query)
+    def write(self, request: Request, document: Document) -> Document:
+        """Store the result of a request."""
+        if request.key[1]:
+            document["metadata"]["namespace"] = request.key[1]
+        return self.store(document)
+
+
+class _Handler(Handler):
+    @property
+    def api(self) -> ApiServer:
+        return self.server.owner
+
+    def respond(self) -> None:
+        path, body = urlsplit(self.path).path, self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        time.sleep(self.api.faults.delay_seconds)
+        try:
+            if self.api.faults.status is not None:
+                raise ApiError(self.api.faults.status, "Ordered", "the test wants it")
+            if path == "/openapi/v2":
+                # An empty description in binary form. Helm does not validate objects that it does not describe.
+                self.send(200, b"", {"Content-Type": "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"})
+            elif discovery := _discovery(path):
+                self._answer(200, discovery)
             else:
-                items = self.api.all(key[0], namespace=key[1], selectors=_selectors(query))
-                self._answer(200, _list_page(group, key, items, query))
+                request = self._parsed(path, body)
+                self.api.admit(request, path)
+                self._serve(request)
+        except ApiError as error:
+            failure = {"status": "Failure", "message": str(error), "reason": error.reason, "code": error.status}
+            self._answer(error.status, {"apiVersion": "v1", "kind": "Status", "metadata": {}, **failure})
 
-    def do_POST(self) -> None:
-        document = self._body()
-        parsed = self._parsed_path()
-        if parsed is None:
-            return
-        group, key = parsed
-        key = (key[0], key[1], document["metadata"]["name"])
-        if not self._is_allowed("create", group, key):
-            return
-        if self.api.get(key):
-            self._send_error(409, f"{key} exists", "AlreadyExists")
-            return
-        if key[1]:
-            document["metadata"]["namespace"] = key[1]
-        self.api.store(document, **({"status": DAEMON_SET_STATUS} if document["kind"] == "DaemonSet" else {}))
-        self._answer(201, document)
-        self.api.changed("create", document)
-
-    def do_PUT(self) -> None:
-        document = self._body()
-        parsed = self._parsed_path()
-        if parsed is None or not self._is_allowed("update", *parsed):
-            return
-        _, key = parsed
-        if key[1]:
-            document["metadata"]["namespace"] = key[1]
-        old = self.api.get(key)
-        self.api.store(document, **({"status": old["status"]} if old and "status" in old else {}))
-        self._answer(200, document)
-        self.api.changed("update", document)
-
-    def do_PATCH(self) -> None:
-        patch = self._body()
-        parsed = self._parsed_path()
-        if parsed is None or not self._is_allowed("patch", *parsed):
-            return
-        old = self.api.get(parsed[1])
-        if old is None:
-            self._send_error(404, f"{parsed[1]} not found", "NotFound")
-            return
-        document = patched(old, patch, self.headers["Content-Type"])
-        self.api.store(document)
-        self._answer(200, document)
-        self.api.changed("update", document)
-
-    def do_DELETE(self) -> None:
-        self._body()
-        parsed = self._parsed_path()
-        if parsed is None or not self._is_allowed("delete", *parsed):
-            return
-        document = self.api.remove(parsed[1])
-        if document is None:
-            self._send_error(404, f"{parsed[1]} not found", "NotFound")
-            return
-        self._answer(200, {"apiVersion": "v1", "kind": "Status", "status": "Success"})
-        self.api.changed("delete", document)
-
-    def _subresource(self, subresource: str, group: str, key: Key, query: dict[str, list[str]]) -> None:
-        """Send a pod's log, or the output of a command in the pod."""
-        if not self._is_allowed("get", group, (f"{key[0]}/{subresource}", *key[1:])):
-            return
-        if subresource == "log":
-            self._send(200, "text/plain", self.api.log_of(key[2], query["container"][-1]).encode())
-            return
-        self.send_response(101)
-        for name, value in streams.handshake_headers(self.headers).items():
-            self.send_header(name, value)
-        self.end_headers()
-        for frame in streams.frames(*self.api.execute(key[2], query["command"])):
-            self.wfile.write(frame)
-        self.close_connection = True
-
-    def _parsed_path(self) -> tuple[str, Key] | None:
-        match = _PATH.fullmatch(urlsplit(self.path).path)
+    def _parsed(self, path: str, body: bytes) -> Request:
+        match, query = _PATH.fullmatch(path), parse_qs(urlsplit(self.path).query)
         if match is None or match["resource"] not in _KINDS:
-            self._send_error(404, f"{self.path} is not supported", "NotFound")
-            return None
-        group = (match["group"] or "").rpartition("/")[0]
-        return group, (match["resource"], match["namespace"] or "", match["name"] or "")
+            raise ApiError(404, "NotFound", f"{self.path} is not supported")
+        if self.command == "POST" and match["name"]:
+            raise ApiError(405, "MethodNotAllowed", f"POST is not for {path}")
+        try:
+            document = protobuf.secret(body) if body.startswith(protobuf.MAGIC) else json.loads(body or b"{}")
+        except ValueError as error:
+            raise ApiError(400, "BadRequest", str(error)) from error
+        name = document["metadata"]["name"] if self.command == "POST" else match["name"] or ""
+        reading = "get" if name else "watch" if query.get("watch") in (["1"], ["true"]) else "list"
+        group, key = (match["group"] or "").rpartition("/")[0], (match["resource"], match["namespace"] or "", name)
+        return Request(_VERBS.get(self.command, reading), group, key, match["part"], query, self.headers, document)
 
-    def _is_allowed(self, verb: str, group: str, key: Key) -> bool:
-        user = self.headers.get("Authorization", "").removeprefix("Bearer ")
-        if self.api.allows(user, verb, group, key):
-            self.api.requests.append((user, verb, urlsplit(self.path).path))
-            return True
-        self.api.refused.append((user, verb, key))
-        self._send_error(403, f"{user} may not {verb} {key}", "Forbidden")
-        return False
+    def _serve(self, request: Request) -> None:
+        name, query = request.key[2], request.query
+        if request.part == "log":
+            self.send(200, self.api.log_of(name, query["container"][-1]).encode(), {"Content-Type": "text/plain"})
+        elif request.part == "exec":
+            self.send_head(101, streams.handshake_headers(self.headers))
+            self.wfile.writelines(streams.frames(*self.api.execute(name, query["command"])))
+            self.close_connection = True
+        elif request.verb == "watch":
+            self._stream(request.key, query)
+        else:
+            status, document = self.api.answer(request)
+            self._answer(status, document)
+            if self.command != "GET":
+                self.api.changed("update" if request.verb == "patch" else request.verb, document)
 
-    def _stream(self, key: Key, query: dict[str, str]) -> None:
+    def _stream(self, key: Key, query: dict[str, list[str]]) -> None:
         """Send each object, and again after each change (Kubernetes, "Efficient detection of changes")."""
-        self.send_response(200)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Connection", "close")
-        self.end_headers()
+        self.send_head(200, {"Content-Type": "application/json", "Connection": "close"})
         sent_versions: dict[str, str] = {}
         deadline = time.monotonic() + _WATCH_SECONDS
-        try:
-            while time.monotonic() < deadline:
-                for document in self.api.all(key[0], namespace=key[1], selectors=_selectors(query)):
-                    name, version = document["metadata"]["name"], document["metadata"]["resourceVersion"]
-                    if sent_versions.get(name) != version:
-                        event = {"type": "MODIFIED" if name in sent_versions else "ADDED", "object": document}
-                        self.wfile.write(json.dumps(event).encode() + b"\n")
-                        sent_versions[name] = version
-                time.sleep(_POLL_SECONDS)
-        except OSError:
-            pass  # The client has closed the connection.
-        self.close_connection = True
-
-    def _body(self) -> Document:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        if body.startswith(protobuf.MAGIC):
-            return protobuf.secret(body)
-        document: Document = json.loads(body or b"{}")
-        return document
+        while time.monotonic() < deadline:
+            for document in self.api.all(key[0], namespace=key[1], selectors=_selectors(query)):
+                name, version = document["metadata"]["name"], document["metadata"]["resourceVersion"]
+                if sent_versions.get(name) != version:
+                    event = {"type": "MODIFIED" if name in sent_versions else "ADDED", "object": document}
+                    self.wfile.write(json.dumps(event).encode() + b"\n")
+                    sent_versions[name] = version
+            time.sleep(_POLL_SECONDS)
 
     def _answer(self, status: int, document: Document) -> None:
-        self._send(status, "application/json", json.dumps(document).encode())
-
-    def _send(self, status: int, media_type: str, body: bytes) -> None:
-        self.send_response(status)
-        self.send_header("Content-Type", media_type)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def _send_error(self, status: int, message: str, reason: str) -> None:
-        document = {"apiVersion": "v1", "kind": "Status", "status": "Failure", "message": message, "reason": reason}
-        self._answer(status, {**document, "code": status})
-
-    def log_message(self, *_: Any) -> None:
-        """Log nothing. Tests read `requests`."""
+        self.api.asked.append((self.command, self.path, status))
+        faults = self.api.faults
+        if faults.drops_responses:
+            self.close_connection = True
+            return
+        pause = {} if faults.retry_after is None else {"Retry-After": str(faults.retry_after)}
+        self.send(status, json.dumps(document).encode(), {"Content-Type": "application/json", **pause})
 
 
 def _key_of(document: Document) -> Key:
@@ -357,10 +344,10 @@ def _selectable_fields(document: Document) -> dict[str, str]:
     return {**fields, **document["metadata"].get("labels", {})}
 
 
-def _list_page(group: str, key: Key, items: list[Document], query: dict[str, str]) -> Document:
+def _list_page(group: str, key: Key, items: list[Document], query: dict[str, list[str]]) -> Document:
     """A list, or the requested part of it (Kubernetes, "Retrieving large results sets in chunks")."""
-    start = int(query.get("continue", 0))
-    stop = start + int(query.get("limit", 0) or len(items))
+    start = int(query.get("continue", [0])[-1])
+    stop = start + int(query.get("limit", [0])[-1] or len(items))
     more_pages = {"continue": str(stop)} if stop < len(items) else {}
     return {
         "apiVersion": f"{group}/v1".strip("/"),
@@ -370,9 +357,11 @@ def _list_page(group: str, key: Key, items: list[Document], query: dict[str, str
     }
 
 
-def _selectors(query: dict[str, str]) -> dict[str, str]:
+def _selectors(query: dict[str, list[str]]) -> dict[str, str]:
     """Parse the selectors of labels and fields, such as `a=b,c=d`."""
-    texts = [text for name in ("labelSelector", "fieldSelector") for text in query.get(name, "").split(",") if text]
+    texts = [
+        text for name in ("labelSelector", "fieldSelector") for text in query.get(name, [""])[-1].split(",") if text
+    ]
     return {name: value for name, _, value in (text.partition("=") for text in texts)}
 
 
@@ -384,7 +373,7 @@ def _discovery(path: str) -> Document | None:
         return {"kind": "APIVersions", "versions": ["v1"]}
     if path == "/apis":
         groups = []
-        for version in _RESOURCES:
+        for version in _GROUPS:
             if "/" in version:
                 preferred = {"groupVersion": version, "version": "v1"}
                 groups.append(
@@ -392,16 +381,17 @@ def _discovery(path: str) -> Document | None:
                 )
         return {"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}
     version = path.removeprefix("/apis/").removeprefix("/api/")
-    if version in _RESOURCES:
+    if version in _GROUPS:
         resources = [
             {
                 "name": name,
                 "singularName": "",
-                "kind": _KINDS[name],
+                "kind": kind,
                 "namespaced": name not in _CLUSTER_WIDE,
                 "verbs": ["create", "delete", "get", "list", "patch", "update", "watch"],
             }
-            for name in _RESOURCES[version]
+            for name, kind in _KINDS.items()
+            if kind in _GROUPS[version]
         ]
         return {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": resources}
     return None

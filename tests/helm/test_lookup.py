@@ -1,7 +1,6 @@
 """How the chart uses existing objects, with Helm and an API server."""
 
 import base64
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,12 +9,6 @@ from tests.helm.api_server import ADMINISTRATOR, ApiServer
 from tests.helm.chart import CHART, Document, environment, helm, only, peerd_of, pod_specs, render
 from tests.helm.scheduling import CORDONED, FULL, UNREACHABLE, can_be_scheduled
 from tests.support import yaml_texts
-
-
-@pytest.fixture
-def api() -> Iterator[ApiServer]:
-    with ApiServer().running() as api:
-        yield api
 
 
 def render_with_server(api: ApiServer, folder: Path, *arguments: str) -> list[Document]:

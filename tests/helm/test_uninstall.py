@@ -4,22 +4,13 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from pathlib import Path
-
-import pytest
 
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import CHART, Document
 
 SCRIPT = CHART / "files" / "uninstall.py"
 NODES = 250
-
-
-@pytest.fixture
-def api() -> Iterator[ApiServer]:
-    with ApiServer().running() as api:
-        yield api
 
 
 def ready(is_ready: bool) -> dict[str, object]:

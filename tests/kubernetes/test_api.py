@@ -192,7 +192,7 @@ class TestFaults:
             api.write_event(connected(pod))
         server.faults.drops_responses = False
         api.write_event(connected(pod))
-        assert [write.verb for write in server.writes] == ["create"]
+        assert server.writes == ["create"]
 
     def test_lost_response_is_not_retried_immediately(self, server: FakeApiServer, api: ApiServer) -> None:
         server.faults.drops_responses = True

@@ -14,6 +14,7 @@ from app.kubernetes.api import ApiServer
 from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, NodeState, is_taint_removal_due
 from app.kubernetes.pod import Pod
 from app.kubernetes.reporting import keep_untainted
+from tests.helm.api_server import Request
 from tests.helm.chart import render
 from tests.helm.cluster import becomes_true
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
@@ -60,10 +61,10 @@ def test_taint_that_is_added_meanwhile_stays(
     add_node(fake_server, "new", KEY)
     answer = fake_server.answer
 
-    def change_first(method: str, *request: Any) -> tuple[int, dict[str, Any]]:
-        if method == "PATCH":
+    def change_first(request: Request) -> tuple[int, dict[str, Any]]:
+        if request.verb == "patch":
             fake_server.set_taints("new", KEY, "gpu")
-        return answer(method, *request)
+        return answer(request)
 
     monkeypatch.setattr(fake_server, "answer", change_first)
     with pytest.raises(LookupError, match="409"):

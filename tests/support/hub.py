@@ -8,19 +8,17 @@ hashes of large files masked.
 
 import hashlib
 import json
-import socket
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import PurePosixPath
 from typing import Any
 from urllib.parse import parse_qs, parse_qsl, unquote, urlencode, urlsplit
-from weakref import WeakSet
+
+from tests.support.http_server import Handler, Server
 
 LARGE_BYTES = 100_000
 """Files of at least this size are on the storage server."""
@@ -108,18 +106,12 @@ class Hub:
 
     def start(self) -> None:
         """Listen, after a stop on the same port as before."""
-        self._server = _Server(self.address, _Handler)
-        self._server.hub, self._server.connections = self, WeakSet()
+        self._server = Server(self.address, _Handler, self)
         self.address = self.address[0], self._server.server_port
-        threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True).start()
 
     def stop(self) -> None:
         """Stop listening and close all connections, but keep the repositories."""
-        self._server.shutdown()
-        for connection in list(self._server.connections):
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
-        self._server.server_close()
+        self._server.close()
 
     def copies(self, data: bytes) -> float:
         """How many copies of a large file were sent."""
@@ -143,30 +135,13 @@ def running_hub() -> Iterator[Hub]:
         hub.stop()
 
 
-class _Server(ThreadingHTTPServer):
-    daemon_threads = True
-    request_queue_size = 128
-    hub: Hub
-    connections: WeakSet[socket.socket]
-
-    def process_request(self, request: Any, client_address: Any) -> None:
-        self.connections.add(request)
-        super().process_request(request, client_address)
-
-    def handle_error(self, *_: Any) -> None:
-        """Ignore errors, because clients may close connections early."""
-
-
 class _Refused(Exception):
     """The hub refuses a request. Has a status, a code and a message."""
 
 
-class _Handler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    server: _Server
-
-    def do_GET(self) -> None:
-        hub, self.sent_body = self.server.hub, self.rfile.read(int(self.headers.get("Content-Length") or 0))
+class _Handler(Handler):
+    def respond(self) -> None:
+        hub, self.sent_body = self.server.owner, self.rfile.read(int(self.headers.get("Content-Length") or 0))
         self.token = self.headers.get("Authorization", "").removeprefix("Bearer ") or None
         hub.requests.append((self.command, self.path, self.token))
         path = urlsplit(self.path).path.strip("/")
@@ -196,11 +171,9 @@ class _Handler(BaseHTTPRequestHandler):
             headers = {"X-Error-Code": code, "X-Error-Message": message} if code else {}
             self._send(status, json.dumps({"error": message}).encode(), headers)
 
-    do_HEAD = do_POST = do_GET  # noqa: N815 -- http.server requires these names
-
     def _files(self, name: str, revision: str, file: str | None = None) -> tuple[str, Mapping[str, bytes]]:
         """The commit and its files, if the client may read `file`; None for the description of the repository."""
-        repository = self.server.hub.repositories.get(name)
+        repository = self.server.owner.repositories.get(name)
         if repository is None:
             raise _Refused(401, "RepoNotFound", "Invalid username or password.")
         if not self._has_access(repository):
@@ -219,7 +192,7 @@ class _Handler(BaseHTTPRequestHandler):
         return repository.tokens is None or self.token in repository.tokens
 
     def _send_page(self, path: str) -> None:
-        hub, query = self.server.hub, dict(parse_qsl(urlsplit(self.path).query))
+        hub, query = self.server.owner, dict(parse_qsl(urlsplit(self.path).query))
         name, service, rest = path.removeprefix("api/").removeprefix("models/"), "", "main"
         for word in ("/revision/", "/tree/", "/paths-info/", "/xet-read-token/"):
             if word in name:
@@ -249,7 +222,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._send_json({"id": name, "sha": commit, "tags": ["from the hub"], "siblings": siblings})
 
     def _send_tree(self, path: str, entries: Mapping[str, Any], prefix: str, query: Mapping[str, str]) -> None:
-        hub, is_recursive = self.server.hub, query.get("recursive", "").lower() == "true"
+        hub, is_recursive = self.server.owner, query.get("recursive", "").lower() == "true"
         if not hub.has_lists:
             raise _Refused(404, "", "Not found")
         paths = [one for one in entries if one.startswith(prefix) and (is_recursive or "/" not in one[len(prefix) :])]
@@ -275,25 +248,25 @@ class _Handler(BaseHTTPRequestHandler):
             self._send(
                 307, b"", {"Location": f"/api/resolve-cache/{name}/resolve/{commit}/{file}", "X-Repo-Commit": commit}
             )
-        elif self.server.hub.is_mirror:
+        elif self.server.owner.is_mirror:
             self._send_as_mirror(data, commit)
         else:
-            digest, url = _sha256(data), self.server.hub.url
+            digest, url = _sha256(data), self.server.owner.url
             headers = {
                 # Another origin, as for the real hub, so that credentials must not follow.
-                "Location": f"{url.replace('127.0.0.1', 'localhost')}/storage/{digest}?Signature={len(self.server.hub.requests)}",
+                "Location": f"{url.replace('127.0.0.1', 'localhost')}/storage/{digest}?Signature={len(self.server.owner.requests)}",
                 "X-Repo-Commit": commit,
                 "X-Linked-Etag": f'"{digest}"',
-                "X-Linked-Size": str(self.server.hub.claimed_sizes.get(file, len(data))),
+                "X-Linked-Size": str(self.server.owner.claimed_sizes.get(file, len(data))),
                 "X-Xet-Hash": digest,
                 "Link": f'<{url}/api/models/{name}/xet-read-token/{commit}>; rel="xet-auth"',
             }
-            if not self.server.hub.offers_xet:
+            if not self.server.owner.offers_xet:
                 del headers["X-Xet-Hash"], headers["Link"]
             self._send(302, b"Found", headers)
 
     def _send_as_mirror(self, data: bytes, commit: str) -> None:
-        hub, digest = self.server.hub, _sha256(data)
+        hub, digest = self.server.owner, _sha256(data)
         if seconds := hub.fetch_seconds.get(self.command):
             time.sleep(max(0, hub.fetched_at.setdefault(digest, time.monotonic() + seconds) - time.monotonic()))
         sent = self._send_part(data, {"X-Repo-Commit": commit, "ETag": f'"{digest[::-1]}"'})
@@ -304,15 +277,15 @@ class _Handler(BaseHTTPRequestHandler):
         commit, _, file = rest.partition("/")
         data = self._files(name, commit, unquote(file))[1][unquote(file)]
         headers = {"X-Repo-Commit": commit, "ETag": f'"{_git_id(data)}"'}
-        if unquote(file) in self.server.hub.interrupted:
+        if unquote(file) in self.server.owner.interrupted:
             if self.command == "GET":
                 raise _Refused(403, "", "Try again")
             headers["Content-Encoding"] = "identity"
         self._send_part(data, headers)
 
     def _send_stored(self, digest: str) -> None:
-        sent = self._send_part(self.server.hub.stored(digest), {"ETag": f'"{digest[:32]}"'})
-        self.server.hub.sent[digest] += sent
+        sent = self._send_part(self.server.owner.stored(digest), {"ETag": f'"{digest[:32]}"'})
+        self.server.owner.sent[digest] += sent
 
     def _send_part(self, data: bytes, headers: dict[str, str]) -> int:
         """Send the complete file, or the requested range. Returns the number of bytes sent."""
@@ -337,9 +310,6 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         if self.command != "HEAD":
             self.wfile.write(body)
-
-    def log_message(self, *_: Any) -> None:
-        """Tests read `requests`."""
 
 
 @lru_cache(1000)
