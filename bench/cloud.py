@@ -22,8 +22,8 @@ from pathlib import Path
 from bench.flashcrowd import MIB, REGISTRY_NAME, Published, World, crowd, pull, running_cluster, running_world
 from bench.report import check, print_table
 from tests.containerd.fleet import REGISTRY_PORT
-from tests.containerd.oci import image_of, random_layer
 from tests.support.client import Client, in_registry
+from tests.support.oci import image_of, random_layer
 
 PORT = 5080
 BYTES_PER_S, DELAY_SECONDS = 10_000_000, 0.04

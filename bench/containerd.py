@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench.report import check, print_table
 from tests.containerd.fleet import Fleet, running_fleet
-from tests.containerd.oci import OciImage, image_of, random_layer
+from tests.support.oci import OciImage, image_of, random_layer
 
 LAYERS = 8
 MIB = 1 << 20

@@ -33,10 +33,10 @@ from bench.report import check, print_table
 from bench.servers import cpu_seconds, peak_mib
 from tests.containerd.fleet import REGISTRY_PORT, RegistryHost, running_registry_host
 from tests.containerd.network import Host, network
-from tests.containerd.oci import OciImage, image_of, random_layer
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.client import BLOBS_AT_ONCE, Client, at_url, in_registry
 from tests.support.hosted import DOOR, running_hosted_nodes
+from tests.support.oci import OciImage, image_of, random_layer
 
 MIB = 1 << 20
 GIB = 1 << 30

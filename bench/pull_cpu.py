@@ -18,7 +18,7 @@ from bench.report import print_table
 from bench.servers import cpu_seconds
 from bench.topspeed import SETTLE_SECONDS
 from tests.containerd.fleet import Machine, running_fleet
-from tests.containerd.oci import OciImage, image_of, random_layer
+from tests.support.oci import OciImage, image_of, random_layer
 
 
 def main() -> None:

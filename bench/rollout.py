@@ -25,8 +25,8 @@ from bench.report import check, print_table
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
-from tests.containerd.oci import OciImage, build_image, image_of
 from tests.containerd.releases import containerd_2
+from tests.support.oci import OciImage, build_image, image_of
 
 LAYERS = 4
 FILE_BYTES_MIN = 64 << 10

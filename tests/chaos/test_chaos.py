@@ -21,12 +21,12 @@ from tests.chaos.faults import Faults
 from tests.chaos.liar import Lie, lying
 from tests.containerd.fleet import REGISTRY_PORT, HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
-from tests.containerd.oci import OciImage, image_of, random_layer
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.client import Client, OriginAway, Place, Tally, at_url, in_registry
 from tests.support.hosted import DOOR, PEER_PORT, running_hosted_nodes
 from tests.support.made import content, write
 from tests.support.nodes import wait_until_agreed
+from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED
 from tests.support.tables import Figures
 

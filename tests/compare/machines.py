@@ -22,11 +22,11 @@ from tests.compare.situations import MACHINES, Change, Pull, Runtime, Server, Si
 from tests.containerd.daemon import Containerd
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
-from tests.containerd.oci import build_image
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support import made
 from tests.support.hosted import running_hosted_nodes
 from tests.support.needs import installed
+from tests.support.oci import build_image
 
 CONTENT_BYTES = 100_000
 """Of a layer or a file: two chunks for the nodes, and four parts for containerd."""

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl
 from app.content.digest import Digest
 from tests.compare.costs import Cost
 from tests.compare.situations import Change, Server
-from tests.containerd.oci import MANIFEST, OciImage
+from tests.support.oci import MANIFEST, OciImage
 
 USER, PASSWORDS = "robot", {"right": "made-up", "wrong": "outdated"}
 HEADER, PREFIX = ("X-Company-Key", "made-up"), "/cache"

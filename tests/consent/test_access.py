@@ -12,13 +12,13 @@ from tests.consent.private_upstreams import CLIENTS, PrivateRegistry, headers_of
 from tests.support import made
 from tests.support.events import events_of
 from tests.support.nodes import Node, wait_until_agreed
+from tests.support.oci import MANIFEST, descriptor, document
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.tables import Figures
 from tests.support.wire import Wire
 
 pytestmark = [pytest.mark.system]
 
-MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 PERMITTED_CLIENTS = ("a user", "another user")
 NODES = 3
 
@@ -58,15 +58,7 @@ def contents(nodes: list[Node], private: PrivateRegistry, registry: Registry) ->
     """Content of each kind, cached on every node."""
     layer, other, public = (made.content(seed, 2_500_000) for seed in ("private layer", "private file", "public layer"))
     digest, by_url = (private.registry.push_blob("team/app", data) for data in (layer, other))
-    config = private.registry.push_blob("team/app", b"{}")
-    manifest = json.dumps(
-        {
-            "schemaVersion": 2,
-            "mediaType": MANIFEST,
-            "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": config, "size": 2},
-            "layers": [{"mediaType": "application/octet-stream", "digest": digest, "size": len(layer)}],
-        }
-    ).encode()
+    manifest = document(config=config_of(private), layers=[descriptor("application/octet-stream", layer)])
     push_manifest(private.registry, "v1", manifest)
     by_digest = f"/v2/team/app/manifests/{made.digest_of(manifest)}"
     url = f"/v2/team/app/blobs/{by_url}"
@@ -149,15 +141,7 @@ def test_one_request_to_upstream_per_client_and_content(
     node = nodes[0]
     data = made.content(f"{client} and {content}", 5_000)
     if content == "a private manifest by digest":
-        data = json.dumps(
-            {
-                "schemaVersion": 2,
-                "mediaType": MANIFEST,
-                "config": config_of(private),
-                "layers": [],
-                "annotations": {"for": client},
-            }
-        ).encode()
+        data = document(config=config_of(private), layers=[], annotations={"for": client})
         push_manifest(private.registry, "once", data)
         path = f"/v2/team/app/manifests/{made.digest_of(data)}"
     else:

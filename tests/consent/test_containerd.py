@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
-from tests.containerd.oci import OciImage, build_image
+from tests.support.oci import OciImage, build_image
 from tests.support.registry import AUTHORIZATION
 
 pytestmark = [pytest.mark.system]

@@ -1,7 +1,6 @@
 """A model of upstreams with public and private content, and the requests that clients can make for it."""
 
 import base64
-import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -9,7 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from tests.support import made
 from tests.support.hub import Hub, running_hub
-from tests.support.oci import CONFIG, LAYER, MANIFEST
+from tests.support.oci import CONFIG, LAYER, MANIFEST, descriptor, document
 from tests.support.origin import Origin, file
 from tests.support.ports import free_port
 from tests.upstream.conversation import Asked, Wire, response
@@ -49,11 +48,7 @@ class Image:
     @classmethod
     def of(cls, name: str) -> "Image":
         layer = made.content(name, 20_000)
-        config, described = (
-            {"mediaType": kind, "digest": made.digest_of(layer), "size": len(layer)} for kind in (CONFIG, LAYER)
-        )
-        document = {"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [described]}
-        return cls(json.dumps(document).encode(), layer)
+        return cls(document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)]), layer)
 
     @property
     def by_digest(self) -> dict[str, bytes]:

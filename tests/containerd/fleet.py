@@ -16,11 +16,11 @@ from pathlib import Path
 
 from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
 from tests.containerd.network import Host, network
-from tests.containerd.oci import OciImage
 from tests.support.certificates import certify
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
 from tests.support.nodes import Node, end_node, is_ready, wait_until_agreed
+from tests.support.oci import OciImage
 from tests.support.ports import listens
 from tests.support.program import Program
 from tests.support.registry import HTPASSWD, PASSWORD, USER, Registry

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
 
 from app.content.digest import Digest
-from tests.containerd.oci import OciImage
 from tests.support.http_server import Handler, Server
+from tests.support.oci import OciImage
 
 _TLS_HANDSHAKE = b"\x16"
 

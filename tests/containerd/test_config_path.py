@@ -21,9 +21,9 @@ from app.cli.authority import issue, new_authority
 from tests.containerd.daemon import Containerd
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
-from tests.containerd.oci import OciImage, build_image
 from tests.containerd.registry import TinyRegistry, tiny_registry
 from tests.containerd.releases import containerd_1, containerd_2
+from tests.support.oci import OciImage, build_image
 
 OWN_CA_AND_LOGIN = 'ca = "ca.crt"\nclient = [["client.cert", "client.key"]]\n'
 LAYOUTS = {

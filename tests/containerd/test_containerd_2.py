@@ -14,8 +14,8 @@ from app.containerd.config import read_config
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
-from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import containerd_2
+from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER
 
 MIB = 1 << 20

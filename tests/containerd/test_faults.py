@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
-from tests.containerd.oci import OciImage, build_image
 from tests.support.needs import need_root
+from tests.support.oci import OciImage, build_image
 from tests.support.tables import Figures
 
 MIB = 1 << 20

@@ -13,10 +13,10 @@ import pytest
 
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import OciImage, build_image
 from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import Programs, with_each_release
 from tests.support.nodes import Node, running_alone
+from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 

@@ -17,8 +17,8 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, REGISTRY_PORT, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host
-from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import Programs, with_each_release
+from tests.support.oci import OciImage, build_image
 from tests.upstream.certificates import Authority
 
 ADDRESS, PROXY_PORT = "198.18.0.100", 3128

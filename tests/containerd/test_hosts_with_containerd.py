@@ -14,9 +14,9 @@ from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.hosts_toml import node_url
 from app.containerd.mirrors.registry_name import RegistryName
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import build_image
 from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import with_each_release
+from tests.support.oci import build_image
 
 pytestmark = [with_each_release]
 

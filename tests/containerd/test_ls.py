@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.containerd.fleet import Machine, running_fleet
-from tests.containerd.oci import build_image
+from tests.support.oci import build_image
 
 
 def lists(machine: Machine, expected: set[tuple[str | None, int]]) -> bool:

@@ -10,8 +10,8 @@ import pytest
 
 from tests.containerd.fleet import Fleet, Machine
 from tests.containerd.kubelet import pull_image
-from tests.containerd.oci import OciImage, build_image, image_of, layer, random_layer
 from tests.support.needs import installed
+from tests.support.oci import OciImage, build_image, image_of, layer, random_layer
 from tests.support.tables import Figures
 
 MIB = 1 << 20

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.fleet import Fleet, Machine, running_fleet
-from tests.containerd.oci import OciImage, image_of, random_layer
 from tests.containerd.processes import kinds, open_files, resident_bytes, threads
+from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED
 from tests.support.tables import Figures
 

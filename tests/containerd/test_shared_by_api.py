@@ -11,8 +11,8 @@ import pytest
 
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import OciImage, build_image
 from tests.support.nodes import Node, running_nodes
+from tests.support.oci import OciImage, build_image
 from tests.support.ports import free_port
 
 MIB = 1 << 20

@@ -15,8 +15,8 @@ from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import DigestMismatch
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import random_layer
 from tests.containerd.releases import with_each_release
+from tests.support.oci import random_layer
 
 pytestmark = with_each_release
 

@@ -19,8 +19,8 @@ from app.content.names import Name, Resolution
 from app.content.source import Content, Stat
 from app.errors import SourceUnavailable
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import with_each_release
+from tests.support.oci import OciImage, build_image
 
 NAME = "example.local/test/app:v1"
 EVERYTHING = ShareRule()

@@ -11,8 +11,8 @@ from app.content.manifest_document import BlobDescriptor, Platform
 from app.doctor.checks import unmirrored_text
 from app.settings import load_settings
 from tests.containerd.fleet import REGISTRY_NAME, running_fleet
-from tests.containerd.oci import LAYER, MANIFEST, build_image
 from tests.support.forked import forked_peerd
+from tests.support.oci import LAYER, MANIFEST, build_image
 
 RULE = ShareRule(frozenset({"mirrored.test"}))
 

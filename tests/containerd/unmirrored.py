@@ -7,7 +7,7 @@ from pathlib import Path
 
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import MANIFEST, build_image
+from tests.support.oci import MANIFEST, build_image
 
 
 @contextmanager

@@ -56,9 +56,7 @@ def publish(origin: Origin) -> None:
     origin.at("/empty", file(b"", ETag='"0"'))
     for status in (401, 403, 404):
         origin.at(f"/{status}", always(response(status)))
-    manifest = file(MANIFEST, Content_Type=MANIFEST_TYPE, Docker_Content_Digest=digest_of(MANIFEST))
-    for reference in ("1", digest_of(MANIFEST)):
-        origin.at(f"/v2/app/manifests/{reference}", manifest)
+    origin.manifest("app", MANIFEST, "1")
     origin.at(f"/v2/app/blobs/{digest_of(FILE)}", file(FILE))
 
 

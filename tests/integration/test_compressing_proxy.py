@@ -1,7 +1,6 @@
 """Blobs from a registry behind a proxy that compresses responses although peerd does not accept that."""
 
 import gzip
-import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -9,7 +8,7 @@ import pytest
 
 from tests.support import made
 from tests.support.nodes import Node, running_alone
-from tests.support.oci import CONFIG, LAYER, MANIFEST
+from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Script, response
 
@@ -29,10 +28,7 @@ def chunked(data: bytes) -> Script:
 
 def read_manifest_of(layer: bytes, node: Node, origin: Origin) -> None:
     """Let the node learn the layer's size."""
-    config, described = (
-        {"mediaType": kind, "digest": made.digest_of(layer), "size": len(layer)} for kind in (CONFIG, LAYER)
-    )
-    data = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [described]}).encode()
+    data = document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)])
     path = f"/v2/app/manifests/{made.digest_of(data)}"
     origin.at(path, file(data))
     assert node.ask(f"{path}?ns=reg.test").body == data

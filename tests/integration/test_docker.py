@@ -13,9 +13,9 @@ import pytest
 from tests.compose.daemon import Daemon, running_daemon
 from tests.containerd.fleet import HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
-from tests.containerd.oci import OciImage, build_image
 from tests.support.forked import forked_peerd
 from tests.support.nodes import end_node, is_ready
+from tests.support.oci import OciImage, build_image
 from tests.support.program import Program
 
 LAYER_BYTES = 1 << 20

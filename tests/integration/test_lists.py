@@ -1,6 +1,5 @@
 """Referrers and tags through a node: the real oras copies an image with all its signatures, or fails."""
 
-import hashlib
 import json
 import subprocess
 from collections.abc import Callable, Iterator
@@ -11,14 +10,14 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 import pytest
 
 from tests.support.conda_programs import conda_folder
+from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone
+from tests.support.oci import INDEX, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry
 from tests.upstream.conversation import Asked, Wire, response
 
-INDEX = "application/vnd.oci.image.index.v1+json"
-MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 SIGNATURE, SBOM = "application/vnd.test.signature+json", "application/spdx+json"
 SUBJECT = f"sha256:{'1' * 64}"
 EMPTY = json.dumps({"schemaVersion": 2, "mediaType": INDEX, "manifests": []}).encode()
@@ -45,21 +44,15 @@ def publish_signed(origin: Origin, repository: str) -> tuple[str, dict[str, str]
     """
     root = f"/v2/cache/{repository}"
 
-    def put(kind: str, data: bytes, media_type: str, *tags: str) -> dict[str, Any]:
-        digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
-        for name in (digest, *tags):
-            origin.at(f"{root}/{kind}/{name}", file(data, Content_Type=media_type, Docker_Content_Digest=digest))
-        return {"mediaType": media_type, "digest": digest, "size": len(data)}
+    def put(data: bytes, media_type: str) -> dict[str, Any]:
+        digest = digest_of(data)
+        origin.at(f"{root}/blobs/{digest}", file(data, Content_Type=media_type, Docker_Content_Digest=digest))
+        return descriptor(media_type, data)
 
     def artifact(artifact_type: str, text: str, *tags: str, **fields: object) -> dict[str, Any]:
-        document = {
-            "schemaVersion": 2,
-            "mediaType": MANIFEST,
-            "artifactType": artifact_type,
-            "config": put("blobs", b"{}", "application/vnd.oci.empty.v1+json"),
-            "layers": [put("blobs", text.encode(), "text/plain")],
-        }
-        return put("manifests", json.dumps(document | fields).encode(), MANIFEST, *tags)
+        config, layer = put(b"{}", "application/vnd.oci.empty.v1+json"), put(text.encode(), "text/plain")
+        data = document(artifactType=artifact_type, config=config, layers=[layer], **fields)
+        return origin.manifest(f"cache/{repository}", data, *tags)
 
     image = artifact("text/plain", repository, "v1")
     referrers = [

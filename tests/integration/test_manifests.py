@@ -4,7 +4,6 @@ import gzip
 import json
 import subprocess
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import httpx
 import pytest
@@ -13,7 +12,7 @@ from tests.conftest import Cluster
 from tests.support import made
 from tests.support.forked import forked_peerd
 from tests.support.nodes import Node
-from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST
+from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.support.registry import Registry
 from tests.upstream.conversation import Asked, Script, Wire, response
@@ -26,12 +25,8 @@ TAGS = [f"v{number}" for number in range(8)]
 
 def manifest_of(name: str, **more: object) -> bytes:
     """A unique image manifest."""
-    config, layer = (part(kind, made.content(f"{name} {kind}", 100)) for kind in (CONFIG, LAYER))
-    return json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer], **more}).encode()
-
-
-def part(media_type: str, data: bytes) -> dict[str, Any]:
-    return {"mediaType": media_type, "digest": made.digest_of(data), "size": len(data)}
+    config, layer = (descriptor(kind, made.content(f"{name} {kind}", 100)) for kind in (CONFIG, LAYER))
+    return document(config=config, layers=[layer], **more)
 
 
 def sent(data: bytes, **headers: str) -> Script:
@@ -219,13 +214,13 @@ def test_blobs_and_manifests_are_served_on_their_own_paths(
     config, layer = b"{}", made.content("a layer", 5 << 20)
     for data in (config, layer):
         registry.push_blob("kinds", data)
-    fields = {"schemaVersion": 2, "mediaType": MANIFEST, "config": part(CONFIG, config)}
-    image = json.dumps({**fields, "layers": [part(LAYER, layer)]}).encode()
+    fields = {"schemaVersion": 2, "mediaType": MANIFEST, "config": descriptor(CONFIG, config)}
+    image = json.dumps({**fields, "layers": [descriptor(LAYER, layer)]}).encode()
     both = json.dumps({**fields, "layers": []}).encode()
     only_a_blob = manifest_of("attached to another image")
     pushed("image", image, MANIFEST)
     pushed("both", both, MANIFEST)
-    pushed("index", json.dumps({"schemaVersion": 2, "manifests": [part(MANIFEST, image)]}).encode(), INDEX)
+    pushed("index", json.dumps({"schemaVersion": 2, "manifests": [descriptor(MANIFEST, image)]}).encode(), INDEX)
     for data in (both, only_a_blob):
         registry.push_blob("kinds", data)
     digests = [made.digest_of(data) for data in (image, layer, config, both, only_a_blob)]
@@ -251,11 +246,11 @@ def test_foreign_layers_are_downloaded_or_reported(nodes: list[Node], origin: Or
     origin.at(f"/{kind}/given", file(given, ETag='"1"'))
     foreign = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip"
     layers = [
-        {**part(foreign, given), "urls": [f"{origin.url}/{kind}/missing", f"{origin.url}/{kind}/given"]},
-        {**part(foreign, forbidden), "urls": [f"http://{node.netloc}/readyz"]},  # Not in --upstream-allow.
-        part(LAYER, own),
+        {**descriptor(foreign, given), "urls": [f"{origin.url}/{kind}/missing", f"{origin.url}/{kind}/given"]},
+        {**descriptor(foreign, forbidden), "urls": [f"http://{node.netloc}/readyz"]},  # Not in --upstream-allow.
+        descriptor(LAYER, own),
     ]
-    manifest = json.dumps({"schemaVersion": 2, "config": part(CONFIG, config), "layers": layers}).encode()
+    manifest = json.dumps({"schemaVersion": 2, "config": descriptor(CONFIG, config), "layers": layers}).encode()
     for path, data in (
         ("manifests/v1", manifest),
         (f"manifests/{made.digest_of(manifest)}", manifest),

@@ -39,9 +39,7 @@ def node(new_folder: Callable[[], Path], origin: Origin, busy_origin: Origin) ->
         *("--default-registry", "origin.test"),
         *("--mirror-timeout", "1s"),
     ]
-    headers = {"Content_Type": MANIFEST_TYPE, "Docker_Content_Digest": MANIFEST_DIGEST}
-    for reference in ("latest", MANIFEST_DIGEST):
-        origin.at(f"/v2/team/app/manifests/{reference}", file(MANIFEST, **headers))
+    origin.manifest("team/app", MANIFEST, "latest")
     with running_alone(new_folder(), *options) as node:
         yield node
 

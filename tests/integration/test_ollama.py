@@ -1,6 +1,5 @@
 """The real Ollama pulls models through nodes, from registries that are less complete than those for images."""
 
-import hashlib
 import json
 import os
 import random
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.conda_programs import conda_folder
+from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port, listens
@@ -65,10 +65,6 @@ class ModelRegistry:
         stored = self.store.at(f"/{digest}/data", send)
         self.api.at(f"/v2/{repository}/blobs/{digest}", always(response(307, Location=f"{stored}?Signature=abc")))
         return {"mediaType": media_type, "digest": digest, "size": len(data)}
-
-
-def digest_of(data: bytes) -> str:
-    return f"sha256:{hashlib.sha256(data).hexdigest()}"
 
 
 @dataclass(frozen=True)

@@ -3,29 +3,19 @@
 from pathlib import Path
 
 from tests.consent.world import Image
-from tests.support import made
 from tests.support.nodes import running_nodes
-from tests.support.oci import MANIFEST
-from tests.support.origin import Origin, file
+from tests.support.origin import Origin
 
 # A node asks the others only if both come before it in the order of a name's homes: for a third of all names.
 TAGS = [f"v{number}" for number in range(30)]
 
 
-def publish(registry: Origin, manifest: bytes) -> None:
-    digest = made.digest_of(manifest)
-    for reference in (digest, *TAGS):
-        registry.at(
-            f"/v2/app/manifests/{reference}", file(manifest, Docker_Content_Digest=digest, Content_Type=MANIFEST)
-        )
-
-
 def test_node_believes_only_its_own_upstream(tmp_path: Path) -> None:
     right, wrong = Image.of("right").manifest, Image.of("wrong").manifest
     with Origin.running() as registry, Origin.running() as other:
-        publish(registry, wrong)  # An earlier version, which the registry still has by its digest.
-        publish(registry, right)
-        publish(other, wrong)
+        registry.manifest("app", wrong, *TAGS)  # An earlier version, which the registry still has by its digest.
+        registry.manifest("app", right, *TAGS)
+        other.manifest("app", wrong, *TAGS)
         misled = ["--registry", f"reg.test={other.url}"]
         each = [["--registry", f"reg.test={registry.url}", "--no-trust-peer-tags"], misled, misled]
         with running_nodes(tmp_path, 3, each=each) as (node, *_):

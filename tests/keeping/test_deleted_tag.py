@@ -4,8 +4,8 @@ import shutil
 from pathlib import Path
 
 from tests.containerd.fleet import running_fleet
-from tests.containerd.oci import build_image
 from tests.keeping.lists import QUICK, goals, write_list
+from tests.support.oci import build_image
 
 
 def test_image_outlives_containerds_copy_and_the_registry(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from app.content.manifest_document import BlobDescriptor, Platform
 from app.keeping.goal import Unsuitable
 from app.keeping.layers import layers_of, room_for_snapshots
 from app.settings.values import Reserve
-from tests.containerd.oci import LAYER
+from tests.support.oci import LAYER
 
 HERE = Platform("linux", "amd64")
 BLOB = BlobDescriptor(LAYER, Digest.of(b"blob"), 4)

@@ -11,8 +11,8 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host
-from tests.containerd.oci import OciImage, image_of, random_layer
 from tests.containerd.releases import containerd_1, containerd_2
+from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.registry import PASSWORD, USER
 
 BASE = random_layer("base", 10_000)

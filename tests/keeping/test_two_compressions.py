@@ -10,9 +10,9 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host
-from tests.containerd.oci import image_of, random_layer
 from tests.containerd.releases import containerd_2
 from tests.keeping.lists import QUICK, goals, write_list
+from tests.support.oci import image_of, random_layer
 
 
 def test_kubelet_pulls_it_after_the_registry_has_deleted_it(tmp_path: Path) -> None:

@@ -31,8 +31,8 @@ from app.keeping.goal import Goal, Unsuitable
 from app.keeping.unpacking import Unpacker
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
-from tests.containerd.oci import OciImage, build_image, image_of, layer
 from tests.containerd.releases import containerd_2
+from tests.support.oci import OciImage, build_image, image_of, layer
 
 MIB = 1 << 20
 DISK, RESERVE = 100 * MIB, 20 * MIB

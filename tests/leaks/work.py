@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
-from tests.containerd.oci import OciImage, build_image
 from tests.support.blob_store import BlobStore
 from tests.support.made import content, write
 from tests.support.nodes import Node
+from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file, then_close
 from tests.support.ports import free_port
 from tests.support.wire import End

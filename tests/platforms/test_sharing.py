@@ -14,11 +14,11 @@ import pytest
 from app.containerd.mirrors.watcher import MirrorKeeper
 from app.settings import Settings, load_settings
 from tests.containerd.kubelet import pull_image
-from tests.containerd.oci import OciImage, build_image
 from tests.containerd.releases import Programs, containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import Machine, machine
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
 
 MIB = 1 << 20

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from tests.support.oci import MANIFEST, Descriptor, descriptor
 from tests.upstream.conversation import Asked, Script, Upstream, Wire, part, response, upstream
 
 
@@ -32,6 +33,14 @@ class Origin:
         """Answer requests for `path` with `script` from now on. Returns the URL."""
         self._scripts[path] = script
         return f"{self.url}{path}"
+
+    def manifest(self, repository: str, data: bytes, *tags: str) -> Descriptor:
+        """Serve a manifest as a registry does, by its digest and by these tags."""
+        described = descriptor(MANIFEST, data)
+        script = file(data, Content_Type=MANIFEST, Docker_Content_Digest=described["digest"])
+        for reference in (described["digest"], *tags):
+            self.at(f"/v2/{repository}/manifests/{reference}", script)
+        return described
 
     @property
     def paths(self) -> list[str]:
