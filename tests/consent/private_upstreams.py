@@ -7,9 +7,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.ports import free_port, listens
-from tests.support.program import running
-from tests.support.registry import AUTHORIZATION, HTPASSWD, Registry, Sent, running_registry
+from tests.support.blob_store import BlobStore, running_blob_store
+from tests.support.registry import AUTHORIZATION, HTPASSWD, Registry, running_registry
 
 # `htpasswd -nbBC 4 colleague another`.
 _COLLEAGUE = "colleague:$2y$04$peerdpeerdpeerdpeerdpO6YB1bLmqJunVRw9tDq3r.vMjXbwGKpm\n"
@@ -61,33 +60,6 @@ def running_private_registry(folder: Path) -> Iterator[PrivateRegistry]:
         yield private
 
 
-_SIGNED = """\
-daemon off;
-worker_processes 1;
-pid {folder}/nginx.pid;
-error_log stderr warn;
-user root;
-events {{ worker_connections 256; }}
-http {{
-    log_format sent '$request_method $request_uri $status $body_bytes_sent';
-    access_log {folder}/access.log sent;
-    client_body_temp_path {folder}/temp;
-    proxy_temp_path {folder}/temp;
-    fastcgi_temp_path {folder}/temp;
-    uwsgi_temp_path {folder}/temp;
-    scgi_temp_path {folder}/temp;
-    default_type application/octet-stream;
-    server {{
-        listen 127.0.0.1:{port};
-        location / {{
-            if (!-f {folder}/signatures/$arg_sig) {{ return 403; }}
-            root {folder}/files;
-        }}
-    }}
-}}
-"""
-
-
 @dataclass(frozen=True)
 class SignedStore:
     """nginx with signed URLs.
@@ -95,7 +67,7 @@ class SignedStore:
     As in Azure's SAS, `sig` and `sv` are the signature, which is not part of the cache key.
     """
 
-    port: int
+    store: BlobStore
     folder: Path
 
     def sign(self, name: str, signature: str) -> str:
@@ -104,36 +76,22 @@ class SignedStore:
         return self.url(name, signature)
 
     def url(self, name: str, signature: str) -> str:
-        return f"http://127.0.0.1:{self.port}/{name}?sv=2024-01-01&sig={signature}"
+        return f"{self.store.url}/{name}?sv=2024-01-01&sig={signature}"
 
     def revoke(self, signature: str) -> None:
         (self.folder / "signatures" / signature).unlink()
 
     def put(self, name: str, data: bytes) -> None:
-        (self.folder / "files" / name).write_bytes(data)
-
-    def log(self) -> list[Sent]:
-        """All requests so far."""
-        lines = (line.split(" ") for line in (self.folder / "access.log").read_text().splitlines())
-        return [Sent(method, target, int(status), int(count)) for method, target, status, count in lines]
+        (self.store.files / name).write_bytes(data)
 
     def asked(self, url: str) -> int:
         """The number of requests for exactly this URL so far."""
-        return sum(f"http://127.0.0.1:{self.port}{line.target}" == url for line in self.log())
+        return sum(f"{self.store.url}{line.target}" == url for line in self.store.log())
 
 
 @contextmanager
 def running_signed_store(folder: Path) -> Iterator[SignedStore]:
     """Run a store with signed URLs within this block."""
-    port = free_port()
-    for part in ("files", "signatures", "temp"):
-        (folder / part).mkdir()
-    (folder / "nginx.conf").write_text(_SIGNED.format(folder=folder, port=port))
-    with running(
-        "nginx",
-        ["nginx", "-c", folder / "nginx.conf", "-p", folder, "-e", "stderr"],
-        folder / "nginx.log",
-        ready=lambda: listens("127.0.0.1", port),
-        package="nginx-light",
-    ):
-        yield SignedStore(port, folder)
+    (folder / "signatures").mkdir()
+    with running_blob_store(folder, rules=f"if (!-f {folder}/signatures/$arg_sig) {{ return 403; }}") as store:
+        yield SignedStore(store, folder)

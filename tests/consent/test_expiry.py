@@ -60,7 +60,7 @@ def test_one_of_two_signatures_is_revoked(new_folder: NewFolder, options: list[s
             )
             assert node.ask(f"/blobs/{one}", headers={"Range": "bytes=0-0"}).status == 403
             assert node.ask(f"/blobs/{other}").body == data
-    whole = sum(line.count for line in signed_store.log() if line.target.startswith("/disk") and line.count > 1)
+    whole = sum(line.count for line in signed_store.store.log() if line.target.startswith("/disk") and line.count > 1)
     assert whole < len(data) + len(data) // 2, "the signatures share one copy"
 
 

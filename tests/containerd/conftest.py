@@ -1,5 +1,6 @@
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -44,3 +45,11 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
     """
     with running_fleet(new_folder(), 3, by_api={"b"}) as fleet:
         yield fleet
+
+
+@pytest.fixture(scope="module")
+def running_containerd(programs: Programs) -> Iterator[Containerd]:
+    """A containerd for all tests of a file."""
+    with closing(Containerd(programs=programs)) as containerd:
+        containerd.start()
+        yield containerd

@@ -18,12 +18,10 @@ from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
 from tests.containerd.network import Host, network
 from tests.support.certificates import certify
 from tests.support.forked import forked_peerd
-from tests.support.needs import installed
 from tests.support.nodes import Node, end_node, is_ready, wait_until_agreed
 from tests.support.oci import OciImage
-from tests.support.ports import listens
 from tests.support.program import Program
-from tests.support.registry import HTPASSWD, PASSWORD, USER, Registry
+from tests.support.registry import PASSWORD, USER, Registry, running_registry
 from tests.support.wire import Wire
 
 REGISTRY_NAME = "registry.test"
@@ -47,16 +45,19 @@ class RegistryHost(Registry):
         image.publish(self.storage, repository, tag)
         return f"{REGISTRY_NAME}/{repository}:{tag}"
 
-    def sent(self, image: OciImage) -> int:
-        """How many bytes of the image's blobs the registry has sent so far."""
-        return sum(self.sent_of(str(digest)) for digest in image.blobs)
-
 
 @dataclass(frozen=True)
 class HostedNode(Node):
     """A node on its own host. Its client endpoint is on that host's loopback."""
 
     machine: Host
+
+    @classmethod
+    def start(cls, name: str, host: Host, command: Sequence[str | Path], log: Path, port: int = 5000) -> "HostedNode":
+        """Run `command` on `host`, without waiting until the node is ready at `port`."""
+        ready = partial(host.inside, partial(is_ready, "127.0.0.1", port))
+        program = Program(f"peerd {name}", host.command(*command), log, ready=ready)
+        return cls(name, "127.0.0.1", port, 5001, 5002, 7946, program, host)
 
     def connect(self) -> Wire:
         return self.machine.inside(lambda: Wire(self.host, self.http_port))
@@ -226,27 +227,8 @@ def running_registry_host(folder: Path, host: Host, *, with_password: bool = Fal
     """Run a registry on `host` within this block."""
     storage = folder / "data"
     storage.mkdir(parents=True)
-    config: dict[str, object] = {
-        "version": "0.1",
-        "log": {"level": "warn", "accesslog": {"disabled": False}},
-        "storage": {"filesystem": {"rootdirectory": str(storage)}},
-        "http": {"addr": f"{host.address}:{REGISTRY_PORT}", "secret": "of-uploads"},
-    }
-    if with_password:
-        (folder / "htpasswd").write_text(HTPASSWD)
-        config["auth"] = {"htpasswd": {"realm": "tests", "path": str(folder / "htpasswd")}}
-    (folder / "config.yml").write_text(json.dumps(config))  # JSON is YAML.
-    program = Program(
-        "docker-registry",
-        host.command(installed("docker-registry", "docker-registry"), "serve", folder / "config.yml"),
-        folder / "docker-registry.log",
-        ready=lambda: host.inside(lambda: listens(host.address, REGISTRY_PORT)),
-    )
-    try:
-        program.wait_until_ready()
-        yield RegistryHost(REGISTRY_PORT, program, host, storage)
-    finally:
-        program.end()
+    with running_registry(folder, with_password=with_password, host=host, port=REGISTRY_PORT) as registry:
+        yield RegistryHost(REGISTRY_PORT, registry.program, host, storage)
 
 
 def certificates(folder: Path, hosts: Mapping[str, Host]) -> dict[str, list[str]]:
@@ -275,7 +257,7 @@ def _machine(
         containerd = new_containerd(host, mirrors)
         stack.callback(containerd.close)
         containerd.start()
-        command = host.command(
+        command = (
             peerd or forked_peerd(),
             "serve",
             *("--cache-min-free", "0"),
@@ -292,13 +274,7 @@ def _machine(
             *("--log-format", "text"),
             *options,
         )
-        program = Program(
-            f"peerd {name}",
-            command,
-            folder / "peerd.log",
-            ready=lambda: host.inside(lambda: is_ready("127.0.0.1", 5000)),
-        )
-        node = HostedNode(name, "127.0.0.1", 5000, 5001, 5002, 7946, program, host)
-        stack.callback(program.end)
+        node = HostedNode.start(name, host, command, folder / "peerd.log")
+        stack.callback(node.program.end)
         stack.callback(end_node, node)
         yield Machine(host, containerd, node, folder / "cache", mirrors, plain)

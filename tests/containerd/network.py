@@ -64,10 +64,6 @@ class Host:
             command = ("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
             subprocess.run(command, check=True, timeout=10)
 
-    def unlimit(self) -> None:
-        """Remove the limit."""
-        subprocess.run(self.command("tc", "qdisc", "del", "dev", "eth0", "root"), check=True, timeout=10)
-
     @contextmanager
     def unplugged(self) -> Iterator[None]:
         """Disconnect this host within this block. Peers get no notification, as with a pulled cable."""

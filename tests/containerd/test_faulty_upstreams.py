@@ -14,7 +14,7 @@ import pytest
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
 from tests.containerd.registry import tiny_registry
-from tests.containerd.releases import Programs, with_each_release
+from tests.containerd.releases import with_each_release
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
@@ -24,16 +24,6 @@ CHUNK_BYTES = 1 << 20
 FORBIDDEN_STATUSES = (408, 429)
 """peerd must not send these: containerd would repeat the request five times immediately, instead of falling back to
 the registry."""
-
-
-@pytest.fixture(scope="module")
-def running_containerd(programs: Programs) -> Iterator[Containerd]:
-    containerd = Containerd(programs=programs)
-    try:
-        containerd.start()
-        yield containerd
-    finally:
-        containerd.close()
 
 
 def running_node(folder: Path, origin: Origin) -> AbstractContextManager[Node]:

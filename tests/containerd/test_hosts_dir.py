@@ -3,8 +3,7 @@
 import os
 import shutil
 import stat
-import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -49,17 +48,10 @@ def write_files(root: Path, files: dict[str, str]) -> None:
             path.write_bytes(text.encode())
 
 
-@pytest.fixture(scope="module")
-def new_root() -> Iterator[Callable[[], Path]]:
-    """Creates a new folder for each example."""
-    with tempfile.TemporaryDirectory(prefix="peerd-hosts-") as folder:
-        yield lambda: Path(tempfile.mkdtemp(dir=folder))
-
-
 @settings(deadline=None)
 @given(existing_folders(), st.lists(st.sampled_from(REGISTRIES), unique=True, min_size=1))
-def test_restore_reverts_install(new_root: Callable[[], Path], files: dict[str, str], names: list[str]) -> None:
-    root = new_root()
+def test_restore_reverts_install(new_folder: Callable[[], Path], files: dict[str, str], names: list[str]) -> None:
+    root = new_folder()
     write_files(root, files)
     before = snapshot(root)
     folder = HostsDir(root)
@@ -75,8 +67,10 @@ def test_restore_reverts_install(new_root: Callable[[], Path], files: dict[str, 
 
 @settings(deadline=None)
 @given(existing_folders(), st.lists(st.sampled_from(REGISTRIES), unique=True, min_size=1))
-def test_second_install_changes_nothing(new_root: Callable[[], Path], files: dict[str, str], names: list[str]) -> None:
-    root = new_root()
+def test_second_install_changes_nothing(
+    new_folder: Callable[[], Path], files: dict[str, str], names: list[str]
+) -> None:
+    root = new_folder()
     write_files(root, files)
     folder = HostsDir(root)
     for name in names:

@@ -14,7 +14,7 @@ import pytest
 from app.containerd.mirrors.hosts_toml import Mirror, install
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.containerd.releases import Programs, with_each_release
+from tests.containerd.releases import with_each_release
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
@@ -114,16 +114,6 @@ def node(new_folder: Callable[[], Path], origin: Origin, proxy: TokenRegistry) -
         yield node
 
 
-@pytest.fixture(scope="module")
-def client(programs: Programs) -> Iterator[Containerd]:
-    containerd = Containerd(programs=programs)
-    try:
-        containerd.start()
-        yield containerd
-    finally:
-        containerd.close()
-
-
 @dataclass(frozen=True)
 class Puller:
     """Pulls with containerd, with or without the node as a mirror."""
@@ -150,8 +140,8 @@ class Puller:
 
 
 @pytest.fixture
-def puller(client: Containerd, tmp_path: Path, registry: TokenRegistry, node: Node) -> Puller:
-    return Puller(client, tmp_path, registry, node)
+def puller(running_containerd: Containerd, tmp_path: Path, registry: TokenRegistry, node: Node) -> Puller:
+    return Puller(running_containerd, tmp_path, registry, node)
 
 
 def publish(puller: Puller, name: str, **options: int) -> tuple[str, OciImage]:
@@ -216,7 +206,7 @@ def test_tokens_expire_during_pull(puller: Puller) -> None:
 
 
 def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_logins(
-    client: Containerd, tmp_path: Path
+    running_containerd: Containerd, tmp_path: Path
 ) -> None:
     authority = Authority(tmp_path / "authority")
     with Origin.running(authority.server("localhost")) as origin:
@@ -230,7 +220,7 @@ def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_
             """Whether a pull works, and how often containerd presents the password."""
             file.write_text(text)
             before, login = len(origin.asked_for("/token")), ("--user", f"pod:{password}")
-            pulled = client.ctr(
+            pulled = running_containerd.ctr(
                 "images", "pull", "--hosts-dir", tmp_path / "hosts", *login, f"{name}/team/app:v1", check=False
             )
             logins = [one for one in origin.asked_for("/token")[before:] if one.authorization or one.body]
@@ -239,7 +229,7 @@ def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_
         options = "--registry", f"{name}={origin.url}", "--upstream-ca", str(authority.ca)
         with running_alone(tmp_path, *options) as node:
             installed = install(original, Mirror(f"http://{node.netloc}", origin.url, registry=name))
-            client.remove_images()
+            running_containerd.remove_images()
             assert pull(installed, USERS["pod"])[0]
             assert registry.asked("team/app", "containerd/") == []
             (_, direct), (is_pulled, through) = pull(original, "wrong"), pull(installed, "wrong")
@@ -247,7 +237,9 @@ def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_
             assert 0 < through <= 2 * direct
 
 
-def test_password_reaches_no_token_server_that_only_a_mirror_would_trust(client: Containerd, tmp_path: Path) -> None:
+def test_password_reaches_no_token_server_that_only_a_mirror_would_trust(
+    running_containerd: Containerd, tmp_path: Path
+) -> None:
     authority, file = Authority(tmp_path / "authority"), tmp_path / "hosts" / "registry.test" / "hosts.toml"
     file.parent.mkdir(parents=True)
     with Origin.running(authority.server("localhost")) as tokens, Origin.running() as origin:
@@ -259,5 +251,5 @@ def test_password_reaches_no_token_server_that_only_a_mirror_would_trust(client:
         for root, is_trusted in (("", False), (f'ca = "{authority.ca}"\n', True)):
             file.write_text(install(root + mirror, Mirror(origin.url, registry, registry="registry.test")))
             options = "--hosts-dir", tmp_path / "hosts", "--user", "pod:secret"
-            client.ctr("images", "pull", *options, "registry.test/app:v1", check=False)
+            running_containerd.ctr("images", "pull", *options, "registry.test/app:v1", check=False)
             assert bool(tokens.asked_for("/token")) == is_trusted

@@ -9,7 +9,6 @@ import json
 import os
 import re
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -275,16 +274,6 @@ def _get(url: str) -> tuple[int, Any]:
         connection.close()
     is_json = answer.headers.get_content_type() == "application/json"
     return answer.status, json.loads(body) if is_json else None
-
-
-def becomes_true(condition: Callable[[], bool], seconds: float = 30.0) -> bool:
-    """Wait until `condition` is true. Returns False if it is not within `seconds`."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.1)
-    return True
 
 
 def members(cluster: Cluster, node: str) -> set[str]:

@@ -12,9 +12,10 @@ import click
 from app.cli import main
 from tests.helm.api_server import ADMINISTRATOR, Key
 from tests.helm.chart import CHART
-from tests.helm.cluster import MISSING_NODE, NODE_URL, Cluster, becomes_true, members, running_cluster
+from tests.helm.cluster import MISSING_NODE, NODE_URL, Cluster, members, running_cluster
 from tests.helm.values import DEFAULT_HOSTS
 from tests.support.needs import installed
+from tests.support.waiting import becomes_true
 
 CA: Key = ("secrets", "peerd-ns", "peerd-ca")
 SERF: Key = ("secrets", "peerd-ns", "peerd-serf")

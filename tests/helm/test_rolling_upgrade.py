@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.helm.chart import CHART, ROOT, Document, environment, helm, peerd_of
-from tests.helm.cluster import Cluster, becomes_true, members, running_cluster
+from tests.helm.cluster import Cluster, members, running_cluster
 from tests.support import yaml_texts
 from tests.support.needs import installed
+from tests.support.waiting import becomes_true
 
 RELEASED = "7d9460c"
 WITH_TAKE_OVER = "08c22b8"

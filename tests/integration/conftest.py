@@ -1,11 +1,14 @@
 """Fixtures of several files. A file that needs a node with other options defines its own."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.conftest import Cluster
 from tests.support.certificates import certify
+from tests.support.nodes import Node, running_alone
+from tests.support.origin import Origin
 
 
 @pytest.fixture(scope="module")
@@ -14,3 +17,14 @@ def authority(new_folder: Callable[[], Path]) -> Path:
     folder = new_folder()
     certify(folder, {"node-1": "127.0.0.1", "node-2": "127.0.0.2"})
     return folder
+
+
+@pytest.fixture(scope="module")
+def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
+    with running_alone(new_folder(), "--registry", f"origin.test={origin.url}") as node:
+        yield node
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster) -> list[Node]:
+    return cluster(3)

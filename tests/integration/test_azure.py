@@ -11,7 +11,6 @@ import pytest
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobClient, BlobServiceClient, generate_blob_sas
 
-from tests.conftest import Cluster
 from tests.support import made
 from tests.support.needs import installed_by
 from tests.support.nodes import Node, wait_until_agreed
@@ -55,11 +54,6 @@ def azurite(new_folder: Callable[[], Path]) -> Iterator[Azurite]:
         with BlobServiceClient(found.url, {"account_name": ACCOUNT, "account_key": KEY}) as service:
             service.create_container(CONTAINER)
         yield found
-
-
-@pytest.fixture(scope="module")
-def nodes(cluster: Cluster) -> list[Node]:
-    return cluster(3)
 
 
 def test_three_nodes_read_a_blob_for_one_copy(azurite: Azurite, nodes: list[Node]) -> None:

@@ -3,14 +3,13 @@
 All sent bytes are correct, and the body never looks complete.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node
 from tests.support.origin import Origin, file, then_close
 from tests.support.wire import End
 from tests.upstream.conversation import Asked, Script, Wire, part, response
@@ -19,12 +18,6 @@ MIB = 1 << 20
 SIZE = 4 * MIB + 1234
 BREAK = 2 * MIB + 500
 """The position after which upstream sends no more bytes."""
-
-
-@pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"origin.test={origin.url}") as node:
-        yield node
 
 
 def span_of(asked: Asked) -> tuple[int, int]:

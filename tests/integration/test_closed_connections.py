@@ -4,14 +4,12 @@ The node counts the bytes sent, and reports who closed the connection.
 """
 
 import json
-from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node
 from tests.support.origin import Origin, file
 from tests.support.wire import End
 
@@ -19,12 +17,6 @@ SIZE = 24 << 20
 """More than the buffers of the sockets hold."""
 READ = 1 << 20
 DATA = made.content("left", SIZE)
-
-
-@pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"origin.test={origin.url}") as node:
-        yield node
 
 
 @pytest.fixture(scope="module")

@@ -1,24 +1,17 @@
 """Blobs from a registry behind a proxy that compresses responses although peerd does not accept that."""
 
 import gzip
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node
 from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Script, response
 
 PART = {"Range": "bytes=20-59"}
-
-
-@pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"reg.test={origin.url}") as node:
-        yield node
 
 
 def chunked(data: bytes) -> Script:
@@ -31,7 +24,7 @@ def read_manifest_of(layer: bytes, node: Node, origin: Origin) -> None:
     data = document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)])
     path = f"/v2/app/manifests/{made.digest_of(data)}"
     origin.at(path, file(data))
-    assert node.ask(f"{path}?ns=reg.test").body == data
+    assert node.ask(f"{path}?ns=origin.test").body == data
 
 
 PROXIES: dict[str, Callable[[bytes], Script]] = {
@@ -48,9 +41,9 @@ def test_compressed_bytes_are_not_served_as_the_blob(node: Node, origin: Origin,
     origin.at(path, PROXIES[proxy](layer))
     if knows_size:
         read_manifest_of(layer, node, origin)
-    head = node.ask(f"{path}?ns=reg.test", method="HEAD")
+    head = node.ask(f"{path}?ns=origin.test", method="HEAD")
     assert head.status == 404 or head.headers["content-length"] == str(len(layer))
-    assert [node.ask(f"{path}?ns=reg.test", headers=headers).status for headers in (PART, {})] == [404, 404]
+    assert [node.ask(f"{path}?ns=origin.test", headers=headers).status for headers in (PART, {})] == [404, 404]
 
 
 def test_layer_that_is_stored_with_content_encoding_is_served(node: Node, origin: Origin) -> None:
@@ -58,7 +51,7 @@ def test_layer_that_is_stored_with_content_encoding_is_served(node: Node, origin
     path = f"/v2/app/blobs/{made.digest_of(layer)}"
     origin.at(path, file(layer, Content_Encoding="gzip"))
     read_manifest_of(layer, node, origin)
-    assert node.ask(f"{path}?ns=reg.test", headers=PART).body == layer[20:60]
+    assert node.ask(f"{path}?ns=origin.test", headers=PART).body == layer[20:60]
 
 
 def test_url_with_a_digest_is_served_with_its_encoding(node: Node, origin: Origin) -> None:

@@ -14,9 +14,8 @@ from tests.compose.daemon import Daemon, running_daemon
 from tests.containerd.fleet import HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
 from tests.support.forked import forked_peerd
-from tests.support.nodes import end_node, is_ready
+from tests.support.nodes import end_node
 from tests.support.oci import OciImage, build_image
-from tests.support.program import Program
 
 LAYER_BYTES = 1 << 20
 
@@ -41,22 +40,15 @@ def site(new_folder: Callable[[], Path]) -> Iterator[Site]:
     folder = new_folder()
     with network() as net, running_registry_host(folder / "hub", net.host(1)) as hub:
         host = hub.host
-        program = Program(
-            "peerd",
-            host.command(
-                forked_peerd(),
-                "serve",
-                *("--cache-min-free", "0"),
-                *("--http-addr", "127.0.0.1:5001", "--membership", "static"),
-                *("--cache-dir", str(folder / "cache"), "--drain-timeout", "2s"),
-                *("--registry", f"docker.io={hub.url}"),
-            ),
-            folder / "peerd.log",
-            ready=lambda: host.inside(lambda: is_ready("127.0.0.1", 5001)),
+        options = (
+            *("--cache-min-free", "0"),
+            *("--http-addr", "127.0.0.1:5001", "--membership", "static"),
+            *("--cache-dir", str(folder / "cache"), "--drain-timeout", "2s"),
+            *("--registry", f"docker.io={hub.url}"),
         )
-        node = HostedNode("node", "127.0.0.1", 5001, 5002, 5003, 7946, program, host)
+        node = HostedNode.start("node", host, [forked_peerd(), "serve", *options], folder / "peerd.log", 5001)
         try:
-            program.wait_until_ready()
+            node.program.wait_until_ready()
             with running_daemon(folder / "docker", host, "--registry-mirror=http://127.0.0.1:5001") as docker:
                 yield Site(docker, node, hub)
         finally:

@@ -46,12 +46,6 @@ RANGES = [
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"origin.test={origin.url}") as node:
-        yield node
-
-
-@pytest.fixture(scope="module")
 def node_without_prefetch(new_folder: Callable[[], Path]) -> Iterator[Node]:
     """A node that downloads only requested chunks."""
     with running_alone(new_folder(), "--no-prefetch") as node:

@@ -6,21 +6,13 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
-import pytest
-
 from app.fetching.scattered import BLOCK_BYTES
-from tests.conftest import Cluster
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.overlaybd import RemoteFile
 
 SIZE = 40 << 20
 READS = [(0, 512), *((start, 9000) for start in random.Random(1).sample(range(0, SIZE - 9000, 5000), 40))]
-
-
-@pytest.fixture(scope="module")
-def nodes(cluster: Cluster) -> list[Node]:
-    return cluster(3)
 
 
 def start_program(node: Node, url: str, data: bytes, reads: list[tuple[int, int]] = READS) -> None:

@@ -15,8 +15,8 @@ from tests.support.conda_programs import conda_folder
 from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always
-from tests.support.ports import free_port, listens
-from tests.support.program import Program
+from tests.support.ports import free_port
+from tests.support.program import listening
 from tests.upstream.conversation import Asked, Wire, part, response
 
 GGUF = "application/vnd.ollama.image.model"
@@ -88,12 +88,8 @@ def running_ollama(folder: Path) -> Iterator[Ollama]:
     port = free_port()
     variables = [f"HOME={folder}", f"OLLAMA_HOST=127.0.0.1:{port}", "OLLAMA_NO_CLOUD=1", f"PATH={os.defpath}"]
     command = ["env", "-i", *variables, str(conda_folder("ollama") / "ollama")]
-    program = Program("ollama", [*command, "serve"], folder / "ollama.log", ready=lambda: listens("127.0.0.1", port))
-    try:
-        program.wait_until_ready()
+    with listening("ollama", [*command, "serve"], folder, port):
         yield Ollama(command, folder / ".ollama" / "models")
-    finally:
-        program.end()
 
 
 @pytest.fixture(scope="module")

@@ -1,12 +1,9 @@
 """Conditional requests and ranges (RFC 9110, sections 13 and 14) for `/v2` and `/blobs`."""
 
-from collections.abc import Callable, Iterator
-from pathlib import Path
-
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node
 from tests.support.origin import Origin, file
 from tests.support.wire import Reply, byteranges
 
@@ -15,12 +12,6 @@ DATA = made.content("ranges", SIZE)
 DIGEST = made.digest_of(DATA)
 ETAG_OF_FILE = '"version-1"'
 LAST_MODIFIED = "Thu, 01 Jan 2026 00:00:00 GMT"
-
-
-@pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"origin.test={origin.url}") as node:
-        yield node
 
 
 @pytest.fixture(params=["/v2", "/blobs"])

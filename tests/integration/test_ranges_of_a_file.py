@@ -8,7 +8,6 @@ from itertools import count
 
 import pytest
 
-from tests.conftest import Cluster
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node
@@ -27,11 +26,6 @@ class Ask:
 
     ranges: list[tuple[int, int]]
     query: str
-
-
-@pytest.fixture(scope="module")
-def nodes(cluster: Cluster) -> list[Node]:
-    return cluster(3)
 
 
 def unsigned(_number: int) -> str:

@@ -5,17 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.conftest import Cluster
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 
 CHUNKS = 160
 SIZE = CHUNKS << 20
-
-
-@pytest.fixture(scope="module")
-def nodes(cluster: Cluster) -> list[Node]:
-    return cluster(3)
 
 
 def test_requests_to_upstream_and_to_a_peer_have_several_chunks(nodes: list[Node], blob_store: BlobStore) -> None:

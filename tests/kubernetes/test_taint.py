@@ -16,9 +16,9 @@ from app.kubernetes.pod import Pod
 from app.kubernetes.reporting import keep_untainted
 from tests.helm.api_server import Request
 from tests.helm.chart import render
-from tests.helm.cluster import becomes_true
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
+from tests.support.waiting import becomes_true
 
 Server = FakeApiServer | KubeApiserver
 KEY = "example.com/peerd"

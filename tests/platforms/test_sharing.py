@@ -102,10 +102,6 @@ class PublishedRegistry:
         image.publish(self.folder / "data", repository, "1")
         return f"{self.registry.netloc}/{repository}:1"
 
-    def sent(self, image: OciImage) -> int:
-        """How many bytes of the image the registry has sent."""
-        return sum(self.registry.sent_of(str(digest)) for digest in image.blobs)
-
 
 @pytest.fixture(scope="module")
 def stores(new_folder: Callable[[], Path]) -> Iterator[dict[str, PublishedRegistry]]:
@@ -167,7 +163,7 @@ def test_second_pull_comes_from_peer(
     kubelet.pull(name, *store.credential)
     size = sum(map(len, image.blobs.values()))
     assert node.metric("peerd_received_bytes_total", source="peer") - before >= 0.95 * size
-    assert store.sent(image) <= 1.05 * size
+    assert store.registry.sent(image) <= 1.05 * size
 
 
 def test_mirrors_survive_restarts(kubelet: Kubelet, stores: dict[str, PublishedRegistry], nodes: list[Node]) -> None:

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 from tests.containerd.network import Host
 from tests.support import made
 from tests.support.needs import installed
-from tests.support.ports import free_port, listens
-from tests.support.program import Program, running
+from tests.support.ports import free_port
+from tests.support.program import Program, listening
 from tests.support.registry import Sent
 
 _CONFIG = """\
@@ -33,6 +33,7 @@ http {{
     server {{
         listen {address}:{port};
         root {files};
+        {rules}
     }}
 }}
 """
@@ -69,19 +70,13 @@ class BlobStore:
 
 
 @contextmanager
-def running_blob_store(folder: Path, host: Host | None = None) -> Iterator[BlobStore]:
-    """Run a blob store within this block, on a host of a test network or on loopback."""
+def running_blob_store(folder: Path, host: Host | None = None, *, rules: str = "") -> Iterator[BlobStore]:
+    """Run a blob store within this block, on a host of a test network or on loopback. `rules` are nginx's."""
     address, port, files = host.address if host else "127.0.0.1", free_port(), folder / "files"
     files.mkdir()
     (folder / "temp").mkdir()
     config = folder / "nginx.conf"
-    config.write_text(_CONFIG.format(folder=folder, address=address, port=port, files=files))
+    config.write_text(_CONFIG.format(folder=folder, address=address, port=port, files=files, rules=rules))
     command: list[str | Path] = [installed("nginx", "nginx-light"), "-c", config, "-p", folder, "-e", "stderr"]
-    with running(
-        "nginx",
-        host.command(*command) if host else command,
-        folder / "nginx.log",
-        ready=lambda: host.inside(lambda: listens(address, port)) if host else listens(address, port),
-        package="util-linux",
-    ) as program:
+    with listening("nginx", command, folder, port, host) as program:
         yield BlobStore(port, files, program, folder / "access.log", address)

@@ -13,8 +13,7 @@ from tests.containerd.fleet import HostedNode, certificates
 from tests.containerd.network import Host
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
-from tests.support.nodes import end_node, is_ready
-from tests.support.program import Program
+from tests.support.nodes import end_node
 
 DOOR = ("127.0.0.1", 5000)
 PEER_PORT = 5001
@@ -58,7 +57,7 @@ def running_hosted_nodes(
 
 
 def _started(folder: Path, name: str, host: Host, options: Sequence[str], program: Path | None) -> HostedNode:
-    command = host.command(
+    command = (
         *("env", "PEERD_CACHE_MIN_FREE=0"),  # Not an option, which older versions would refuse.
         str(program or forked_peerd()),
         "serve",
@@ -70,7 +69,4 @@ def _started(folder: Path, name: str, host: Host, options: Sequence[str], progra
         *("--log-format", "text"),
         *options,
     )
-    process = Program(
-        f"peerd {name}", command, folder / f"{name}.log", ready=lambda: host.inside(lambda: is_ready(*DOOR))
-    )
-    return HostedNode(name, *DOOR, PEER_PORT, GOSSIP_PORT, SERF_PORT, process, host)
+    return HostedNode.start(name, host, command, folder / f"{name}.log")

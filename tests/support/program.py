@@ -7,13 +7,15 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.containerd.network import Host
 from tests.support.needs import installed
+from tests.support.ports import listens
 
 READY_WITHIN_SECONDS = 60.0
 ENDED_WITHIN_SECONDS = 12.0 + 30.0
@@ -140,3 +142,15 @@ def running(
         yield program
     finally:
         program.end()
+
+
+def listening(
+    name: str, command: Sequence[str | Path], folder: Path, port: int, host: Host | None = None
+) -> AbstractContextManager[Program]:
+    """Run a server that is ready when it listens on `port` of `host`, or of loopback. Its log is in `folder`."""
+
+    def ready() -> bool:
+        return host.inside(lambda: listens(host.address, port)) if host else listens("127.0.0.1", port)
+
+    words = host.command(*command) if host else command
+    return running(name, words, folder / f"{name}.log", ready=ready, package="util-linux")

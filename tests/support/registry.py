@@ -10,8 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tests.support.ports import free_port, listens
-from tests.support.program import Program, running
+from tests.containerd.network import Host
+from tests.support.needs import installed
+from tests.support.oci import OciImage
+from tests.support.ports import free_port
+from tests.support.program import Program, listening
 from tests.support.wire import Wire
 
 USER, PASSWORD = "tester", "secret"
@@ -61,6 +64,10 @@ class Registry:
             if line.method == "GET" and line.status in (200, 206) and urlsplit(line.target).path.endswith(digest)
         )
 
+    def sent(self, image: OciImage) -> int:
+        """How many bytes of the image's blobs the registry has sent so far."""
+        return sum(self.sent_of(str(digest)) for digest in image.blobs)
+
     def push_blob(self, repository: str, data: bytes, algorithm: str = "sha256") -> str:
         """Upload a blob in one piece (distribution-spec, Pushing a blob monolithically). Returns its digest."""
         digest = f"{algorithm}:{hashlib.new(algorithm, data).hexdigest()}"
@@ -75,25 +82,22 @@ class Registry:
 
 
 @contextmanager
-def running_registry(folder: Path, *, with_password: bool = False) -> Iterator[Registry]:
-    """Run a registry within this block. `with_password` makes it require `USER` and `PASSWORD`."""
-    port = free_port()
+def running_registry(
+    folder: Path, *, with_password: bool = False, host: Host | None = None, port: int = 0
+) -> Iterator[Registry]:
+    """Run a registry within this block, on `host` or on loopback. `with_password` requires `USER` and `PASSWORD`."""
+    address, port = host.address if host else "127.0.0.1", port or free_port()
     config: dict[str, object] = {
         "version": "0.1",
         "log": {"level": "warn", "accesslog": {"disabled": False}},
         "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
-        "http": {"addr": f"127.0.0.1:{port}", "secret": "of-uploads"},
+        "http": {"addr": f"{address}:{port}", "secret": "of-uploads"},
     }
     if with_password:
         (folder / "htpasswd").write_text(HTPASSWD)
         config["auth"] = {"htpasswd": {"realm": "tests", "path": str(folder / "htpasswd")}}
     written = folder / "config.yml"
     written.write_text(json.dumps(config))  # JSON is YAML.
-    with running(
-        "docker-registry",
-        ["docker-registry", "serve", written],
-        folder / "docker-registry.log",
-        ready=lambda: listens("127.0.0.1", port),
-        package="docker-registry",
-    ) as program:
+    command: list[str | Path] = [installed("docker-registry", "docker-registry"), "serve", written]
+    with listening("docker-registry", command, folder, port, host) as program:
         yield Registry(port, program)
