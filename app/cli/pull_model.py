@@ -2,12 +2,13 @@
 
 import re
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from app.client.fetch import Fetched, Item, fetch
 from app.client.node import Node, NodeRefused
 from app.client.pull import Pulled, in_parallel
-from app.client.sinks import Discard, MemorySink
+from app.client.sinks import MemorySink
 from app.client.tally import Tally
 from app.content.json_text import parsed
 from app.content.reference import ModelReference, Selection
@@ -35,7 +36,8 @@ def pull_model(
 
     def read(target: str) -> tuple[Fetched, Any]:
         sink = MemorySink(_LIST_BYTES_MAX)
-        return fetch(node, Item(str(reference), target, authorization=authorization), sink, tally), parsed(sink.bytes())
+        item = Item(str(reference), target, authorization=authorization)
+        return fetch(node, item, sink, tally), parsed(sink.getvalue())
 
     files: list[Item] = []
     try:
@@ -54,11 +56,8 @@ def pull_model(
     except (KeyError, TypeError, ValueError) as error:
         raise SourceLied(f"{reference}: the hub does not describe its files as expected: {error!r}") from error
     selection.check(reference, len(files))
-
-    def download(node: Node, item: Item) -> Fetched:
-        return fetch(node, item, Discard(), tally, pause=node.requests.pause)
-
-    return Pulled(str(reference), root, tuple(in_parallel(node, download, files, parallel)))
+    parts = in_parallel(node, partial(fetch, sink=None, tally=tally), files, parallel)
+    return Pulled(str(reference), root, tuple(parts))
 
 
 def _item(reference: ModelReference, file: ListedFile, authorization: str | None) -> Item:

@@ -4,22 +4,20 @@ The node itself replaces sources that fail, so only responses that the node had 
 does not depend on the size of the download.
 """
 
-import time
+import hashlib
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import BinaryIO, Final
 
 import httpx
 
 from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
+from app.client.sinks import WriteFailed
 from app.client.tally import Tally
 from app.content.byte_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
-
-if TYPE_CHECKING:
-    from hashlib import _Hash
 
 _BUFFER_BYTES: Final = 256 * 1024
 _IDLE_ATTEMPTS_MAX: Final = 5
@@ -27,10 +25,6 @@ _IDLE_ATTEMPTS_MAX: Final = 5
 _PAUSE_SECONDS_MAX: Final = 10.0
 _RESUMABLE: Final = frozenset({429, 502, 503, 504})
 CORRELATION_HEADER: Final = "X-MS-Peerd-CorrelationId"
-
-
-class WriteFailed(PeerdError):
-    """The downloaded bytes could not be written."""
 
 
 class _Interrupted(Exception):
@@ -59,18 +53,8 @@ class Fetched:
     headers: httpx.Headers
 
 
-class Sink(Protocol):
-    """Receives the downloaded bytes in order."""
-
-    def write(self, data: memoryview, /) -> object:
-        """Write the next bytes."""
-
-    def restart(self) -> None:
-        """Discard all bytes written so far, because the download starts again."""
-
-
-def fetch(node: Node, item: Item, sink: Sink, tally: Tally, *, pause: Callable[[float], None] = time.sleep) -> Fetched:
-    """Download `item` and write its bytes to `sink` in order.
+def fetch(node: Node, item: Item, sink: BinaryIO | None, tally: Tally) -> Fetched:
+    """Download `item` and write its bytes to `sink` in order. Without a sink, they are only verified.
 
     Raises:
         NodeUnreachable, NodeRefused: as Node.request, if a retry does not help.
@@ -110,13 +94,13 @@ def fetch(node: Node, item: Item, sink: Sink, tally: Tally, *, pause: Callable[[
             raise failure
         tally.resumed(item.name, body.offset, str(failure))
         retry_after = failure.retry_after_seconds if isinstance(failure, NodeRefused) else None
-        pause(min(_PAUSE_SECONDS_MAX, retry_after if retry_after is not None else 0.1 * 2**idle_attempts))
+        node.requests.pause(min(_PAUSE_SECONDS_MAX, retry_after if retry_after is not None else 0.1 * 2**idle_attempts))
 
 
 class _Download:
     """The state of a download over several responses."""
 
-    def __init__(self, node: Node, item: Item, sink: Sink, tally: Tally) -> None:
+    def __init__(self, node: Node, item: Item, sink: BinaryIO | None, tally: Tally) -> None:
         self.offset = 0
         self._node = node
         self._item = item
@@ -125,7 +109,7 @@ class _Download:
         self._size = item.size
         self._validator: str | None = None
         self._restarts = 0
-        self._hash = self._new_hash()
+        self._hash = hashlib.new(item.digest.algorithm if item.digest else "sha256")
         self._headers = httpx.Headers()
 
     def request_rest(self) -> None:
@@ -140,7 +124,6 @@ class _Download:
                 self._tally.received(self._item.name, correlation_id, len(piece))
         if self._size is not None and self.offset < self._size:
             raise _Interrupted(f"the response ended {self._size - self.offset} bytes early")
-        self._size = self.offset
 
     def verified(self) -> Fetched:
         """Return the complete download; raises DigestMismatch if its digest is wrong."""
@@ -196,18 +179,18 @@ class _Download:
             raise ContentChanged(
                 f"{self._item.name} changes during the download, or has no ETag to show that it does not; it was started {self._restarts} times"
             )
-        self.offset, self._size, self._hash = 0, self._item.size, self._new_hash()
-        self._sink.restart()
-
-    def _new_hash(self) -> "_Hash":
-        return self._item.digest.hasher() if self._item.digest else Digest.of(b"").hasher()
+        self.offset, self._size, self._hash = 0, self._item.size, hashlib.new(self._hash.name)
+        if self._sink:
+            self._sink.truncate(0)
+            self._sink.seek(0)
 
     def _write(self, data: memoryview) -> None:
         if self._size is not None and self.offset + len(data) > self._size:
             raise ContentChanged(f"{self._item.name} is longer than the expected {self._size} bytes")
         self._hash.update(data)
         try:
-            self._sink.write(data)
+            if self._sink:
+                self._sink.write(data)
         except OSError as error:  # not a network error, so a retry would not help
             raise WriteFailed(f"cannot write {self._item.name} after {self.offset} bytes: {error}") from error
         self.offset += len(data)

@@ -5,6 +5,7 @@ An image is downloaded in this order: index, manifest, then configuration and la
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -12,10 +13,9 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from app.client.fetch import Fetched, Item, fetch
-from app.client.layout import OciLayout
 from app.client.node import Node, NodeRefused
 from app.client.requests import RequestGroup
-from app.client.sinks import MemorySink, sink_for
+from app.client.sinks import MemorySink, OciLayout, sink_for
 from app.client.tally import Tally
 from app.content.digest import Digest
 from app.content.image_walk import ImageBlob, ImageWalk, skipped_layer
@@ -47,7 +47,7 @@ class Pulled:
 def pull_file(node: Node, file: FileReference, tally: Tally, *, output: Path | None = None) -> Pulled:
     """Download a file through /blobs; raises as `fetch` does."""
     item = _item(FileAtUrl(file.url))
-    with sink_for(output) as sink:
+    with sink_for(output) if output else nullcontext() as sink:
         return Pulled(item.name, fetch(node, item, sink, tally), ())
 
 
@@ -133,7 +133,7 @@ def _document(node: Node, item: Item, tally: Tally) -> tuple[Fetched, bytes]:
         raise DigestMismatch(
             f"wrong digest of {item.name}: its bytes have {fetched.digest}, but the header says {declared}"
         )
-    return fetched, sink.bytes()
+    return fetched, sink.getvalue()
 
 
 def _blob(node: Node, blob: ImageBlob, *, tally: Tally, layout: OciLayout | None) -> Fetched | str:
@@ -141,8 +141,8 @@ def _blob(node: Node, blob: ImageBlob, *, tally: Tally, layout: OciLayout | None
     errors: list[Exception] = []
     for item in (_item(blob.location, blob.size), *(_item(url, blob.size) for url in blob.urls)):
         try:
-            with sink_for(layout.blob(blob.location.digest) if layout else None) as sink:
-                return fetch(node, item, sink, tally, pause=node.requests.pause)
+            with sink_for(layout.blob(blob.location.digest)) if layout else nullcontext() as sink:
+                return fetch(node, item, sink, tally)
         except (NodeRefused, Unobtainable, ContentChanged, DigestMismatch) as error:
             if not blob.urls:
                 raise

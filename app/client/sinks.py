@@ -1,80 +1,55 @@
-"""Sinks for downloads: discard, keep in memory, write to a file that appears when complete, or write to a stream."""
+"""Where downloads are written: memory, a stream, a file that appears when complete, or an OCI layout."""
 
+import json
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from io import FileIO
+from io import BytesIO, FileIO
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
-from app.client.fetch import Sink, WriteFailed
-from app.errors import ContentChanged, Unobtainable
+from app.content.digest import Digest
+from app.content.manifest_document import INDEX_TYPES, BlobDescriptor, NotAnImage
+from app.content.reference import ImageReference
+from app.errors import ContentChanged, PeerdError, Unobtainable
 
 STANDARD_OUTPUT = Path("/dev/stdout")
+_REF_NAME = "org.opencontainers.image.ref.name"
 
 
-class Discard:
-    """Discards the bytes; the download is only verified."""
-
-    def write(self, data: memoryview, /) -> None:
-        """Discard the bytes."""
-
-    def restart(self) -> None:
-        """Do nothing, because nothing was kept."""
+class WriteFailed(PeerdError):
+    """The downloaded bytes could not be written."""
 
 
-class MemorySink:
+class MemorySink(BytesIO):
     """Keeps a small document in memory and refuses more than `limit` bytes."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._data = bytearray()
 
-    def write(self, data: memoryview, /) -> None:
+    def write(self, data: Any, /) -> int:
         """Append the bytes; raises Unobtainable beyond the limit."""
-        if len(self._data) + len(data) > self._limit:
+        if self.tell() + len(data) > self._limit:
             raise Unobtainable(f"the document has more than the {self._limit} bytes that are accepted")
-        self._data += data
-
-    def restart(self) -> None:
-        """Discard all bytes."""
-        self._data.clear()
-
-    def bytes(self) -> bytes:
-        """Return all bytes."""
-        return bytes(self._data)
+        return super().write(data)
 
 
-class FileSink:
-    """Writes to a regular file."""
-
-    def __init__(self, file: BinaryIO) -> None:
-        self._file = file
-
-    def write(self, data: memoryview, /) -> None:
-        """Append the bytes."""
-        self._file.write(data)
-
-    def restart(self) -> None:
-        """Discard all bytes."""
-        self._file.seek(0)
-        self._file.truncate()
-
-
-class StreamSink:
+class _Stream(FileIO):
     """Writes to a device, a pipe or standard output as the bytes arrive."""
 
-    def __init__(self, file: FileIO, path: Path) -> None:
-        self._file = file
+    def __init__(self, path: Path) -> None:
+        # Opening /dev/stdout by name would truncate a file to which the shell appends.
+        super().__init__(os.dup(1) if path == STANDARD_OUTPUT else path, "wb")
         self._path = path
 
-    def write(self, data: memoryview, /) -> None:
-        """Write the bytes."""
-        while data:
-            data = data[self._file.write(data) :]
+    def write(self, data: Any, /) -> int:
+        rest = memoryview(data)
+        while rest:
+            rest = rest[super().write(rest) :]
+        return len(data)
 
-    def restart(self) -> None:
+    def truncate(self, _size: int | None = None, /) -> int:
         """Raises ContentChanged, because written bytes cannot be taken back."""
         raise ContentChanged(
             f"the content changed during the download, and {self._path} has the beginning of the old version; "
@@ -83,19 +58,16 @@ class StreamSink:
 
 
 @contextmanager
-def sink_for(path: Path | None) -> Iterator[Sink]:
-    """Open the sink for `path`; None discards the bytes. Raises WriteFailed.
+def sink_for(path: Path) -> Iterator[BinaryIO]:
+    """Open the sink for `path`. Raises WriteFailed.
 
     A regular file is written to `NAME.partial`, and renamed to `NAME` if the block ends without an error.
     """
-    if path is None:
-        yield Discard()
-    elif path == STANDARD_OUTPUT or (path.exists() and not path.is_file()):
-        if path == STANDARD_OUTPUT and sys.__stdout__ is None:  # Its descriptor may belong to another file by now.
-            raise WriteFailed("standard output is closed")
-        # Opening /dev/stdout by name would truncate a file to which the shell appends.
-        with FileIO(os.dup(1) if path == STANDARD_OUTPUT else path, "wb") as stream:
-            yield StreamSink(stream, path)
+    if path == STANDARD_OUTPUT and sys.__stdout__ is None:  # Its descriptor may belong to another file by now.
+        raise WriteFailed("standard output is closed")
+    if path == STANDARD_OUTPUT or (path.exists() and not path.is_file()):
+        with _Stream(path) as stream:
+            yield stream
     else:
         path = path.resolve()  # Replace the target of a symbolic link, not the link.
         partial = path.with_name(f"{path.name}.partial")
@@ -105,9 +77,51 @@ def sink_for(path: Path | None) -> Iterator[Sink]:
             raise WriteFailed(f"cannot create a file in {path.parent}: {error.strerror}") from error
         try:
             with file:  # Closing writes the buffered bytes, so it can fail too.
-                yield FileSink(file)
+                yield file
             partial.replace(path)
         except OSError as error:
             raise WriteFailed(f"cannot write {path}: {error.strerror}") from error
         finally:
             partial.unlink(missing_ok=True)
+
+
+class OciLayout:
+    """A directory with an OCI layout (image-spec, "Image Layout Specification"). Existing images stay in it.
+
+    oci-layout                      {"imageLayoutVersion": "1.0.0"}
+    index.json                      list of the images, with names
+    blobs/<algorithm>/<hex>         all manifests, configurations and layers
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        path.mkdir(parents=True, exist_ok=True)
+        marker = path / "oci-layout"
+        if not marker.exists() and any(path.iterdir()):
+            raise NotAnImage(f"{path} contains other files and is not an OCI layout; use an empty directory")
+        marker.write_text('{"imageLayoutVersion": "1.0.0"}')
+
+    def blob(self, digest: Digest) -> Path:
+        """The file for a blob, an index or a manifest. Creates its directory."""
+        path = self._path / "blobs" / digest.algorithm / digest.hex
+        path.parent.mkdir(parents=True, exist_ok=True)
+        return path
+
+    def add(self, part: BlobDescriptor, reference: ImageReference) -> None:
+        """List a complete image under its tag, as skopeo does. It replaces an image with the same tag."""
+        entry = part.to_json()
+        if reference.tag:
+            entry["annotations"] = {_REF_NAME: reference.tag}
+        index = self._path / "index.json"
+        entries = json.loads(index.read_bytes()).get("manifests", []) if index.exists() else []
+        others = [other for other in entries if not _same(other, entry)]
+        document = {"schemaVersion": 2, "mediaType": INDEX_TYPES[0], "manifests": [*others, entry]}
+        with sink_for(index) as file:
+            file.write(json.dumps(document, indent=2).encode())
+
+
+def _same(one: dict[str, Any], other: dict[str, Any]) -> bool:
+    name = other.get("annotations", {}).get(_REF_NAME)
+    if name is None:
+        return bool(one["digest"] == other["digest"])
+    return bool(one.get("annotations", {}).get(_REF_NAME) == name)

@@ -6,9 +6,9 @@ import socket
 
 import pytest
 
-from app.client.fetch import Fetched, Item, WriteFailed, fetch
+from app.client.fetch import Fetched, Item, fetch
 from app.client.node import Node, NodeRefused, NodeUnreachable
-from app.client.sinks import MemorySink
+from app.client.sinks import MemorySink, WriteFailed
 from app.client.tally import Tally
 from app.content.digest import Digest
 from app.errors import BadRequest, ContentChanged, DigestMismatch, Unobtainable
@@ -57,8 +57,9 @@ class Pauses(list[float]):
 
 def download(node: Node, item: Item = ITEM, *, pauses: Pauses | None = None) -> tuple[bytes, Fetched, Tally]:
     sink, tally = MemorySink(2**20), Tally()
-    fetched = fetch(node, item, sink, tally, pause=Pauses() if pauses is None else pauses)
-    return sink.bytes(), fetched, tally
+    node.requests.pause = Pauses() if pauses is None else pauses
+    fetched = fetch(node, item, sink, tally)
+    return sink.getvalue(), fetched, tally
 
 
 def test_complete_response_needs_no_resumption(scripted_node) -> None:

@@ -15,8 +15,7 @@ from typing import Any
 
 import pytest
 
-from app.client.fetch import WriteFailed
-from app.client.sinks import sink_for
+from app.client.sinks import WriteFailed, sink_for
 from app.content.manifest_document import Platform
 from app.demo.image import Document, Image, make_image
 from app.demo.registry import Registry

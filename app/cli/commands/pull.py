@@ -16,10 +16,9 @@ from app.cli.node_option import json_option, node_option
 from app.cli.progress import shown_progress, summary_line
 from app.cli.pull_model import pull_model
 from app.client.identity import recognise
-from app.client.layout import OciLayout
 from app.client.node import Node
 from app.client.pull import Pulled, pull_file, pull_image
-from app.client.sinks import STANDARD_OUTPUT
+from app.client.sinks import STANDARD_OUTPUT, OciLayout
 from app.client.tally import Tally
 from app.content.manifest_document import Platform
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference, parse_reference
