@@ -1,13 +1,15 @@
 """Typed functions for a node's /api/v1 (see openapi/). All raise NodeUnreachable and NodeRefused."""
 
+import json
 from dataclasses import asdict
 from typing import TypeVar
 from urllib.parse import quote
 
+import httpx
 from pydantic import BaseModel, ValidationError
 
 from app.api.models import GoalList, ItemList, MemberList, Preheat, Purge, Savings, Status, TransferList
-from app.client.node import Node, NodeRefused, NodeUnreachable
+from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
 from app.content.reference import ALL_FILES, Selection
 
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -15,17 +17,17 @@ _Model = TypeVar("_Model", bound=BaseModel)
 
 def status(node: Node) -> Status:
     """Return the node's state."""
-    return _read(node, Status, node.get_json("/api/v1/status"))
+    return _call(node, Status, "GET", "/api/v1/status")
 
 
 def members(node: Node) -> MemberList:
     """Return the members that the node knows, including itself."""
-    return _read(node, MemberList, node.get_json("/api/v1/members"))
+    return _call(node, MemberList, "GET", "/api/v1/members")
 
 
 def transfers(node: Node) -> TransferList:
     """Return current and recent transfers to the node's clients."""
-    return _read(node, TransferList, node.get_json("/api/v1/transfers"))
+    return _call(node, TransferList, "GET", "/api/v1/transfers")
 
 
 def items(node: Node, *, all_nodes: bool, limit: int) -> ItemList:
@@ -62,32 +64,36 @@ def start_preheat(
     }  # Older nodes refuse these fields.
     document = {"references": references, "nodes": nodes, **patterns}
     headers = {"X-Hub-Authorization": authorization} if authorization else {}
-    return _read(node, Preheat, node.post_json("/api/v1/preheat", document, headers))
+    return _call(node, Preheat, "POST", "/api/v1/preheat", json.dumps(document).encode(), **headers)
 
 
 def preheat(node: Node, identity: str) -> Preheat:
     """Return the progress of a preheat."""
-    return _read(node, Preheat, node.get_json(f"/api/v1/preheat/{quote(identity, safe='')}"))
+    return _call(node, Preheat, "GET", f"/api/v1/preheat/{quote(identity, safe='')}")
 
 
 def purge(node: Node, target: str, *, all_nodes: bool) -> Purge:
     """Purge a digest, an image or a URL from the cache."""
     query = "?all_nodes=true" if all_nodes else ""
-    return _read(node, Purge, node.delete(f"/api/v1/contents/{quote(target, safe=':')}{query}"))
+    return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}")
 
 
 def _if_known(node: Node, model: type[_Model], target: str) -> _Model | None:
     try:
-        return _read(node, model, node.get_json(target))
+        return _call(node, model, "GET", target)
     except NodeRefused as error:
         if error.status != 404:
             raise
         return None
 
 
-def _read(node: Node, model: type[_Model], text: bytes) -> _Model:
+def _call(node: Node, model: type[_Model], method: str, target: str, body: bytes | None = None, **more: str) -> _Model:
+    headers = {"Accept": "application/json", "Content-Type": "application/json", **more}
     try:
-        return model.model_validate_json(text)
+        with node.request(method, target, headers=headers, body=body) as answer:
+            return model.model_validate_json(answer.read())
+    except httpx.RequestError as error:
+        raise NodeUnreachable(f"{node.url} aborted its response to {method} {target}: {fault_text(error)}") from error
     except ValidationError as error:
         first = error.errors(include_url=False)[0]
         place = ".".join(str(part) for part in first["loc"])

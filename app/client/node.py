@@ -1,12 +1,13 @@
-"""HTTP/1.1 requests to a node, and its error responses.
+"""HTTP/1.1 requests to a node, its error responses, and the check that it is peerd.
 
 Each request uses a new connection: the node is on this machine, and a broken connection then affects no other request.
 The request target is sent unchanged, because a URL after /blobs may have a signature over its exact percent-encoding.
 """
 
-import json
 import re
+import socket
 import ssl
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -15,7 +16,6 @@ from urllib.parse import quote, urlsplit
 
 import httpx
 
-from app.client.requests import RequestGroup
 from app.content.json_text import parsed
 from app.content.retry_after import retry_after_seconds
 from app.errors import BadRequest, PeerdError
@@ -25,6 +25,10 @@ _SILENCE_SECONDS: Final = 60.0
 _ERROR_BYTES_MAX: Final = 65536
 # Characters that are not allowed in a request line. All others are sent unchanged.
 _UNSENDABLE: Final = re.compile(r"[^\x21-\x7e]+")
+_NODE_HEADER: Final = "X-MS-Peerd-Node"
+"""Every response of every released version has this header. Registries and Azure/peerd do not send it for `/v2/`."""
+_BODY_BYTES_MAX: Final = 4096
+_TEXT_LENGTH_MAX: Final = 100
 
 
 class NodeUnreachable(PeerdError):
@@ -33,6 +37,25 @@ class NodeUnreachable(PeerdError):
 
 class NotHttp(NodeUnreachable):
     """The server at this address responds with something other than HTTP."""
+
+
+class NotPeerd(NodeUnreachable):
+    """Another program answers at this address.
+
+    Attributes:
+        found: description of that program, for a message.
+    """
+
+    def __init__(self, url: str, found: str) -> None:
+        address = urlsplit(url).netloc.rpartition("@")[2]
+        super().__init__(
+            f"{address} is not peerd: {found}; start a node (`peerd serve`), or set its address with --node or PEERD_NODE"
+        )
+        self.found = found
+
+
+class Aborted(PeerdError):
+    """The request was aborted because its result is no longer needed."""
 
 
 class NodeRefused(PeerdError):
@@ -51,6 +74,47 @@ class NodeRefused(PeerdError):
         self.status = status
         self.reason = reason or message
         self.retry_after_seconds = retry_after_seconds
+
+
+class RequestGroup:
+    """Requests of several threads; any thread may abort them all.
+
+    A flag cannot stop a thread that waits for a silent node, so aborting shuts down the connections.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._sockets: set[socket.socket] = set()
+        self._aborted = threading.Event()
+
+    @contextmanager
+    def tracking(self, connection: socket.socket) -> Iterator[None]:
+        """Register the request on socket `connection` during this block. Raises Aborted if the requests are aborted."""
+        with self._lock:
+            self._check()
+            self._sockets.add(connection)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._sockets.remove(connection)
+            self._check()
+
+    def pause(self, seconds: float) -> None:
+        """Sleep, but return early if the requests are aborted."""
+        self._aborted.wait(seconds)
+
+    def abort(self) -> None:
+        """Abort all running requests and refuse new ones."""
+        with self._lock:
+            self._aborted.set()
+            for connection in self._sockets:
+                with suppress(OSError):  # The node has closed it.
+                    connection.shutdown(socket.SHUT_RDWR)
+
+    def _check(self) -> None:
+        if self._aborted.is_set():
+            raise Aborted("the request was aborted")
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,30 +184,6 @@ class Node:
             answer.headers.encoding = "latin-1"
             yield answer
 
-    def get_json(self, target: str) -> bytes:
-        """Send a GET request and return the JSON text; raises as `request` does."""
-        return self._full_response("GET", target, None)
-
-    def post_json(self, target: str, document: object, headers: Mapping[str, str] | None = None) -> bytes:
-        """Send `document` with POST and return the JSON text of the response; raises as `request` does."""
-        return self._full_response("POST", target, json.dumps(document).encode(), headers)
-
-    def delete(self, target: str) -> bytes:
-        """Send a DELETE request and return the JSON text; raises as `request` does."""
-        return self._full_response("DELETE", target, None)
-
-    def _full_response(
-        self, method: str, target: str, body: bytes | None, headers: Mapping[str, str] | None = None
-    ) -> bytes:
-        headers = {"Accept": "application/json", "Content-Type": "application/json", **(headers or {})}
-        try:
-            with self.request(method, target, headers=headers, body=body) as answer:
-                return answer.read()
-        except httpx.RequestError as error:
-            raise NodeUnreachable(
-                f"{self.url} aborted its response to {method} {target}: {fault_text(error)}"
-            ) from error
-
     def _client(self) -> httpx.Client:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if urlsplit(self.url).scheme == "https":  # Loading takes longer than most requests.
@@ -169,7 +209,7 @@ def fault_text(error: BaseException) -> str:
     return getattr(_system_error(error), "strerror", None) or str(error) or type(error).__name__
 
 
-def beginning(answer: httpx.Response, size_max: int) -> bytes:
+def _beginning(answer: httpx.Response, size_max: int) -> bytes:
     """The first `size_max` bytes of the body, or those that arrive before the connection fails."""
     body = b""
     with suppress(httpx.TransportError):
@@ -201,7 +241,7 @@ def _is_node_url(url: str) -> bool:
 def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
     """Read the reason from an OCI error document (distribution-spec, Error Codes) or a problem document (RFC 9457)."""
     try:
-        document = parsed(beginning(answer, _ERROR_BYTES_MAX))
+        document = parsed(_beginning(answer, _ERROR_BYTES_MAX))
     except ValueError:
         document = None
     reason = answer.headers.get("X-Error-Message", answer.reason_phrase)  # Model hubs send this header.
@@ -219,3 +259,47 @@ def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
         reason=reason,
         retry_after_seconds=retry_after_seconds(answer.headers),
     )
+
+
+def recognise(node: Node) -> None:
+    """Return if peerd answers there. Only a harmless GET is sent before that is certain.
+
+    Other programs use the same ports: registries, macOS' AirPlay, k3s.
+    Raises NodeUnreachable, or its subclass NotPeerd.
+    """
+    try:
+        with node.exchange("GET", "/v2/") as response:
+            if _NODE_HEADER not in response.headers:
+                raise NotPeerd(node.url, _describe(response))
+    except NotHttp as error:
+        raise NotPeerd(node.url, "it does not speak HTTP") from error
+
+
+def _describe(response: httpx.Response) -> str:
+    """Describe the program that answered `GET /v2/`, for a message."""
+    body = _beginning(response, _BODY_BYTES_MAX).strip()
+    if _is_registry(response, body):
+        return "it answers like a registry"
+    server = response.headers.get("Server", "")
+    is_text = response.headers.get("Content-Type", "text/plain").lower().startswith("text/plain")
+    text = body.partition(b"\n")[0].decode(errors="replace") if is_text else ""
+    status = f"it answers {response.status_code} {_printable(response.reason_phrase)}".rstrip()
+    description = ": ".join(part for part in (status, _printable(text)) if part)
+    return f"{description} (Server: {_printable(server)})" if server else description
+
+
+def _is_registry(response: httpx.Response, body: bytes) -> bool:
+    """Whether this is a registry's response to the version check (distribution-spec, end-1), even a refusal."""
+    if any(name.endswith("distribution-api-version") for name in response.headers):
+        return True
+    if response.status_code == 200:
+        return body in (b"", b"{}")
+    with suppress(ValueError):
+        document = parsed(body)
+        return isinstance(document, dict) and isinstance(document.get("errors"), list)
+    return False
+
+
+def _printable(text: str) -> str:
+    """Make text from an unknown server safe for a terminal."""
+    return re.sub(r"[^\x20-\x7e]", "?", text)[:_TEXT_LENGTH_MAX].strip()

@@ -13,8 +13,7 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from app.client.fetch import Fetched, Item, fetch
-from app.client.node import Node, NodeRefused
-from app.client.requests import RequestGroup
+from app.client.node import Node, NodeRefused, RequestGroup
 from app.client.sinks import MemorySink, OciLayout, sink_for
 from app.client.tally import Tally
 from app.content.digest import Digest

@@ -19,8 +19,7 @@ from cryptography.exceptions import InvalidSignature
 from app.api.models import Status
 from app.calls.table import LOAD
 from app.client import api
-from app.client.identity import NotPeerd, recognise
-from app.client.node import Node, NodeUnreachable, fault_text
+from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recognise
 from app.containerd.mirrors import mirror_url, node_url
 from app.doctor.checks import (
     CertificateFacts,

@@ -14,8 +14,7 @@ from app.cli.node_option import json_option, node_option
 from app.cli.progress import progress_bars
 from app.cli.units import bytes_text
 from app.client import api
-from app.client.identity import recognise
-from app.client.node import Node
+from app.client.node import Node, recognise
 from app.content.reference import full_text, parse_reference
 from app.errors import Unobtainable
 

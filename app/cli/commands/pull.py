@@ -15,8 +15,7 @@ from app.cli.model_options import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.progress import shown_progress, summary_line
 from app.cli.pull_model import pull_model
-from app.client.identity import recognise
-from app.client.node import Node
+from app.client.node import Node, recognise
 from app.client.pull import Pulled, pull_file, pull_image
 from app.client.sinks import STANDARD_OUTPUT, OciLayout
 from app.client.tally import Tally

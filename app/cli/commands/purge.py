@@ -9,8 +9,7 @@ from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
 from app.cli.units import bytes_text
 from app.client import api
-from app.client.identity import recognise
-from app.client.node import Node, NodeRefused
+from app.client.node import Node, NodeRefused, recognise
 from app.content.reference import full_text
 from app.errors import Unobtainable
 from app.operations.targets import parse_target

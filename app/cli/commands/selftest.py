@@ -14,8 +14,7 @@ from app.cli.node_option import configured_node_option, node_at
 from app.cli.settings_options import settings_options
 from app.cli.units import bytes_text
 from app.client import api
-from app.client.identity import recognise
-from app.client.node import Node, NodeRefused
+from app.client.node import Node, NodeRefused, recognise
 from app.demo.image import Document
 from app.demo.registry import Registry, serving
 from app.errors import BadRequest, Unobtainable

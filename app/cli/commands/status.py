@@ -14,8 +14,7 @@ from app.cli.node_option import json_option, node_option
 from app.cli.tables import name_text, new_table
 from app.cli.units import bytes_text, seconds_text, share_text
 from app.client import api
-from app.client.identity import recognise
-from app.client.node import Node
+from app.client.node import Node, recognise
 from app.errors import Unobtainable
 
 _FINISHED_ROWS = 5

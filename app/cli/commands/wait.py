@@ -14,8 +14,7 @@ from app.cli.help import ExampleCommand
 from app.cli.node_option import node_option
 from app.cli.tables import name_text
 from app.client import api
-from app.client.identity import recognise
-from app.client.node import Node, NodeUnreachable
+from app.client.node import Node, NodeUnreachable, recognise
 from app.content.reference import parse_reference
 from app.errors import Unobtainable
 from app.settings.values import parse_duration
