@@ -9,13 +9,13 @@ import importlib
 import os
 import pkgutil
 import sys
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import click
 
 import app.cli.commands as commands_package
 from app import __version__
-from app.cli.help import write_examples
+from app.cli.options import ExampleCommand
 from app.errors import BadRequest, PeerdError
 from app.settings import SettingsError
 
@@ -28,26 +28,12 @@ _EXAMPLES: Final = {
 _USAGE_ERRORS: Final = (BadRequest, SettingsError)
 
 
-class Failed(click.ClickException):
-    """Ends the command with an error message."""
-
-    def __init__(self, error: PeerdError, command: str) -> None:
-        super().__init__("\n".join(f"{command}: {line}" for line in str(error).splitlines()))
-        self.exit_code = 2 if isinstance(error, _USAGE_ERRORS) else 1
-
-    def show(self, file: Any = None) -> None:
-        """Print the message without click's prefix."""
-        click.echo(self.message, file=file, err=True)
-
-
-class Commands(click.Group):
+class Commands(ExampleCommand, click.Group):
     """Loads commands from their modules, and converts errors to exit codes."""
 
-    def list_commands(self, ctx: click.Context) -> list[str]:
+    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
         """Return the sorted names of all commands."""
-        return sorted(
-            {*super().list_commands(ctx), *(module.name for module in pkgutil.iter_modules(commands_package.__path__))}
-        )
+        return sorted(module.name for module in pkgutil.iter_modules(commands_package.__path__))
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or None if there is none with this name."""
@@ -72,18 +58,14 @@ class Commands(click.Group):
         try:
             return super().invoke(ctx)
         except PeerdError as error:
-            raise Failed(error, _command_name(ctx)) from error
+            _fail(ctx, str(error), 2 if isinstance(error, _USAGE_ERRORS) else 1)
         except OSError as error:
             if error.filename is not None:
-                raise Failed(PeerdError(f"{error.filename}: {error.strerror}"), _command_name(ctx)) from error
+                _fail(ctx, f"{error.filename}: {error.strerror}")
             if error.errno == errno.ENOSPC:  # The error has no file name.
                 _discard_output()
-                raise Failed(PeerdError(f"{error.strerror}"), _command_name(ctx)) from error
+                _fail(ctx, f"{error.strerror}")
             raise
-
-    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 - click's
-        """Add examples, including how to enable completion."""
-        write_examples(formatter, _EXAMPLES)
 
 
 def _discard_output() -> None:
@@ -100,12 +82,16 @@ def _discard_output() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), output.fileno())
 
 
-def _command_name(ctx: click.Context) -> str:
-    """Return the command as the user typed it."""
-    return " ".join(part for part in (ctx.info_name, ctx.invoked_subcommand) if part)
+def _fail(ctx: click.Context, message: str, exit_code: int = 1) -> NoReturn:
+    """End with an error message, each line behind the command as the user typed it."""
+    command = " ".join(part for part in (ctx.info_name, ctx.invoked_subcommand) if part)
+    click.echo("\n".join(f"{command}: {line}" for line in message.splitlines()), err=True)
+    ctx.exit(exit_code)
 
 
-@click.command(cls=Commands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
+@click.command(
+    cls=Commands, examples=_EXAMPLES, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110}
+)
 @click.version_option(__version__, "-V", "--version", prog_name="peerd", message="%(prog)s %(version)s")
 def main() -> None:
     """Peer-to-peer cache for container images and files: nodes of a cluster download layers from each other."""

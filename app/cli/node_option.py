@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from app.cli.settings_options import config_option
+from app.cli.options import config_option
 from app.client.node import Node
 from app.settings import Address
 from app.settings.loading import load_http_addr
@@ -19,6 +19,7 @@ def _node(ctx: click.Context, parameter: click.Parameter, value: str | None) -> 
     return Node((value if "://" in value else f"http://{value}").rstrip("/"))
 
 
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON for scripts.")
 configured_node_option = click.option(
     "--node",
     envvar="PEERD_NODE",
@@ -45,8 +46,3 @@ def node_at(listener: Address) -> Node:
     """The node on this machine with this listener, which may be bound to all addresses."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listener.host, listener.host)
     return Node(f"http://{Address(host, listener.port)}")
-
-
-def json_option(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add `--json` to a command, which receives it as the argument `as_json`."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON for scripts.")(function)

@@ -13,7 +13,7 @@ from rich.table import Column
 from rich.text import Text
 
 from app.api.models import Transfer
-from app.cli.units import bytes_text, seconds_text, share_text
+from app.cli.texts import bytes_text, seconds_text, share_text
 from app.client import api
 from app.client.node import Node
 from app.client.tally import Tally

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from app.cli import main
-from app.cli.help import ExampleCommand
+from app.cli.options import ExampleCommand
 from app.settings import Settings
 
 Peerd = Callable[..., Any]

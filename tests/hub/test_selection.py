@@ -8,7 +8,7 @@ import pytest
 from huggingface_hub.utils import filter_repo_objects
 
 from app.calls.documents import PullInstruction
-from app.client.hub_token import hub_authorization
+from app.cli.models import hub_authorization
 from app.content.reference import Selection
 from app.errors import BadRequest
 

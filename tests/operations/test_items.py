@@ -13,7 +13,7 @@ from app.calls.documents import (
     NodeItems,
 )
 from app.calls.nodes import NODES_AT_ONCE, UnknownToNode
-from app.cli.tables import name_text
+from app.cli.texts import name_text
 from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
 from app.observability.labels import NAME_LENGTH_MAX, Label, Labels

@@ -7,20 +7,14 @@ from pathlib import Path
 import click
 
 from app.cli.authority import Credentials, IpAddress, issue, new_authority, trusted_certificates, write_files
-from app.cli.help import ExampleCommand
+from app.cli.options import ExampleCommand, parsed_by
 from app.errors import BadRequest
 from app.settings.values import parse_node_name
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False)
 _FILE = click.Path(path_type=Path, dir_okay=False)
+_NODE_NAME = parsed_by(parse_node_name, "expected letters, digits, dots and dashes")
 _DAYS = click.IntRange(1, 1_000_000)  # Certificates end by the year 9999 (RFC 5280, 4.1.2.5).
-
-
-def _node_name(ctx: click.Context, parameter: click.Parameter, value: str) -> str:  # noqa: ARG001 - click's signature
-    try:
-        return parse_node_name(value)
-    except ValueError as error:
-        raise click.BadParameter(f"{value!r} {error}; expected letters, digits, dots and dashes") from error
 
 
 def _addresses(ctx: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> list[IpAddress]:  # noqa: ARG001
@@ -69,7 +63,7 @@ def init(*, out: Path, days: int, force: bool) -> None:
     },
 )
 @click.option(
-    "--name", required=True, callback=_node_name, help="The node's --node-name. The certificate contains NAME.peerd."
+    "--name", required=True, callback=_NODE_NAME, help="The node's --node-name. The certificate contains NAME.peerd."
 )
 @click.option(
     "--ip",

@@ -12,8 +12,8 @@ import rich.box
 from rich.console import Console
 from rich.table import Table
 
-from app.cli.help import ExampleCommand
-from app.cli.units import bytes_text, share_text
+from app.cli.options import ExampleCommand
+from app.cli.texts import bytes_text, share_text
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from app.demo.image import Document, make_image

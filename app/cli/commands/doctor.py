@@ -7,9 +7,8 @@ from pathlib import Path
 
 import click
 
-from app.cli.help import ExampleCommand
 from app.cli.node_option import configured_node_option, json_option, node_at
-from app.cli.settings_options import settings_options
+from app.cli.options import ExampleCommand, settings_options
 from app.client.node import Node
 from app.doctor import Severity
 from app.doctor.checks import examine

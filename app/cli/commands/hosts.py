@@ -6,8 +6,7 @@ from collections.abc import Iterable
 
 import click
 
-from app.cli.help import ExampleCommand
-from app.cli.settings_options import settings_options
+from app.cli.options import ExampleCommand, settings_options
 from app.containerd.mirrors import (
     HostsDir,
     MirrorResult,

@@ -9,11 +9,9 @@ from rich.console import Console
 from rich.table import Table
 
 from app.api.models import GoalList, Item, ItemList
-from app.cli.goals import goal_name, remarks
-from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
-from app.cli.tables import name_text, new_table
-from app.cli.units import bytes_text, seconds_text
+from app.cli.options import ExampleCommand
+from app.cli.texts import bytes_text, name_text, names_text, new_table, remarks, seconds_text
 from app.client import api
 from app.client.node import Node, recognise
 from app.errors import Unobtainable
@@ -23,7 +21,6 @@ _MISSING = {
     "older_version": "Not included, because of an older version of peerd",
     "truncated": "Included only with what was read most recently",
 }
-_NAMES_MAX = 10
 _PIPE_WIDTH = 1000
 
 
@@ -61,10 +58,14 @@ def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
     for fault in goals.faults:
         click.echo(name_text(fault), err=True)
     if silent := goals.unanswered:
-        click.echo(f"Not counted as keeping or preparing, without an answer: {_names(silent, len(silent))}.", err=True)
+        click.echo(
+            f"Not counted as keeping or preparing, without an answer: {names_text(silent, len(silent))}.", err=True
+        )
     if cluster and (left := sorted(one.name for one in api.members(node).members if one.state == "left")):
-        click.echo(f"Not included, because they have stopped or are restarting: {_names(left, len(left))}.", err=True)
-    messages = {one.reason: f"{_MISSING[one.reason]}: {_names(one.names, one.count)}." for one in listed.missing}
+        click.echo(
+            f"Not included, because they have stopped or are restarting: {names_text(left, len(left))}.", err=True
+        )
+    messages = {one.reason: f"{_MISSING[one.reason]}: {names_text(one.names, one.count)}." for one in listed.missing}
     failure = messages.pop("no_answer", None)
     for message in messages.values():
         click.echo(message, err=True)
@@ -89,18 +90,12 @@ def _goals_table(goals: GoalList) -> Table:
     for goal in goals.goals:
         table.add_row(
             goal.reason,
-            name_text(goal_name(goal)),
+            name_text(goal.name or goal.version or goal.id),
             "?" if goal.size_bytes is None else bytes_text(goal.size_bytes),
             f"{goal.ready_nodes} of {goal.wanted_nodes}",
             name_text("; ".join(remarks(goal))),
         )
     return table
-
-
-def _names(names: list[str], count: int) -> str:
-    """The first names of `count` nodes."""
-    shown = names[:_NAMES_MAX]
-    return f"{name_text(', '.join(shown))}" + (f" and {count - len(shown)} more" if count > len(shown) else "")
 
 
 def _table(listed: ItemList, *, is_cluster: bool) -> Table:

@@ -8,11 +8,11 @@ import rich.progress
 from rich.console import Console
 
 from app.api.models import Preheat, PreheatNode
-from app.cli.help import ExampleCommand
-from app.cli.model_options import model_arguments, selection_options
+from app.cli.models import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
+from app.cli.options import ExampleCommand
 from app.cli.progress import progress_bars
-from app.cli.units import bytes_text
+from app.cli.texts import bytes_text
 from app.client import api
 from app.client.node import Node, recognise
 from app.content.reference import full_text, parse_reference

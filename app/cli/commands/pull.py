@@ -10,11 +10,10 @@ from typing import Any
 import click
 from rich.console import Console
 
-from app.cli.help import ExampleCommand
-from app.cli.model_options import model_arguments, selection_options
+from app.cli.models import model_arguments, pull_model, selection_options
 from app.cli.node_option import json_option, node_option
+from app.cli.options import ExampleCommand
 from app.cli.progress import shown_progress, summary_line
-from app.cli.pull_model import pull_model
 from app.client.node import Node, recognise
 from app.client.pull import Pulled, pull_file, pull_image
 from app.client.sinks import STANDARD_OUTPUT, OciLayout
@@ -103,10 +102,9 @@ def command(
     download_image = partial(
         pull_image, platform=selected_platform, is_platform_required=bool(platform), layout=layout, parallel=parallel
     )
-    download_model = partial(pull_model, parallel=parallel, selection=selection, authorization=authorization)
     downloads: dict[type, Callable[..., Pulled]] = {
         ImageReference: download_image,
-        ModelReference: download_model,
+        ModelReference: partial(pull_model, parallel=parallel, selection=selection, authorization=authorization),
         FileReference: partial(pull_file, output=output),
     }
     console = Console(stderr=True)

@@ -5,9 +5,9 @@ from rich.console import Console
 from rich.table import Table
 
 from app.api.models import Purge
-from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
-from app.cli.units import bytes_text
+from app.cli.options import ExampleCommand
+from app.cli.texts import bytes_text
 from app.client import api
 from app.client.node import Node, NodeRefused, recognise
 from app.content.reference import full_text

@@ -9,10 +9,9 @@ import click
 
 from app.api.models import Preheat
 from app.cli.commands.preheat import wait_for
-from app.cli.help import ExampleCommand
 from app.cli.node_option import configured_node_option, node_at
-from app.cli.settings_options import settings_options
-from app.cli.units import bytes_text
+from app.cli.options import ExampleCommand, settings_options
+from app.cli.texts import bytes_text
 from app.client import api
 from app.client.node import Node, NodeRefused, recognise
 from app.demo.image import Document

@@ -5,7 +5,7 @@ import sys
 
 import click
 
-from app.cli.settings_options import SettingsCommand, settings_options
+from app.cli.options import SettingsCommand, settings_options
 from app.settings import Settings
 
 

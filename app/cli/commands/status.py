@@ -9,10 +9,9 @@ from rich.markup import escape
 from rich.table import Table
 
 from app.api.models import MemberList, Savings, Status, TransferList
-from app.cli.help import ExampleCommand
 from app.cli.node_option import json_option, node_option
-from app.cli.tables import name_text, new_table
-from app.cli.units import bytes_text, seconds_text, share_text
+from app.cli.options import ExampleCommand
+from app.cli.texts import bytes_text, name_text, new_table, seconds_text, share_text
 from app.client import api
 from app.client.node import Node, recognise
 from app.errors import Unobtainable

@@ -9,27 +9,20 @@ from rich.console import Console
 from rich.markup import escape
 
 from app.api.models import GoalList
-from app.cli.goals import remarks
-from app.cli.help import ExampleCommand
 from app.cli.node_option import node_option
-from app.cli.tables import name_text
+from app.cli.options import ExampleCommand, parsed_by
+from app.cli.texts import name_text, remarks
 from app.client import api
 from app.client.node import Node, NodeUnreachable, recognise
 from app.content.reference import parse_reference
 from app.errors import Unobtainable
 from app.settings.values import parse_duration
 
+_DURATION = parsed_by(parse_duration, "expected, for example, 90s or 10m")
 _POLL_SECONDS = 0.5
 
 _STABLE_SECONDS = 2.0
 """How long prepared images must stay ready. Nodes learn of a new version one after another, and count only then."""
-
-
-def _seconds(ctx: click.Context, parameter: click.Parameter, value: str) -> float:  # noqa: ARG001 - click's signature
-    try:
-        return parse_duration(value)
-    except ValueError as error:
-        raise click.BadParameter(f"{value!r} {error}; expected, for example, 90s or 10m") from None
 
 
 @click.command(
@@ -43,7 +36,7 @@ def _seconds(ctx: click.Context, parameter: click.Parameter, value: str) -> floa
 @click.argument("references", nargs=-1, required=True, metavar="IMAGE|URL|MODEL...")
 @node_option
 @click.option(
-    "--timeout", metavar="DURATION", default="10m", show_default=True, callback=_seconds, help="When to give up."
+    "--timeout", metavar="DURATION", default="10m", show_default=True, callback=_DURATION, help="When to give up."
 )
 def command(*, references: tuple[str, ...], node: Node, timeout: float) -> None:
     """Wait until images, files or models are ready on all nodes that should keep or prepare them.

@@ -1,21 +1,37 @@
-"""Command-line options for a node's settings, generated from `app.settings`, which also parses their values."""
+"""What commands share: examples in their help, and a node's options, which `app.settings` declares and parses."""
 
 import functools
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import click
 from pydantic.fields import FieldInfo
 
-from app.cli.help import ExampleCommand
 from app.settings import Settings, load_settings
 from app.settings.loading import is_list, notation_of, option_of, shown_default
 from app.settings.options import GROUPS
 
 _Function = Callable[..., Any]
+_HEADINGS = {name: str(group.__doc__).rstrip(".") for group in GROUPS for name in group.__annotations__}
 
 config_option = click.option("--config", metavar="FILE", help="YAML file with options, by name. [env PEERD_CONFIG]")
+
+
+class ExampleCommand(click.Command):
+    """A command with `examples`: command lines, each with a description."""
+
+    def __init__(self, *args: Any, examples: dict[str, str], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.examples = examples
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Add a section with the examples."""
+        super().format_epilog(ctx, formatter)
+        indent = " " * formatter.indent_increment
+        with formatter.section("Examples"):
+            for line, meaning in self.examples.items():
+                formatter.write(f"{indent}# {meaning}\n{indent}{line}\n")
 
 
 class SettingsCommand(ExampleCommand):
@@ -26,7 +42,7 @@ class SettingsCommand(ExampleCommand):
         rows: dict[str, list[tuple[str, str]]] = {}
         for parameter in self.get_params(ctx):
             if record := parameter.get_help_record(ctx):
-                rows.setdefault(_heading(parameter.name or ""), []).append(record)
+                rows.setdefault(_HEADINGS.get(parameter.name or "", "Options"), []).append(record)
         for heading, records in rows.items():
             with formatter.section(heading):
                 formatter.write_dl(records)
@@ -34,7 +50,7 @@ class SettingsCommand(ExampleCommand):
 
 def settings_options(*names: str) -> Callable[[_Function], _Function]:
     """Add these options of a node (by default all) and `--config` to a command, which receives them as `settings`."""
-    chosen = names or tuple(Settings.model_fields)
+    chosen = [name for name in _HEADINGS if not names or name in names]
 
     def decorate(function: _Function) -> _Function:
         @functools.wraps(function)
@@ -43,18 +59,23 @@ def settings_options(*names: str) -> Callable[[_Function], _Function]:
             return function(settings=load_settings({"config": config, **options}, os.environ), **values)
 
         decorated: _Function = config_option(command)
-        for option in reversed([*_options(chosen)]):
-            decorated = option(decorated)
+        for name in reversed(chosen):
+            decorated = _option(name, Settings.model_fields[name])(decorated)
         return decorated
 
     return decorate
 
 
-def _options(names: tuple[str, ...]) -> Iterator[Callable[[_Function], _Function]]:
-    for group in GROUPS:
-        for name in group.__annotations__:
-            if name in names:
-                yield _option(name, Settings.model_fields[name])
+def parsed_by(parse: Callable[[str], object], expected: str) -> _Function:
+    """An option's callback. `parse` raises ValueError like the parsers in `app.settings.values`."""
+
+    def callback(_context: click.Context, _option: click.Parameter, value: str) -> object:
+        try:
+            return parse(value)
+        except ValueError as error:
+            raise click.BadParameter(f"{value!r} {error}; {expected}") from error
+
+    return callback
 
 
 def _option(name: str, field: FieldInfo) -> Callable[[_Function], _Function]:
@@ -69,10 +90,3 @@ def _option(name: str, field: FieldInfo) -> Callable[[_Function], _Function]:
     return click.option(
         option, name, metavar=notation_of(field).metavar, multiple=is_list(field), default=None, help=text
     )
-
-
-def _heading(name: str) -> str:
-    for group in GROUPS:
-        if name in group.__annotations__:
-            return str(group.__doc__).rstrip(".")
-    return "Options"

@@ -1,0 +1,127 @@
+"""Models in `peerd pull` and `peerd preheat`: the options that select files, the user's token, and the download."""
+
+import logging
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from string import Template
+from typing import Any, Final
+
+import click
+
+from app.client.fetch import Fetched, Item, fetch
+from app.client.node import Node, NodeRefused
+from app.client.pull import Pulled, in_parallel
+from app.client.sinks import MemorySink
+from app.client.tally import Tally
+from app.content.json_text import parsed
+from app.content.reference import ModelReference, Reference, Selection
+from app.errors import BadRequest, SourceLied, Unobtainable
+from app.hub.listing import ListedFile, Listing
+
+log = logging.getLogger(__name__)
+
+_TOKEN = re.compile(r"[\x21-\x7e]+")
+_LIST_BYTES_MAX: Final = 64 << 20
+_SILENCE_SECONDS: Final = 3600.0
+"""As long as a node waits for a mirror that fetches a file before it answers."""
+
+_NEXT: Final = re.compile(r'<[a-z]+://[^/>]+(/[^>]+)>; rel="next"')
+
+
+def selection_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--include` and `--exclude` to a command."""
+    include = click.option(
+        "--include", metavar="GLOB", multiple=True, help="Of models, only files that match. May be repeated."
+    )
+    exclude = click.option(
+        "--exclude", metavar="GLOB", multiple=True, help="Of models, no files that match. May be repeated."
+    )
+    return include(exclude(function))
+
+
+def model_arguments(
+    references: Iterable[Reference], include: tuple[str, ...], exclude: tuple[str, ...]
+) -> tuple[Selection, str | None]:
+    """The selected files and the user's `Authorization` for hubs. Raises UsageError for patterns without a model."""
+    has_model = any(isinstance(reference, ModelReference) for reference in references)
+    if (include or exclude) and not has_model:
+        raise click.UsageError("--include and --exclude select files of models, such as hf://owner/name.")
+    return Selection(include, exclude), hub_authorization(os.environ) if has_model else None
+
+
+def hub_authorization(environment: Mapping[str, str]) -> str | None:
+    """The `Authorization` for a hub; None without a token. Raises BadRequest, which never quotes the token.
+
+    The token is found where `huggingface_hub` looks for it.
+    """
+    if environment.get("HF_HUB_DISABLE_IMPLICIT_TOKEN", "").upper() in ("1", "ON", "YES", "TRUE"):
+        return None
+    place = "HF_TOKEN" if environment.get("HF_TOKEN") else "HUGGING_FACE_HUB_TOKEN"
+    if not (token := environment.get(place, "").strip()):
+        path = _token_path(environment)
+        try:
+            place, token = str(path), path.read_text(errors="replace").strip()
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            reason = f"cannot read the hub's token from {path}: {error.strerror}"
+            if environment.get("HF_TOKEN_PATH"):
+                raise BadRequest(reason) from error
+            log.warning("%s; continuing without a token", reason)
+            return None
+    if token and not _TOKEN.fullmatch(token):
+        raise BadRequest(f"the token in {place} has spaces or other invalid characters")
+    return f"Bearer {token}" if token else None
+
+
+def _token_path(environment: Mapping[str, str]) -> Path:
+    home = environment.get("HF_HOME") or f"{environment.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+    text = environment.get("HF_TOKEN_PATH") or f"{home}/token"
+    return Path(os.path.expanduser(Template(text).safe_substitute(environment)))  # noqa: PTH111 -- raises no error
+
+
+def pull_model(
+    node: Node,
+    reference: ModelReference,
+    tally: Tally,
+    *,
+    parallel: int,
+    selection: Selection,
+    authorization: str | None,
+) -> Pulled:
+    """Download and verify the files of a revision, `parallel` at a time. Raises as `fetch`, or SourceLied."""
+    node = replace(node, silence_seconds=_SILENCE_SECONDS)
+
+    def read(target: str) -> tuple[Fetched, Any]:
+        sink = MemorySink(_LIST_BYTES_MAX)
+        item = Item(str(reference), target, authorization=authorization)
+        return fetch(node, item, sink, tally), parsed(sink.getvalue())
+
+    files: list[Item] = []
+    try:
+        root, description = read(f"/{reference.hub}/{reference.description}")
+        reference = replace(reference, revision=str(description["sha"]))
+        page: str | None = f"/{reference.hub}/{reference.files}"
+        while page is not None:
+            fetched, entries = read(page)
+            listed = Listing(entries).files.values()
+            files += [_item(reference, file, authorization) for file in listed if selection.has(file.path)]
+            page = link[1] if (link := _NEXT.search(fetched.headers.get("Link", ""))) else None
+    except NodeRefused as error:
+        if error.status == 404 and error.reason.startswith("unknown endpoint"):  # A hub's own 404 has another reason.
+            raise Unobtainable(f"{reference}: {reference.hub} is not a hub of this node (--hub)") from error
+        raise
+    except (KeyError, TypeError, ValueError) as error:
+        raise SourceLied(f"{reference}: the hub does not describe its files as expected: {error!r}") from error
+    selection.check(reference, len(files))
+    parts = in_parallel(node, partial(fetch, sink=None, tally=tally), files, parallel)
+    return Pulled(str(reference), root, tuple(parts))
+
+
+def _item(reference: ModelReference, file: ListedFile, authorization: str | None) -> Item:
+    target = f"/{reference.hub}/{reference.file(file.path)}"
+    return Item(f"{reference.repository}/{file.path}", target, file.digest, file.size, authorization=authorization)

@@ -1,0 +1,70 @@
+"""Formats numbers, names and tables for the terminal."""
+
+import re
+from collections.abc import Iterator
+
+import rich.box
+from rich.table import Table
+from rich.text import Text
+
+from app.api.models import GoalStatus
+
+_HASH = re.compile(r"(?:(?<=sha256:)|(?<=sha512:)|(?<=url:)|(?<=@))([0-9a-f]{12})[0-9a-f]{28,}")
+
+
+def bytes_text(count: float) -> str:
+    """Format a size: `63.9 MiB`, or whole bytes below 1 KiB."""
+    if abs(count) < 1024:
+        return f"{count:.0f} B"
+    for unit in ("KiB", "MiB", "GiB"):
+        count /= 1024
+        if abs(count) < 1024:
+            return f"{count:.1f} {unit}"
+    return f"{count / 1024:.1f} TiB"
+
+
+def share_text(part: int, whole: int) -> str:
+    """Format a percentage: `97.3 %`, or `-` if `whole` is 0."""
+    return f"{100 * part / whole:.1f} %" if whole else "-"
+
+
+def seconds_text(seconds: float) -> str:
+    """Format a duration: `850 ms`, `12.3 s`, `4 min 10 s`, `3 h 5 min`, `2 d 4 h`."""
+    if seconds < 1:
+        return f"{seconds * 1000:.0f} ms"
+    if seconds < 60:
+        return f"{seconds:.1f} s"
+    for size, name, small, small_name in ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s")):
+        if seconds >= size:
+            return f"{seconds // size:.0f} {name} {seconds % size // small:.0f} {small_name}"
+    raise AssertionError(seconds)
+
+
+def new_table(title: str, *headings: str) -> Table:
+    """Create a table. Headings that end with a space are for numbers, which are right-aligned."""
+    table = Table(title=title, title_justify="left", title_style="bold", box=rich.box.SIMPLE_HEAD, padding=(0, 1, 0, 0))
+    for heading in headings:
+        table.add_column(heading.strip(), justify="right" if heading.endswith(" ") else "left", overflow="fold")
+    table.show_header = any(headings)
+    return table
+
+
+def name_text(name: str) -> Text:
+    """A name or key with shortened hashes.
+
+    Clients choose names, so neither markup nor control characters take effect.
+    """
+    return Text("".join(one if one.isprintable() else "?" for one in _HASH.sub(r"\1", name)))
+
+
+def names_text(names: list[str], count: int, shown_max: int = 10) -> str:
+    """The first names of `count` nodes."""
+    shown = names[:shown_max]
+    return f"{name_text(', '.join(shown))}" + (f" and {count - len(shown)} more" if count > len(shown) else "")
+
+
+def remarks(goal: GoalStatus) -> Iterator[str]:
+    """One text for each group of nodes, such as `failed on a, b: no room`."""
+    for remark in goal.remarks:
+        nodes = f"{remark.state} on {names_text(remark.names, remark.count, shown_max=3)}" if remark.names else None
+        yield ": ".join(filter(None, (nodes, remark.why)))
