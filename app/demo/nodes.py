@@ -14,9 +14,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final, Self
-
-from prometheus_client.parser import text_string_to_metric_families
+from typing import Final
 
 from app.client import api
 from app.client.node import Node
@@ -48,45 +46,23 @@ class RunningNode:
         """A client for this node."""
         return Node(f"http://{self.http_address}")
 
-    def counters(self) -> dict[tuple[str, str], float]:
-        """Read the node's byte counters, by metric and source, from /metrics/prometheus."""
-        with self.client.request("GET", "/metrics/prometheus") as answer:
-            text = answer.read().decode()
-        return {
-            (sample.name, sample.labels["source"]): sample.value
-            for family in text_string_to_metric_families(text)
-            for sample in family.samples
-            if sample.name in {"peerd_served_bytes_total", "peerd_received_bytes_total"}
-        }
-
-    def check(self) -> None:
-        """Raise NodeFailed if the process has ended."""
-        if (code := self.process.poll()) is not None:
-            raise self.failed(f"exited with code {code}")
-
     def failed(self, problem: str) -> NodeFailed:
         """Create an error that contains the end of the log."""
         lines = self.log.read_text(errors="replace").splitlines()[-_LOG_LINES_SHOWN:]
         return NodeFailed("\n".join([f"{self.name} {problem}; the end of its log:", *(f"  {line}" for line in lines)]))
 
 
-class Cluster:
+class Cluster(ExitStack):
     """A cluster of nodes; all are stopped when the block ends."""
 
     def __init__(self, directory: Path, registry_name: str, registry_port: int) -> None:
+        super().__init__()
         self.nodes: list[RunningNode] = []
         self._directory = directory
         self._registry_name = registry_name
         self._registry_address = f"127.0.0.1:{registry_port}"
-        self._stack = ExitStack()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stack.close()
-
-    def add_node(self) -> RunningNode:
+    def add_node(self) -> None:
         """Start another node, and wait until it is ready and all nodes know each other."""
         number = len(self.nodes) + 1
         name, host = f"node-{number}", f"127.0.0.{number}"
@@ -110,13 +86,12 @@ class Cluster:
         # One reachable node is enough to join; use two in case the first is busy.
         arguments += [word for other in self.nodes[:2] for word in ("--join", other.gossip_address)]
         node = _start(name, arguments, http, gossip, self._directory / f"{name}.log")
-        self._stack.callback(_end, node)
+        self.callback(_end, node)
         self.nodes.append(node)
         self._wait_until(partial(_is_ready, node), _READY_WITHIN_SECONDS, f"{name} is not ready")
         self._wait_until(
             self._is_connected, _READY_WITHIN_SECONDS, f"{name} and the other nodes do not find each other"
         )
-        return node
 
     def wait_until_synced(self) -> None:
         """Wait until every node knows the same number of keys for each node as that node itself.
@@ -127,24 +102,24 @@ class Cluster:
 
     def _wait_until(self, holds: Callable[[], bool], seconds: float, problem: str) -> None:
         deadline = time.monotonic() + seconds
-        while not holds():
+        while True:
+            with suppress(PeerdError):  # A node does not answer yet.
+                if holds():
+                    return
             for node in self.nodes:
-                node.check()
+                if (code := node.process.poll()) is not None:
+                    raise node.failed(f"exited with code {code}")
             if time.monotonic() > deadline:
                 raise self.nodes[-1].failed(f"timed out after {seconds:.0f} s: {problem}")
             time.sleep(_POLL_SECONDS)
 
     def _is_connected(self) -> bool:
-        with suppress(PeerdError):
-            return all(api.status(node.client).members.alive == len(self.nodes) for node in self.nodes)
-        return False
+        return all(api.status(node.client).members.alive == len(self.nodes) for node in self.nodes)
 
     def _is_synced(self) -> bool:
-        with suppress(PeerdError):
-            views = [api.members(node.client).members for node in self.nodes]
-            own = {member.name: member.keys for view in views for member in view if member.me}
-            return all(own.get(member.name) == member.keys for view in views for member in view)
-        return False
+        views = [api.members(node.client).members for node in self.nodes]
+        own = {member.name: member.keys for view in views for member in view if member.me}
+        return all(own.get(member.name) == member.keys for view in views for member in view)
 
 
 def _start(name: str, arguments: list[str], http_address: str, gossip_address: str, log: Path) -> RunningNode:
@@ -174,17 +149,11 @@ def _end(node: RunningNode) -> None:
 
 
 def _is_ready(node: RunningNode) -> bool:
-    with suppress(PeerdError), node.client.request("GET", "/readyz"):
+    with node.client.request("GET", "/readyz"):
         return True
-    return False
 
 
 def _free_ports(host: str, count: int) -> list[int]:
     """Return different ports that are free now."""
     with ExitStack() as stack:
-        ports = []
-        for _ in range(count):
-            probe = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
-            probe.bind((host, 0))
-            ports.append(int(probe.getsockname()[1]))
-        return ports
+        return [stack.enter_context(socket.create_server((host, 0))).getsockname()[1] for _ in range(count)]

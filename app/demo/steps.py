@@ -4,23 +4,28 @@ Durations are measured by the client. Bytes by source are the difference of the 
 how often it sent each blob, and the demo verifies all bytes itself.
 """
 
+import os
 import random
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from app.client import api
 from app.client.pull import pull_image
 from app.client.tally import Tally
 from app.content.byte_range import ContentRange
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
-from app.demo.image import Document, Image
+from app.demo.image import Document, Image, make_image
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry
 
+REGISTRY: Final = "demo.example"
+REPOSITORY: Final = "shop/app"
 PEER_SHARE_MIN: Final = 0.95
 # A node may request the first byte of a blob (`bytes=0-0`) to learn its size.
 _PROBE_BYTES: Final = 1
@@ -83,35 +88,31 @@ class Step:
         return sum(row.received.get(source, 0) for row in self.rows)
 
 
-def pull_in_turn(
-    cluster: Cluster, registry: Registry, reference: ImageReference, image: Image, platform: Platform
-) -> Step:
-    """Pull the image through one node after the other."""
+def run_steps(cluster: Cluster, registry: Registry, image_size: int) -> Iterator[Step]:
+    """Run the steps, and yield the result of each when it ends."""
+    first, second = make_image(image_size, Platform.here()), make_image(image_size, Platform.here())
+    file = Document.of("application/octet-stream", os.urandom(image_size // 4))
+    registry.push(REPOSITORY, "v1", first)
+    registry.push(REPOSITORY, "v2", second)
+    registry.push_blob(file)
+
     rows = []
     for node in cluster.nodes:
-        rows.append(_measure(node, partial(_pull, node, reference, image, platform)))
+        rows.append(_measure(node, partial(_pull, "v1", first)))
         cluster.wait_until_synced()
-    return Step("An image through each node in turn", tuple(rows), _sent(registry, image.blobs))
+    yield Step("An image through each node in turn", tuple(rows), _sent(registry, first.blobs))
 
+    with ThreadPoolExecutor(max_workers=len(cluster.nodes)) as threads:
+        rows = list(threads.map(lambda node: _measure(node, partial(_pull, "v2", second)), cluster.nodes))
+    yield Step("A new image through all nodes at once", tuple(rows), _sent(registry, second.blobs))
 
-def pull_at_once(
-    nodes: list[RunningNode], registry: Registry, reference: ImageReference, image: Image, platform: Platform
-) -> Step:
-    """Pull an image that no node has yet through all nodes at the same time."""
-    with ThreadPoolExecutor(max_workers=len(nodes)) as threads:
-        pulls = [threads.submit(_measure, node, partial(_pull, node, reference, image, platform)) for node in nodes]
-        rows = tuple(pull.result() for pull in pulls)
-    return Step("A new image through all nodes at once", rows, _sent(registry, image.blobs))
-
-
-def read_ranges(nodes: list[RunningNode], registry: Registry, file: Document, url: str, rng: random.Random) -> Step:
-    """Read like overlaybd: no HEAD request, the size from `bytes=0-0`, then random ranges."""
-    rows = tuple(_measure(node, partial(_read, node, file, url, rng)) for node in nodes)
-    return Step("Ranges of a file through each node, like overlaybd", rows, _sent(registry, (file,)))
+    url = f"http://127.0.0.1:{registry.port}/v2/{REPOSITORY}/blobs/{file.digest}"
+    rows = [_measure(node, partial(_read, file, url)) for node in cluster.nodes]
+    yield Step("Ranges of a file through each node, like overlaybd", tuple(rows), _sent(registry, (file,)))
 
 
 def problems_in(in_turn: Step) -> list[str]:
-    """Check the result of `pull_in_turn`; returns a list of problems. Wrong bytes have already raised an error."""
+    """Check the result of the first step; returns a list of problems. Wrong bytes have already raised an error."""
     problems = [
         f"{row.node} got only {row.peer_share:.1%} of the image from peers, expected at least {PEER_SHARE_MIN:.0%}"
         for row in in_turn.rows[1:]
@@ -125,21 +126,21 @@ def problems_in(in_turn: Step) -> list[str]:
     return problems
 
 
-def _measure(node: RunningNode, action: Callable[[], tuple[int, str]]) -> Row:
-    before = node.counters()
+def _measure(node: RunningNode, action: Callable[[RunningNode], tuple[int, str]]) -> Row:
+    before = api.status(node.client).bytes
     began = time.monotonic()
-    size, checked = action()
+    size, checked = action(node)
     seconds = time.monotonic() - began
-    after = node.counters()
-    delta = {key: int(value - before.get(key, 0)) for key, value in after.items()}
-    served = {source: count for (metric, source), count in delta.items() if metric == "peerd_served_bytes_total"}
-    received = {source: count for (metric, source), count in delta.items() if metric == "peerd_received_bytes_total"}
+    after = api.status(node.client).bytes
+    served = Counter(after.served.model_dump()) - Counter(before.served.model_dump())
+    received = Counter(after.received.model_dump()) - Counter(before.received.model_dump())
     return Row(node.name, seconds, size, checked, served, received)
 
 
-def _pull(node: RunningNode, reference: ImageReference, image: Image, platform: Platform) -> tuple[int, str]:
+def _pull(tag: str, image: Image, node: RunningNode) -> tuple[int, str]:
     """Pull and verify the image; raises DigestMismatch or another PeerdError if bytes are wrong."""
-    pulled = pull_image(node.client, reference, Tally(), platform=platform)
+    reference = ImageReference.parse(f"{REGISTRY}/{REPOSITORY}:{tag}")
+    pulled = pull_image(node.client, reference, Tally(), platform=Platform.here())
     digests = {str(fetched.digest) for fetched in (pulled.root, *pulled.parts)}
     expected = {str(one.digest) for one in (image.index, image.manifest, *image.blobs)}
     if digests != expected:
@@ -149,7 +150,9 @@ def _pull(node: RunningNode, reference: ImageReference, image: Image, platform: 
     return pulled.size, f"{len(digests)} digests"
 
 
-def _read(node: RunningNode, file: Document, url: str, rng: random.Random) -> tuple[int, str]:
+def _read(file: Document, url: str, node: RunningNode) -> tuple[int, str]:
+    """Read like overlaybd: no HEAD request, the size from `bytes=0-0`, then random ranges."""
+    rng = random.SystemRandom()
     total, size = 0, _read_range(node, file, url, 0, 1)
     for _ in range(_RANGES_PER_NODE):
         start = rng.randrange(size)

@@ -1,29 +1,22 @@
 """`peerd demo`: runs a cluster on this machine, and shows where the bytes come from."""
 
 import os
-import random
 import signal
 import tempfile
 import time
 from pathlib import Path
 
 import click
-import rich.box
 from rich.console import Console
 from rich.table import Table
 
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text, share_text
-from app.content.manifest_document import Platform
-from app.content.reference import ImageReference
-from app.demo.image import Document, make_image
+from app.cli.texts import bytes_text, new_table, share_text
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry, serving
-from app.demo.steps import Step, problems_in, pull_at_once, pull_in_turn, read_ranges
+from app.demo.steps import REGISTRY, REPOSITORY, Step, problems_in, run_steps
 from app.settings.values import parse_size
 
-_REGISTRY = "demo.example"
-_REPOSITORY = "shop/app"
 _IMAGE_BYTES_MIN = 1024  # A quarter of it is the file of which the demo reads ranges.
 
 
@@ -60,41 +53,26 @@ def command(*, count: int, keep: bool, image_size: int) -> None:
     # Treat SIGTERM like Ctrl-C, so that the nodes are stopped.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     console = Console()
-    platform = Platform.here()
+    steps = []
     registry = Registry()
     with tempfile.TemporaryDirectory(prefix="peerd-demo-") as directory, serving(registry):
         console.print(f"Starting {count} nodes and a registry on this machine …")
-        with Cluster(Path(directory), _REGISTRY, registry.port) as cluster:
+        with Cluster(Path(directory), REGISTRY, registry.port) as cluster:
             for _ in range(count):
                 cluster.add_node()
-            problems = _run_steps(cluster, registry, image_size, platform, console)
+            for step in run_steps(cluster, registry, image_size):
+                steps.append(step)
+                _show(step, console)
             if keep:
                 try:
                     _wait_for_interrupt(cluster.nodes, registry, Path(directory))
                 except KeyboardInterrupt:
                     click.echo("Stopping …")
-    if problems:
+    if problems := problems_in(steps[0]):
         raise NodeFailed("\n".join(problems))
     console.print(
         "[green]All digests are correct. All nodes but the first got the image from peers, and the registry sent the image once.[/]"
     )
-
-
-def _run_steps(
-    cluster: Cluster, registry: Registry, image_size: int, platform: Platform, console: Console
-) -> list[str]:
-    first, second = make_image(image_size, platform), make_image(image_size, platform)
-    registry.push(_REPOSITORY, "v1", first)
-    registry.push(_REPOSITORY, "v2", second)
-    file = Document.of("application/octet-stream", os.urandom(image_size // 4))
-    registry.push_blob(file)
-    image = f"{_REGISTRY}/{_REPOSITORY}"
-    in_turn = pull_in_turn(cluster, registry, ImageReference.parse(f"{image}:v1"), first, platform)
-    _show(in_turn, console)
-    _show(pull_at_once(cluster.nodes, registry, ImageReference.parse(f"{image}:v2"), second, platform), console)
-    url = f"http://127.0.0.1:{registry.port}/v2/{_REPOSITORY}/blobs/{file.digest}"
-    _show(read_ranges(cluster.nodes, registry, file, url, random.Random(file.digest.hex)), console)  # noqa: S311 - no secret
-    return problems_in(in_turn)
 
 
 def _show(step: Step, console: Console) -> None:
@@ -121,10 +99,9 @@ def _show(step: Step, console: Console) -> None:
 
 def _table(title: str, first: str, *numbers: str) -> Table:
     """Create a table that fits in 80 columns: a name, then numbers."""
-    table = Table(title=title, title_justify="left", title_style="bold", box=rich.box.SIMPLE_HEAD, padding=(0, 1, 0, 0))
-    table.add_column(first, no_wrap=True)
-    for heading in numbers:
-        table.add_column(heading, justify="right", no_wrap=True)
+    table = new_table(title, first, *(f"{heading} " for heading in numbers))
+    for column in table.columns:
+        column.no_wrap, column.overflow = True, "ellipsis"
     return table
 
 
@@ -135,9 +112,9 @@ def _wait_for_interrupt(nodes: list[RunningNode], registry: Registry, directory:
             f"{node.name}: web page and API at http://{node.http_address}/, pid {node.process.pid}, log {node.log}"
         )
     click.echo(
-        f"registry: http://127.0.0.1:{registry.port}, as {_REGISTRY}; caches in {directory}\n"
+        f"registry: http://127.0.0.1:{registry.port}, as {REGISTRY}; caches in {directory}\n"
         f"Try: peerd status --node http://{nodes[0].http_address}\n"
-        f"     peerd pull --node http://{nodes[0].http_address} {_REGISTRY}/{_REPOSITORY}:v1\n"
+        f"     peerd pull --node http://{nodes[0].http_address} {REGISTRY}/{REPOSITORY}:v1\n"
         f"Stop: Ctrl-C here, or kill {os.getpid()}"
     )
     while True:  # Not `signal.pause`, which goes on if another thread has received the signal.
