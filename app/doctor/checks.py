@@ -1,31 +1,122 @@
-"""The facts about a node, and the checks that turn them into findings. Pure: no check does any I/O."""
+"""The checks of `peerd doctor`. Errors become findings, and every request has a time limit."""
 
+import ctypes
 import datetime as dt
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+import os
+import shutil
+import socket
+import ssl
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
-from app.containerd.store.inventory import Unmirrored
-from app.doctor.finding import Finding, Severity, failed, ok, warning
-from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
-from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
-from app.settings.values import MirroredRegistry
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+
+from app.api.models import Cache, Status
+from app.calls.table import LOAD
+from app.client import api
+from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recognise
+from app.containerd.mirrors import mirror_url, node_url
+from app.doctor.finding import Finding, Severity, counted, failed, ok, size_text, warning
+from app.doctor.mirroring import check_logins, examine_mirroring
+from app.doctor.observe_mirroring import nearest_existing, observe_mirroring
+from app.doctor.overlaybd import check_overlaybd
+from app.doctor.pem import PemUnreadable, read_certificates, read_key
+from app.errors import PeerdError
+from app.http1 import Connection, NotHttp, TlsHangUp, ask
+from app.server.certificates import Certificates
+from app.server.rejections import reason_of
+from app.settings import Address, Settings, TlsFiles
+from peerd_gossip.transport.tls import fault_of
 
 _CERTIFICATE_DAYS_MIN = 14
 # With less free space, a disk that other programs also write to is practically full.
 _FREE_BYTES_MIN = 1 << 30
+_ANSWER_SECONDS = 5.0
+# Enough to find a closed port, without connecting to a thousand members.
+_MEMBERS_MAX = 32
+# adjtimex(2): what it returns when the clock is not synchronised.
+_TIME_ERROR = 5
+_GOSSIP_ALPN = "h2"
 
 
-@dataclass(frozen=True, slots=True)
-class EndpointFacts:
-    """Whether peerd answers at the URL in the mirror files.
+def examine(settings: Settings, node: Node, overlaybd_config: Path, now: dt.datetime) -> Iterator[Finding]:
+    """All findings, in the order in which an operator should deal with them. Takes seconds if something is silent."""
+    try:
+        recognise(node)
+        status = api.status(node)
+        about_node = check_node(node.url, status)
+    except PeerdError as error:
+        status, about_node = None, failed("node", str(error), None)
+    url, listener = mirror_url(settings), settings.http_addr
+    if status:
+        # The node may run with other options than these.
+        listener = Address.parse(status.node.doors.http)
+        url = node_url(listener.host, listener.port)
+    mirroring = observe_mirroring(settings, url)
+    for findings in examine_mirroring(mirroring).values():
+        yield from findings
+    yield from check_logins(mirroring)
+    if status and status.node.unmirrored:
+        yield Finding("other registries", Severity.WARNING, status.node.unmirrored)
+    if mirroring.mirrors:
+        yield check_endpoint(url)
+    if overlaybd := check_overlaybd(overlaybd_config, listener, (socket.gethostname(), settings.advertise_host)):
+        yield overlaybd
+    yield about_node
+    if status:
+        yield from check_listeners(observe_listeners(node, settings.tls))
+    if settings.tls:
+        yield check_certificate(settings.tls, settings.node_name, now)
+    yield check_clock(now)
+    yield check_disk(settings, status.cache if status else None)
 
-    `other_program` describes another program there, as a clause.
-    """
 
-    url: str
-    error: str | None = None
-    other_program: str | None = None
+def check_endpoint(url: str) -> Finding:
+    """Whether peerd answers at the URL in the mirror files."""
+    try:
+        recognise(Node(url, silence_seconds=_ANSWER_SECONDS))
+    except NotPeerd as error:
+        return failed(
+            "mirror door",
+            f"{url} is not peerd: {error.found}, and containerd asks it first",
+            "start peerd with another --http-addr and run `peerd hosts install` with it, or run `peerd hosts restore`",
+        )
+    except NodeUnreachable as error:
+        return failed(
+            "mirror door",
+            f"{url} does not answer ({fault_text(error.__cause__ or error)}), and each pull waits for it first",
+            "start peerd with this --http-addr, or restore the files with `peerd hosts restore`",
+        )
+    return ok("mirror door", f"{url} answers")
+
+
+def check_node(url: str, status: Status) -> Finding:
+    """Whether the node runs, and knows other nodes."""
+    summary = f"{url} is {status.node.state}, peerd {status.node.version}"
+    if status.node.state != "ready":
+        return warning("node", summary, "wait; if this does not change, check its log")
+    if status.node.membership == "alone":
+        return warning(
+            "node",
+            f"{summary}, without other nodes",
+            "to share with others, set --tls-ca, --tls-cert, --tls-key and --join",
+        )
+    members = f"{summary}; {counted(status.members.alive, 'member')} alive, {status.members.failed} failed"
+    if status.members.alive <= 1:
+        others = "other members" if status.node.membership == "serf" else "the --gossip-addr of other members"
+        return warning(
+            "node",
+            members,
+            f"check that --join names {others}, that their gossip ports can be reached, and the log for certificate errors",
+        )
+    if status.members.failed:
+        return warning("node", members, "`peerd status` names it; check whether that node runs")
+    return ok("node", members)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,142 +134,74 @@ class ListenerFacts:
     tls_fault: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class NodeFacts:
-    """The node at `--node`, and its members by state."""
-
-    url: str
-    state: str | None = None
-    version: str | None = None
-    membership: str | None = None
-    alive: int = 0
-    failed: int = 0
-    error: str | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class CertificateFacts:
-    """This node's certificate.
-
-    Attributes:
-        file: of `--tls-cert`.
-        wanted_name: the name that other nodes expect in it.
-        names: the names that it contains.
-        is_trusted: whether it is signed by the CA of `--tls-ca`.
-        matches_key: whether `--tls-key` is its key.
-        valid_from, valid_until: when it is valid.
-    """
-
-    file: Path
-    wanted_name: str
-    names: tuple[str, ...] = ()
-    is_trusted: bool = False
-    matches_key: bool = False
-    valid_from: dt.datetime | None = None
-    valid_until: dt.datetime | None = None
-    error: str | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class ClockFacts:
-    """This machine's clock. `synchronised` is None if the kernel does not report it."""
-
-    now: dt.datetime
-    synchronised: bool | None
-
-
-@dataclass(frozen=True, slots=True)
-class DiskFacts:
-    """The disk of the cache folder: its free bytes, the cache's current and maximum size, and what it leaves free."""
-
-    folder: Path
-    free_bytes: int = 0
-    used_bytes: int = 0
-    quota_bytes: int = 0
-    min_free_bytes: int = 0
-    error: str | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Observations(MirroringFacts):
-    """All facts. `certificate` is None for a node without TLS, `endpoint` if no registry is mirrored."""
-
-    endpoint: EndpointFacts | None
-    node: NodeFacts
-    listeners: tuple[ListenerFacts, ...]
-    certificate: CertificateFacts | None
-    clock: ClockFacts
-    disk: DiskFacts
-    overlaybd: OverlaybdFacts | None = None
-    unmirrored: str | None = None
-
-
-def examine(facts: Observations) -> list[Finding]:
-    """All findings, in the order in which an operator should deal with them."""
-    return [
-        *(finding for findings in examine_mirroring(facts).values() for finding in findings),
-        *check_logins(facts),
-        *([Finding("other registries", Severity.WARNING, facts.unmirrored)] if facts.unmirrored else []),
-        *([check_endpoint(facts.endpoint)] if facts.endpoint else []),
-        *([check_overlaybd(facts.overlaybd)] if facts.overlaybd else []),
-        check_node(facts.node),
-        *check_listeners(facts.listeners),
-        *([check_certificate(facts.certificate, facts.clock.now)] if facts.certificate else []),
-        check_clock(facts.clock),
-        check_disk(facts.disk),
+def observe_listeners(node: Node, files: TlsFiles | None) -> tuple[ListenerFacts, ...]:
+    """Whether the listeners of live members can be reached from here, with this node's certificate."""
+    try:
+        members = api.members(node).members
+    except PeerdError:
+        return ()
+    alive = [member for member in members if member.state == "alive"][:_MEMBERS_MAX]
+    listeners = [
+        ListenerFacts(member.name, member.me, listener, address)
+        for member in alive
+        for listener, address in (("peer", member.peer_address), ("gossip", member.gossip_address))
+        if address
     ]
+    with ThreadPoolExecutor(16) as threads:
+        return tuple(threads.map(partial(_check_listener, _client_context(files)), listeners))
 
 
-def unmirrored_text(found: Sequence[Unmirrored], hosts: Sequence[MirroredRegistry]) -> str | None:
-    """Which pulls bypass a node, and the whole value that mirrors them too: a list replaces the chart's default."""
-    if not found:
+def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> ListenerFacts:
+    address = Address.parse(listener.address)
+    try:
+        with socket.create_connection((address.host, address.port), timeout=_ANSWER_SECONDS) as connection:
+            found = _tls_fault(connection, tls, listener.member) if tls is not None else None
+            return replace(listener, tls_fault=found)
+    except OSError as error:
+        return replace(listener, error=fault_text(error))
+
+
+def _client_context(files: TlsFiles | None) -> ssl.SSLContext | None:
+    """The TLS context for connections to members; None without usable certificates.
+
+    Unusable certificates have a separate finding.
+    """
+    if files is None:
         return None
-    pulls = ", ".join(f"{one.registry} ({_counted(one.images, 'image')}, {_size(one.size_bytes)})" for one in found)
-    value = " ".join([*(str(one).removeprefix("https://") for one in hosts), *(one.registry for one in found)])
-    return f'pulls from {pulls} bypass peerd; to share them, set peerd.hosts (without the chart: --hosts) to "{value}"'
+    try:
+        context = Certificates(files).client()
+    except (OSError, ValueError):
+        return None
+    context.set_alpn_protocols([_GOSSIP_ALPN])  # The peer listener ignores this.
+    return context
 
 
-def check_endpoint(facts: EndpointFacts) -> Finding:
-    """Whether peerd answers at the URL in the mirror files."""
-    if facts.other_program is not None:
-        return failed(
-            "mirror door",
-            f"{facts.url} is not peerd: {facts.other_program}, and containerd asks it first",
-            "start peerd with another --http-addr and run `peerd hosts install` with it, or run `peerd hosts restore`",
-        )
-    if facts.error is not None:
-        return failed(
-            "mirror door",
-            f"{facts.url} does not answer ({facts.error}), and each pull waits for it first",
-            "start peerd with this --http-addr, or restore the files with `peerd hosts restore`",
-        )
-    return ok("mirror door", f"{facts.url} answers")
+def _tls_fault(connected: socket.socket, tls: ssl.SSLContext, member: str) -> str | None:
+    """Why the two nodes do not trust each other, as a clause about the member; None if they do.
 
-
-def check_node(facts: NodeFacts) -> Finding:
-    """Whether the node runs, and knows other nodes."""
-    if facts.error is not None:
-        return failed("node", facts.error, None)
-    summary = f"{facts.url} is {facts.state}, peerd {facts.version}"
-    if facts.state != "ready":
-        return warning("node", summary, "wait; if this does not change, check its log")
-    if facts.membership == "alone":
-        return warning(
-            "node",
-            f"{summary}, without other nodes",
-            "to share with others, set --tls-ca, --tls-cert, --tls-key and --join",
-        )
-    members = f"{summary}; {_counted(facts.alive, 'member')} alive, {facts.failed} failed"
-    if facts.alive <= 1:
-        others = "other members" if facts.membership == "serf" else "the --gossip-addr of other members"
-        return warning(
-            "node",
-            members,
-            f"check that --join names {others}, that their gossip ports can be reached, and the log for certificate errors",
-        )
-    if facts.failed:
-        return warning("node", members, "`peerd status` names it; check whether that node runs")
-    return ok("node", members)
+    Raises OSError if the member does not answer in time.
+    """
+    with closing(Connection(connected)) as connection:
+        try:
+            connection.start_tls(tls, f"{member}.peerd")
+            connection.in_thread(connection.shake_hands, _ANSWER_SECONDS)
+        except ssl.SSLCertVerificationError as error:
+            return f"its certificate {fault_of(error.verify_message)}"
+        except (ssl.SSLError, TlsHangUp) as error:
+            return f"it does not speak TLS as members do ({reason_of(error) or 'it hangs up'})"
+        # With TLS 1.3, the handshake ends here before the member has checked this node's certificate. Only a response
+        # shows that it was accepted.
+        try:
+            if connection.tls is not None and connection.tls.selected_alpn_protocol() == _GOSSIP_ALPN:
+                # An HTTP/2 server sends the first frame.
+                is_accepted = bool(connection.in_thread(lambda: connection.receive(1), _ANSWER_SECONDS))
+            else:
+                response = ask(connection, "GET", LOAD.path, {"Host": member}, silence_seconds=_ANSWER_SECONDS)
+                is_accepted = response.status != 403
+        except (ssl.SSLError, ConnectionError, NotHttp) as error:
+            reason = reason_of(error)
+            return f"it refuses this node's certificate{f' ({reason})' if reason else ''}"
+    return None if is_accepted else "it refuses this node's certificate"
 
 
 def check_listeners(listeners: tuple[ListenerFacts, ...]) -> Iterator[Finding]:
@@ -213,66 +236,88 @@ def check_listeners(listeners: tuple[ListenerFacts, ...]) -> Iterator[Finding]:
             yield ok(subject, "1 member answers" if len(facts) == 1 else f"{len(facts)} of {len(facts)} members answer")
 
 
-def check_certificate(facts: CertificateFacts, now: dt.datetime) -> Finding:
+def check_certificate(files: TlsFiles, node: str, now: dt.datetime) -> Finding:
     """Whether other nodes accept the certificate, and for how long."""
     subject = "certificate"
-    node = facts.wanted_name.removesuffix(".peerd")
     advice = f"issue a new one with `peerd certs issue --name {node}`"
-    if facts.error is not None or facts.valid_from is None or facts.valid_until is None:
-        return failed(subject, f"{facts.error}", "check --tls-ca, --tls-cert and --tls-key")
-    if not facts.matches_key:
-        return failed(subject, f"--tls-key is not the key of {facts.file}", "use the key that was issued with it")
-    if not facts.is_trusted:
-        return failed(subject, f"{facts.file} is not signed by the CA of --tls-ca", advice + " from the cluster's CA")
-    if facts.wanted_name not in facts.names:
-        names = ", ".join(facts.names) or "nobody"
-        return failed(subject, f"{facts.file} is for {names}, and members expect {facts.wanted_name}", advice)
-    if now >= facts.valid_until:
-        return failed(subject, f"{facts.file} expired on {facts.valid_until:%Y-%m-%d}", advice)
-    if now < facts.valid_from:
-        return failed(subject, f"{facts.file} is valid from {facts.valid_from:%Y-%m-%d}", "set this machine's clock")
-    days = (facts.valid_until - now).days
+    try:
+        certificate = read_certificates(files.cert)[0]
+        authorities, key = read_certificates(files.ca), read_key(files.key)
+    except PemUnreadable as error:
+        return failed(subject, str(error), "check --tls-ca, --tls-cert and --tls-key")
+    alternatives = [one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
+    names = [name for one in alternatives for name in one.get_values_for_type(x509.DNSName)]
+    valid_from, valid_until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if key.public_key() != certificate.public_key():
+        return failed(subject, f"--tls-key is not the key of {files.cert}", "use the key that was issued with it")
+    if not _signed_by_any(certificate, authorities):
+        return failed(subject, f"{files.cert} is not signed by the CA of --tls-ca", advice + " from the cluster's CA")
+    if f"{node}.peerd" not in names:
+        found = ", ".join(names) or "nobody"
+        return failed(subject, f"{files.cert} is for {found}, and members expect {node}.peerd", advice)
+    if now >= valid_until:
+        return failed(subject, f"{files.cert} expired on {valid_until:%Y-%m-%d}", advice)
+    if now < valid_from:
+        return failed(subject, f"{files.cert} is valid from {valid_from:%Y-%m-%d}", "set this machine's clock")
+    days = (valid_until - now).days
     if days < _CERTIFICATE_DAYS_MIN:
-        return warning(
-            subject, f"{facts.file} expires on {facts.valid_until:%Y-%m-%d}, in {_counted(days, 'day')}", advice
-        )
-    return ok(subject, f"{facts.file} for {facts.wanted_name}, until {facts.valid_until:%Y-%m-%d}")
+        return warning(subject, f"{files.cert} expires on {valid_until:%Y-%m-%d}, in {counted(days, 'day')}", advice)
+    return ok(subject, f"{files.cert} for {node}.peerd, until {valid_until:%Y-%m-%d}")
 
 
-def check_clock(facts: ClockFacts) -> Finding:
+def check_clock(now: dt.datetime) -> Finding:
     """Whether the clock is synchronised, because the validity of certificates and tokens depends on it."""
-    summary = f"{facts.now:%Y-%m-%d %H:%M:%S} UTC"
-    if facts.synchronised is None:
+    summary = f"{now:%Y-%m-%d %H:%M:%S} UTC"
+    # struct timex has 208 bytes on 64-bit Linux. With zeros in it, `modes` requests no change.
+    timex = ctypes.create_string_buffer(512)
+    state = ctypes.CDLL(None, use_errno=True).adjtimex(timex)
+    if state < 0:
         return ok("clock", f"{summary}; the kernel does not report whether it is synchronised")
-    if not facts.synchronised:
+    if state == _TIME_ERROR:
         return warning("clock", f"{summary}, not synchronised", "run chrony or systemd-timesyncd")
     return ok("clock", f"{summary}, synchronised")
 
 
-def check_disk(facts: DiskFacts) -> Finding:
+def check_disk(settings: Settings, cache: Cache | None) -> Finding:
+    """Whether the cache's disk is usable. A running node reports its own, as it may have other options and mounts."""
+    folder = Path(cache.dir) if cache and cache.dir else settings.cache_dir
+    existing = nearest_existing(folder)
+    advice = "set --cache-dir to a folder on a local disk that peerd can write to"
+    if cache is None:
+        if not os.access(existing, os.W_OK):
+            return failed("disk", f"{existing} cannot be written to by this user", advice)
+        disk = shutil.disk_usage(existing)
+        return _check_space(folder, disk.free, 0, settings.cache_size, settings.cache_min_free.bytes_of(disk.total))
+    # The node may be another user's, but nobody can write to a read-only disk.
+    with suppress(OSError):
+        if os.statvfs(folder).f_flag & os.ST_RDONLY:
+            return failed("disk", f"{folder} is on a read-only disk", advice)
+    # Older nodes report neither their folder nor its free space.
+    free = shutil.disk_usage(existing).free if cache.free_bytes is None else cache.free_bytes
+    return _check_space(folder, free, cache.used_bytes, cache.quota_bytes, cache.min_free_bytes or 0)
+
+
+def _check_space(folder: Path, free_bytes: int, used_bytes: int, quota_bytes: int, min_free_bytes: int) -> Finding:
     """Whether there is space for the cache to grow to its limit."""
-    subject = "disk"
-    if facts.error is not None:
-        return failed(subject, facts.error, "set --cache-dir to a folder on a local disk that peerd can write to")
-    used = f"{_size(facts.used_bytes)} of {_size(facts.quota_bytes)}"
-    summary = f"{facts.folder} has {_size(facts.free_bytes)} free on its disk; the cache uses {used}"
-    if facts.free_bytes < min(_FREE_BYTES_MIN, facts.quota_bytes):
-        return failed(subject, summary, "free some space, or set a smaller --cache-size")
-    room = facts.free_bytes + facts.used_bytes - facts.min_free_bytes
-    if room >= facts.quota_bytes:
-        return ok(subject, summary)
-    if facts.min_free_bytes:
-        summary += f" and leaves {_size(facts.min_free_bytes)} free"
+    used = f"{size_text(used_bytes)} of {size_text(quota_bytes)}"
+    summary = f"{folder} has {size_text(free_bytes)} free on its disk; the cache uses {used}"
+    if free_bytes < min(_FREE_BYTES_MIN, quota_bytes):
+        return failed("disk", summary, "free some space, or set a smaller --cache-size")
+    room = free_bytes + used_bytes - min_free_bytes
+    if room >= quota_bytes:
+        return ok("disk", summary)
+    if min_free_bytes:
+        summary += f" and leaves {size_text(min_free_bytes)} free"
     if room <= 0:
         advice = "free some space, or lower --cache-min-free: the cache keeps only what is being transferred"
     else:
-        advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {_size(room)}"
-    return warning(subject, summary, advice)
+        advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {size_text(room)}"
+    return warning("disk", summary, advice)
 
 
-def _size(size: int) -> str:
-    return f"{size / (1 << 30):.1f} GiB" if size >= 1 << 30 else f"{size / (1 << 20):.1f} MiB"
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'' if count == 1 else 's'}"
+def _signed_by_any(certificate: x509.Certificate, authorities: Iterable[x509.Certificate]) -> bool:
+    for authority in authorities:
+        with suppress(InvalidSignature, ValueError, TypeError):
+            certificate.verify_directly_issued_by(authority)
+            return True
+    return False

@@ -55,3 +55,13 @@ def warning(subject: str, seen: str, advice: str) -> Finding:
 def failed(subject: str, seen: str, advice: str | None, *lines: str) -> Finding:
     """A finding about something that does not work."""
     return Finding(subject, Severity.FAILED, seen, advice, lines)
+
+
+def size_text(size: int) -> str:
+    """`1.5 GiB`, or `22.0 MiB`."""
+    return f"{size / (1 << 30):.1f} GiB" if size >= 1 << 30 else f"{size / (1 << 20):.1f} MiB"
+
+
+def counted(count: int, noun: str) -> str:
+    """`1 day`, or `3 days`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"

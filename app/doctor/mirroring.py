@@ -1,11 +1,17 @@
-"""Checks whether containerd asks this node for images, and what to do if not. Pure. `peerd serve` uses it, too."""
+"""Checks whether containerd asks this node for images, and what to do if not. Pure. `peerd serve` uses it, too.
 
-from dataclasses import dataclass, field
+In each class of facts, `error` is the system's reason why something is unknown.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from app.containerd.config import ContainerdConfig, Release, plugin_section
 from app.containerd.mirrors import joined_path
-from app.doctor.finding import Finding, failed, ok, warning
+from app.containerd.store.inventory import Unmirrored
+from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
+from app.settings import MirroredRegistry
 
 # The first version with `hosts.toml`.
 _OLDEST_CONTAINERD = (1, 5)
@@ -74,7 +80,7 @@ class MirroringFacts:
     config: ConfigFacts
     mirrors: tuple[MirrorFileFacts, ...]
     mirror_url: str
-    unknown_passwords: tuple[str, ...] = field(default=(), kw_only=True)
+    unknown_passwords: tuple[str, ...] = ()
 
 
 def examine_mirroring(facts: MirroringFacts) -> dict[str, list[Finding]]:
@@ -201,3 +207,12 @@ def check_logins(facts: MirroringFacts) -> list[Finding]:
         )
         for host in facts.unknown_passwords
     ]
+
+
+def unmirrored_text(found: Sequence[Unmirrored], hosts: Sequence[MirroredRegistry]) -> str | None:
+    """Which pulls bypass a node, and the whole value that mirrors them too: a list replaces the chart's default."""
+    if not found:
+        return None
+    pulls = ", ".join(f"{one.registry} ({counted(one.images, 'image')}, {size_text(one.size_bytes)})" for one in found)
+    value = " ".join([*(str(one).removeprefix("https://") for one in hosts), *(one.registry for one in found)])
+    return f'pulls from {pulls} bypass peerd; to share them, set peerd.hosts (without the chart: --hosts) to "{value}"'

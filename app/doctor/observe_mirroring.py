@@ -36,17 +36,10 @@ def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFa
     `url` is the node's own URL, if it differs from that in the options.
     """
     containerd = observe_containerd(settings.containerd_socket)
-    config, mirrors = (
-        observe_config(settings, containerd.version),
-        observe_mirrors(settings, Release.parse(containerd.version)),
-    )
-    return MirroringFacts(
-        containerd=containerd,
-        config=config,
-        mirrors=mirrors,
-        mirror_url=url or mirror_url(settings),
-        unknown_passwords=_unknown_passwords(settings, config, mirrors),
-    )
+    config = observe_config(settings, containerd.version)
+    mirrors = observe_mirrors(settings, Release.parse(containerd.version))
+    passwords = _unknown_passwords(settings, config, mirrors)
+    return MirroringFacts(containerd, config, mirrors, url or mirror_url(settings), passwords)
 
 
 def _unknown_passwords(settings: Settings, facts: ConfigFacts, mirrors: tuple[MirrorFileFacts, ...]) -> tuple[str, ...]:

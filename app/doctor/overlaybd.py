@@ -1,4 +1,4 @@
-"""Whether overlaybd sends its reads to this node. Pure: `observe` reads the file.
+"""Whether overlaybd sends its reads to this node.
 
 The rules are those of overlaybd's `src/config.h`, `src/image_service.cpp` and `registryfs_v2.cpp`.
 """
@@ -6,7 +6,6 @@ The rules are those of overlaybd's `src/config.h`, `src/image_service.cpp` and `
 import json
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from pathlib import Path
 
 from app.containerd.mirrors import node_url
@@ -20,24 +19,17 @@ _ADDRESS = re.compile(r"(?:http://)?(?P<host>[^/:]+)(?::(?P<port>[0-9]{1,5}))?/b
 _LOOPBACK = ("127.0.0.1", "::1")
 
 
-@dataclass(frozen=True, slots=True)
-class OverlaybdFacts:
-    """overlaybd's configuration file, the node's `--http-addr`, and the names and addresses of this machine."""
+def check_overlaybd(file: Path, listener: Address, own_hosts: Iterable[str]) -> Finding | None:
+    """Whether overlaybd can read its configuration, and has this node as its proxy; None without overlaybd.
 
-    file: Path
-    listener: Address
-    content: bytes = b""
-    own_hosts: tuple[str, ...] = ()
-    error: str | None = None
-
-
-def check_overlaybd(facts: OverlaybdFacts) -> Finding:
-    """Whether overlaybd can read its configuration, and has this node as its proxy."""
-    file = facts.file
-    if facts.error is not None:
-        return warning(_SUBJECT, f"{file} cannot be read: {facts.error}", "check --overlaybd-config, or run as root")
+    `listener` is the node's `--http-addr`, and `own_hosts` are the names and addresses of this machine.
+    """
     try:
-        config = _parse(facts.content)
+        config = _parse(file.read_bytes())
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) and file == USUAL_CONFIG:
+            return None
+        return warning(_SUBJECT, f"{file} cannot be read: {error.strerror}", "check --overlaybd-config, or run as root")
     except ValueError as error:
         advice = "save it as plain JSON in UTF-8, without byte-order mark, comments or trailing commas"
         return failed(_SUBJECT, f"overlaybd cannot start with {file}: {error}", advice)
@@ -45,7 +37,7 @@ def check_overlaybd(facts: OverlaybdFacts) -> Finding:
     address = proxy.get("address") if isinstance(proxy, dict) else None
     if not isinstance(proxy, dict) or proxy.get("enable") is not True:
         verdict, seen = Severity.WARNING, "p2pConfig is not enabled, so overlaybd does not use peerd"
-    elif not isinstance(address, str) or not _is_this_node(address, facts.listener, facts.own_hosts):
+    elif not isinstance(address, str) or not _is_this_node(address, listener, own_hosts):
         verdict, seen = Severity.FAILED, f"the address {json.dumps(address)} is not this node's"
     elif not address.startswith("http://") and config.get("registryFsVersion", "v2") == "v2":
         # overlaybd appends the blob's URL, and takes the host from behind the first `://`: the registry's.
@@ -53,7 +45,7 @@ def check_overlaybd(facts: OverlaybdFacts) -> Finding:
         seen = f'the address "{address}" lacks http://, so overlaybd uses neither peerd nor its own cache'
     else:
         return ok(_SUBJECT, f"{file} has the proxy {address}")
-    expected = {"enable": True, "address": f"{node_url(facts.listener.host, facts.listener.port)}/blobs"}
+    expected = {"enable": True, "address": f"{node_url(listener.host, listener.port)}/blobs"}
     advice = "replace p2pConfig with this, and restart overlaybd-tcmu:"
     return Finding(_SUBJECT, verdict, f"in {file}, {seen}", advice, (f'"p2pConfig": {json.dumps(expected)}',))
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.tasks import Tasks
-from app.doctor.checks import unmirrored_text
+from app.doctor.mirroring import unmirrored_text
 from app.keeping.kept_list import ReadLabels
 from app.kubernetes.events import Event, EventQueue, Unavailable
 from app.kubernetes.lifecycle import Lifecycle, NodeState, Occurrence, is_taint_removal_due

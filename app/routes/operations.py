@@ -17,7 +17,7 @@ from app.api import models
 from app.cache.entry import Entry
 from app.calls.documents import Load
 from app.content.reference import Selection, parse_reference
-from app.doctor.checks import unmirrored_text
+from app.doctor.mirroring import unmirrored_text
 from app.errors import TooManyJobs
 from app.observability.copies import images_in
 from app.observability.metrics import value_of

@@ -8,7 +8,7 @@ from pathlib import Path
 from app.containerd.store.inventory import HeldBlob, Image, ShareRule, Unmirrored, find_unmirrored
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor, Platform
-from app.doctor.checks import unmirrored_text
+from app.doctor.mirroring import unmirrored_text
 from app.settings import load_settings
 from tests.containerd.fleet import REGISTRY_NAME, running_fleet
 from tests.support.forked import forked_peerd

@@ -3,21 +3,22 @@
 import datetime as dt
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 
+from app.api.models import Cache
+from app.cli.authority import issue, new_authority
+from app.client.node import Node, NodeUnreachable, NotPeerd
 from app.containerd.config import ContainerdConfig, plugin_section
-from app.doctor.checks import (
-    CertificateFacts,
-    ClockFacts,
-    DiskFacts,
-    EndpointFacts,
-    ListenerFacts,
-    NodeFacts,
-    Observations,
-    examine,
-)
-from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts
+from app.doctor import checks
+from app.doctor.checks import ListenerFacts
+from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts, examine_mirroring
+from app.doctor.pem import PemUnreadable
+from app.observability.metrics import MIRROR_FAULTS
+from app.settings import load_settings
 
 NOW = dt.datetime(2026, 3, 1, 12, 0, tzinfo=dt.UTC)
 CERTS_D = Path("/etc/containerd/certs.d")
@@ -25,34 +26,18 @@ URL = "http://127.0.0.1:30000"
 SOCKET = Path("/run/containerd/containerd.sock")
 CONFIG = ConfigFacts(Path("/etc/containerd/config.toml"), ContainerdConfig(2, (CERTS_D,)), CERTS_D)
 MIRROR = MirrorFileFacts("ghcr.io", CERTS_D / "ghcr.io/hosts.toml", (URL, "https://ghcr.io"))
-NODE = NodeFacts(URL, "ready", "1.0.0", "serf", alive=3)
-CERTIFICATE = CertificateFacts(
-    Path("/etc/peerd/node-a.crt"),
-    "node-a.peerd",
-    ("node-a.peerd",),
-    is_trusted=True,
-    matches_key=True,
-    valid_from=NOW - dt.timedelta(days=30),
-    valid_until=NOW + dt.timedelta(days=300),
+MIRRORING = MirroringFacts(ContainerdFacts(SOCKET, "1.7.12"), CONFIG, (MIRROR,), URL)
+LISTENERS = (
+    ListenerFacts("node-a", True, "peer", "10.0.0.1:5001"),
+    ListenerFacts("node-a", True, "gossip", "10.0.0.1:5002"),
+    ListenerFacts("node-b", False, "peer", "10.0.0.2:5001"),
+    ListenerFacts("node-b", False, "gossip", "10.0.0.2:5002"),
 )
-DISK = DiskFacts(Path("/var/lib/peerd"), free_bytes=50 << 30, used_bytes=4 << 30, quota_bytes=10 << 30)
-GOOD = Observations(
-    containerd=ContainerdFacts(SOCKET, "1.7.12"),
-    config=CONFIG,
-    mirrors=(MIRROR,),
-    mirror_url=URL,
-    endpoint=EndpointFacts(URL),
-    node=NODE,
-    listeners=(
-        ListenerFacts("node-a", True, "peer", "10.0.0.1:5001"),
-        ListenerFacts("node-a", True, "gossip", "10.0.0.1:5002"),
-        ListenerFacts("node-b", False, "peer", "10.0.0.2:5001"),
-        ListenerFacts("node-b", False, "gossip", "10.0.0.2:5002"),
-    ),
-    certificate=CERTIFICATE,
-    clock=ClockFacts(NOW, True),
-    disk=DISK,
-)
+CA = new_authority(days=1000, now=NOW)
+CERTIFICATE = issue(CA, "node-a", [], days=300, now=NOW)
+TLS = {"tls_ca": Path("ca.crt"), "tls_cert": Path("/etc/peerd/node-a.crt"), "tls_key": Path("node-a.key")}
+SETTINGS = load_settings({"node_name": "node-a", "advertise_host": "127.0.0.1", "cache_min_free": "0"}, {})
+CACHE = {"free_bytes": 50 << 30, "used_bytes": 4 << 30, "quota_bytes": 10 << 30, "contents": 0, "chunks": 0}
 
 
 def read_golden() -> dict[str, list[str]]:
@@ -64,19 +49,41 @@ def read_golden() -> dict[str, list[str]]:
 GOLDEN = read_golden()
 
 
-def report(facts: Observations) -> str:
-    return "".join(f"{finding}\n" for finding in examine(facts))
+def report(**faults: Any) -> list[str]:
+    """The output if the machine and the node answer with these faults."""
+    given = faults.pop
+    node = Mock(state=given("state", "ready"), version="1.0.0", membership=given("membership", "serf"), unmirrored=None)
+    node.doors.http = "127.0.0.1:30000"
+    members = SimpleNamespace(alive=given("alive", 3), failed=given("failed", 0))
+    status = SimpleNamespace(node=node, members=members, cache=Cache(**CACHE | given("disk", {})))
+    own, settings = given("certificate", CERTIFICATE), SETTINGS.model_copy(update=given("tls", TLS))
+    with patch.multiple(
+        checks,
+        recognise=Mock(side_effect=[given("node", None), given("endpoint", None)]),
+        api=Mock(status=Mock(return_value=status)),
+        observe_listeners=Mock(return_value=given("listeners", LISTENERS)),
+        read_certificates=Mock(side_effect=[given("unreadable", [own.certificate]), [CA.certificate]]),
+        read_key=Mock(return_value=own.key),
+        ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
+        os=Mock(access=Mock(return_value=False), statvfs=Mock(side_effect=OSError)),
+        nearest_existing=lambda folder: folder.parent,
+        mirror_url=Mock(return_value=URL),
+        check_overlaybd=Mock(return_value=None),
+        observe_mirroring=Mock(return_value=replace(MIRRORING, **faults)),
+    ):
+        return "\n".join(map(str, checks.examine(settings, Node(URL), Path(), NOW))).splitlines()
 
 
 def test_good_node_has_only_ok_findings() -> None:
-    assert report(GOOD).splitlines() == GOLDEN["no problems"]
+    assert report() == GOLDEN["no problems"]
 
 
 def test_node_without_peers_gets_a_warning() -> None:
-    facts = replace(
-        GOOD, mirrors=(), endpoint=None, listeners=(), certificate=None, node=replace(NODE, membership="alone", alive=1)
-    )
-    assert report(facts).splitlines() == GOLDEN["no mirrors and no peers"]
+    assert report(mirrors=(), listeners=(), tls={}, membership="alone", alive=1) == GOLDEN["no mirrors and no peers"]
+
+
+def test_metric_has_all_reasons() -> None:
+    assert tuple(examine_mirroring(MIRRORING)) == MIRROR_FAULTS
 
 
 def config(**changes: object) -> ConfigFacts:
@@ -84,7 +91,7 @@ def config(**changes: object) -> ConfigFacts:
 
 
 def with_unreachable(member: int, error: str) -> tuple[ListenerFacts, ...]:
-    return tuple(replace(one, error=error) if index == member else one for index, one in enumerate(GOOD.listeners))
+    return tuple(replace(one, error=error) if index == member else one for index, one in enumerate(LISTENERS))
 
 
 def with_distrusted_members(reason: str) -> tuple[ListenerFacts, ...]:
@@ -92,7 +99,7 @@ def with_distrusted_members(reason: str) -> tuple[ListenerFacts, ...]:
         ListenerFacts(f"node-{name}", False, "peer", f"10.0.0.{number}:5001", tls_fault=reason)
         for number, name in ((3, "c"), (4, "d"))
     ]
-    return (*GOOD.listeners, *others)
+    return (*LISTENERS, *others)
 
 
 FAULTS: dict[str, dict[str, object]] = {
@@ -100,7 +107,6 @@ FAULTS: dict[str, dict[str, object]] = {
     "containerd does not run, and no registry is mirrored": {
         "containerd": ContainerdFacts(SOCKET, None, "no such socket"),
         "mirrors": (),
-        "endpoint": None,
     },
     "containerd is too old": {"containerd": ContainerdFacts(SOCKET, "1.4.13")},
     "config_path is missing": {"config": config(config_path=())},
@@ -138,45 +144,41 @@ FAULTS: dict[str, dict[str, object]] = {
     "peerd is not the first host": {"mirrors": (replace(MIRROR, hosts=("https://cache", URL)),)},
     "an entry hides a later folder": {"mirrors": (replace(MIRROR, hidden=("/etc/docker/certs.d/ghcr.io/ca.crt",)),)},
     "a mirror file that is not TOML": {"mirrors": (replace(MIRROR, hosts=None, error="hosts.toml is not TOML"),)},
-    "nothing listens at the mirror's URL": {"endpoint": EndpointFacts(URL, "Connection refused")},
-    "another program listens at the mirror's URL": {
-        "endpoint": EndpointFacts(URL, other_program="it answers like a registry")
+    "nothing listens at the mirror's URL": {"endpoint": NodeUnreachable("Connection refused")},
+    "another program listens at the mirror's URL": {"endpoint": NotPeerd(URL, "it answers like a registry")},
+    "the node is down, and the cache's folder is not writable": {
+        "node": NodeUnreachable(f"nothing listens at {URL}: start a node")
     },
-    "the node is down": {
-        "node": NodeFacts(URL, error="nothing listens at http://127.0.0.1:30000: start a node"),
-        "listeners": (),
-    },
-    "the node starts": {"node": replace(NODE, state="starting")},
-    "there are no other members": {"node": replace(NODE, alive=1)},
-    "there are no other members, and Serf is not used": {"node": replace(NODE, alive=1, membership="dns")},
-    "a member has failed": {"node": replace(NODE, failed=1)},
+    "the node starts": {"state": "starting"},
+    "there are no other members": {"alive": 1},
+    "there are no other members, and Serf is not used": {"alive": 1, "membership": "dns"},
+    "a member has failed": {"failed": 1},
     "a peer's port is closed": {"listeners": with_unreachable(2, "timed out")},
     "its own gossip port is not at the advertised address": {"listeners": with_unreachable(1, "Connection refused")},
     "members of another CA": {"listeners": with_distrusted_members("its certificate was issued by another CA")},
-    "the certificate cannot be read": {
-        "certificate": CertificateFacts(Path("/etc/peerd/node-a.crt"), "node-a.peerd", error="Permission denied")
+    "the certificate cannot be read": {"unreadable": PemUnreadable("Permission denied")},
+    "the key of another certificate": {"certificate": replace(CERTIFICATE, key=CA.key)},
+    "the certificate of another CA": {
+        "certificate": issue(new_authority(days=9, now=NOW), "node-a", [], days=9, now=NOW)
     },
-    "the key of another certificate": {"certificate": replace(CERTIFICATE, matches_key=False)},
-    "the certificate of another CA": {"certificate": replace(CERTIFICATE, is_trusted=False)},
-    "the certificate of another node": {"certificate": replace(CERTIFICATE, names=("node-b.peerd",))},
-    "the certificate has expired": {"certificate": replace(CERTIFICATE, valid_until=NOW)},
-    "the certificate expires soon": {"certificate": replace(CERTIFICATE, valid_until=NOW + dt.timedelta(days=3))},
-    "the certificate is not valid yet": {"certificate": replace(CERTIFICATE, valid_from=NOW + dt.timedelta(days=1))},
-    "the clock is not synchronised": {"clock": ClockFacts(NOW, False)},
-    "the disk is full": {"disk": replace(DISK, free_bytes=10 << 20)},
-    "the disk is fuller than --cache-min-free": {"disk": replace(DISK, min_free_bytes=60 << 30)},
-    "--cache-min-free limits the cache": {"disk": replace(DISK, min_free_bytes=48 << 30)},
-    "the cache cannot grow": {"disk": replace(DISK, free_bytes=5 << 30)},
-    "the cache's folder is not writable": {
-        "disk": DiskFacts(Path("/var/lib/peerd"), error="/var/lib cannot be written to by this user")
+    "the certificate of another node": {"certificate": issue(CA, "node-b", [], days=300, now=NOW)},
+    "the certificate has expired": {"certificate": issue(CA, "node-a", [], days=1, now=NOW - dt.timedelta(days=1))},
+    "the certificate expires soon": {"certificate": issue(CA, "node-a", [], days=3, now=NOW)},
+    "the certificate is not valid yet": {
+        "certificate": issue(CA, "node-a", [], days=300, now=NOW + dt.timedelta(days=2))
     },
+    "the clock is not synchronised": {"adjtimex": 5},
+    "the disk is full": {"disk": {"free_bytes": 10 << 20}},
+    "the disk is fuller than --cache-min-free": {"disk": {"min_free_bytes": 60 << 30}},
+    "--cache-min-free limits the cache": {"disk": {"min_free_bytes": 48 << 30}},
+    "the cache cannot grow": {"disk": {"free_bytes": 5 << 30}},
 }
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_fault_has_the_expected_finding(fault: str) -> None:
-    good = set(report(GOOD).splitlines())
-    lines = report(replace(GOOD, **FAULTS[fault])).splitlines()
+    good = set(report())
+    lines = report(**FAULTS[fault])
     assert [line for line in lines if line not in good] == GOLDEN[fault]
 
 

@@ -13,15 +13,16 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from app.api.models import Cache, Status
+from app.api.models import Cache
 from app.cli import main
 from app.cli.authority import Credentials, issue, new_authority
-from app.doctor.observe import (
-    observe_certificate,
-    observe_clock,
-    observe_disk,
-    observe_endpoint,
+from app.doctor import Severity
+from app.doctor.checks import (
+    check_certificate,
+    check_disk,
+    check_endpoint,
 )
+from app.doctor.finding import size_text
 from app.doctor.observe_mirroring import observe_config, observe_containerd
 from app.settings import Settings, TlsFiles, load_settings
 from tests.containerd.daemon import Containerd
@@ -69,8 +70,8 @@ def test_mirror_folder_is_read_from_the_configuration(tmp_path: Path) -> None:
 def test_other_program_and_closed_port_are_distinguished() -> None:
     with tiny_registry(None) as registry:
         url = registry.url
-        assert str(observe_endpoint(url).other_program).startswith("it answers 404 Not Found")
-    assert observe_endpoint(url).error == "Connection refused"
+        assert check_endpoint(url).seen.startswith(f"{url} is not peerd: it answers 404 Not Found")
+    assert "does not answer (Connection refused)" in check_endpoint(url).seen
 
 
 def write_credentials(credentials: Credentials, folder: Path, name: str) -> tuple[Path, Path]:
@@ -79,50 +80,40 @@ def write_credentials(credentials: Credentials, folder: Path, name: str) -> tupl
 
 
 def test_only_certificate_of_the_cluster_ca_is_trusted(tmp_path: Path) -> None:
-    authority, other = new_authority(days=10, now=NOW), new_authority(days=10, now=NOW)
+    authority, other = new_authority(days=100, now=NOW), new_authority(days=100, now=NOW)
     ca, _ = write_credentials(authority, tmp_path, "ca")
     other_ca, _ = write_credentials(other, tmp_path, "other")
-    node = issue(authority, "node-a", [ipaddress.ip_address("127.0.0.1")], days=5, now=NOW)
+    node = issue(authority, "node-a", [ipaddress.ip_address("127.0.0.1")], days=50, now=NOW)
     cert, key = write_credentials(node, tmp_path, "node-a")
-    facts = observe_certificate(TlsFiles(ca, cert, key), "node-a")
-    assert (facts.names, facts.is_trusted, facts.matches_key, facts.error) == (("node-a.peerd",), True, True, None)
-    assert facts.valid_until is not None
-    assert (facts.valid_until - NOW).days in (4, 5)
-    assert not observe_certificate(TlsFiles(other_ca, cert, key), "node-a").is_trusted
-    assert not observe_certificate(TlsFiles(ca, cert, tmp_path / "ca.key"), "node-a").matches_key
-    missing = observe_certificate(TlsFiles(ca, tmp_path / "absent", key), "node-a")
-    assert missing.error == f"{tmp_path / 'absent'} cannot be read: No such file or directory"
-    swapped = observe_certificate(TlsFiles(ca, key, cert), "node-a")
-    assert swapped.error == f"{key} is not a certificate in PEM format"
+
+    def seen(*files: Path) -> str:
+        return check_certificate(TlsFiles(*files), "node-a", NOW).seen
+
+    assert seen(ca, cert, key) == f"{cert} for node-a.peerd, until {NOW + dt.timedelta(days=50):%Y-%m-%d}"
+    assert seen(other_ca, cert, key) == f"{cert} is not signed by the CA of --tls-ca"
+    assert seen(ca, cert, tmp_path / "ca.key") == f"--tls-key is not the key of {cert}"
+    assert seen(ca, tmp_path / "absent", key) == f"{tmp_path / 'absent'} cannot be read: No such file or directory"
+    assert seen(ca, key, cert) == f"{key} is not a certificate in PEM format"
 
 
 def test_disk_space_is_read_without_a_cache_folder(tmp_path: Path) -> None:
-    facts = observe_disk(settings(cache_dir=tmp_path / "a" / "b"), None)
-    assert facts.error is None
-    assert facts.free_bytes > 0
-    assert facts.min_free_bytes == shutil.disk_usage(tmp_path).total * 16 // 100
-    assert facts.quota_bytes == 10 << 30
+    seen = check_disk(settings(cache_dir=tmp_path / "a" / "b", cache_size="1000TiB"), None).seen
+    reserve = size_text(shutil.disk_usage(tmp_path).total * 16 // 100)
+    assert seen.endswith(f"GiB free on its disk; the cache uses 0.0 MiB of 1024000.0 GiB and leaves {reserve} free")
 
 
 def test_cache_folder_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An administrator may run the command without root."""
     monkeypatch.setattr(os, "access", lambda _, mode: mode != os.W_OK)
-    running = Status.model_construct(cache=Cache(used_bytes=0, quota_bytes=1, contents=0, chunks=0))
+    running = Cache(used_bytes=0, quota_bytes=1, contents=0, chunks=0)
     options = settings(cache_dir=tmp_path)
-    assert observe_disk(options, None).error == f"{tmp_path} cannot be written to by this user"
-    assert observe_disk(options, running).error is None, "the running node can write to it"
+    assert check_disk(options, None).seen == f"{tmp_path} cannot be written to by this user"
+    assert check_disk(options, running).verdict is Severity.OK, "the running node can write to it"
 
 
 def test_running_node_reports_its_own_disk(tmp_path: Path) -> None:
-    cache = Cache(used_bytes=1, quota_bytes=2, dir="/data/elsewhere", free_bytes=3, contents=0, chunks=0)
-    facts = observe_disk(settings(cache_dir=tmp_path), Status.model_construct(cache=cache))
-    assert (facts.folder, facts.free_bytes, facts.error) == (Path("/data/elsewhere"), 3, None)
-
-
-def test_clock_has_the_current_time() -> None:
-    facts = observe_clock()
-    assert abs(facts.now - dt.datetime.now(dt.UTC)) < dt.timedelta(minutes=1)
-    assert facts.synchronised in (True, False, None)
+    cache = Cache(used_bytes=1, quota_bytes=2, dir="/data/elsewhere", free_bytes=3 << 30, contents=0, chunks=0)
+    assert check_disk(settings(cache_dir=tmp_path), cache).seen.startswith("/data/elsewhere has 3.0 GiB free")
 
 
 def test_doctor_without_containerd_and_node_exits_with_1(tmp_path: Path) -> None:
@@ -149,6 +140,8 @@ def test_doctor_without_containerd_and_node_exits_with_1(tmp_path: Path) -> None
     )
     subjects = [finding["subject"] for finding in json.loads(as_json.output)]
     assert subjects == ["containerd", "config_path", "mirror of ghcr.io", "mirror door", "node", "clock", "disk"]
+    clock = dt.datetime.fromisoformat(json.loads(as_json.output)[-2]["seen"][:19] + "Z")
+    assert abs(clock - dt.datetime.now(dt.UTC)) < dt.timedelta(minutes=1)
 
 
 def mirror_file_result(tmp_path: Path, *options: str | Path) -> str:

@@ -2,13 +2,14 @@
 
 import json
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.doctor import Finding, Severity, observe
-from app.doctor.overlaybd import OverlaybdFacts, check_overlaybd
+from app.doctor import Finding, Severity, overlaybd
+from app.doctor.overlaybd import check_overlaybd
 from app.settings import Address
 
 LOOPBACK = "127.0.0.1:30000"
@@ -18,7 +19,8 @@ GOOD = f"{{\n  {FIX}\n}}\n"
 
 def check(content: str | bytes, listener: str = LOOPBACK) -> Finding:
     data = content.encode() if isinstance(content, str) else content
-    return check_overlaybd(OverlaybdFacts(Path("overlaybd.json"), Address.parse(listener), data, ("10.0.0.1",)))
+    with patch.object(Path, "read_bytes", return_value=data):
+        return check_overlaybd(Path("overlaybd.json"), Address.parse(listener), ("10.0.0.1",))
 
 
 def with_address(address: object, **more: str) -> str:
@@ -102,9 +104,9 @@ def test_files_that_overlaybd_rejects(content: str | bytes, reason: str) -> None
     assert (finding.verdict, finding.seen) == (Severity.FAILED, f"overlaybd cannot start with overlaybd.json: {reason}")
 
 
-def test_machine_without_overlaybd_has_no_facts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(observe, "USUAL_CONFIG", tmp_path / "absent")
-    assert observe.observe_overlaybd(tmp_path / "absent", Address.parse(LOOPBACK), "10.0.0.1") is None
+def test_machine_without_overlaybd_has_no_finding(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overlaybd, "USUAL_CONFIG", tmp_path / "absent")
+    assert check_overlaybd(tmp_path / "absent", Address.parse(LOOPBACK), ()) is None
 
 
 def test_command_reads_the_named_file(tmp_path: Path) -> None:

@@ -9,12 +9,10 @@ import pytest
 from app.containerd.mirrors import install
 from app.doctor import watch
 from app.doctor.finding import Finding, Severity
-from app.doctor.mirroring import examine_mirroring
 from app.doctor.watch import MirroringFaults, watched_mirroring
-from app.observability.metrics import MIRROR_FAULTS, Metrics
+from app.observability.metrics import Metrics
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
-from tests.doctor.test_checks import GOOD
 
 CHECKS = {
     "a fault at the start is reported immediately": ("F", "F"),
@@ -34,10 +32,6 @@ def test_when_faults_are_reported(verdicts: str, expected: str) -> None:
         faults.check({"containerd": [], "config_path": [Finding("config_path", kinds[verdict], "not set")]})
         reported += "F" if faults.by_reason else "O"
     assert reported == expected
-
-
-def test_metric_has_all_reasons() -> None:
-    assert tuple(examine_mirroring(GOOD)) == MIRROR_FAULTS
 
 
 @pytest.fixture

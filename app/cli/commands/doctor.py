@@ -3,6 +3,7 @@
 import json
 import sys
 from dataclasses import asdict
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -12,7 +13,6 @@ from app.cli.options import ExampleCommand, settings_options
 from app.client.node import Node
 from app.doctor import Severity
 from app.doctor.checks import examine
-from app.doctor.observe import observe
 from app.doctor.overlaybd import USUAL_CONFIG
 from app.settings import Settings
 
@@ -54,7 +54,7 @@ def command(*, settings: Settings, node: Node | None, overlaybd_config: Path, as
 
     Prints a line for each check: ok, warning or failed, with a suggested fix. Exits with 1 if a check failed.
     """
-    findings = examine(observe(settings, node or node_at(settings.http_addr), overlaybd_config))
+    findings = list(examine(settings, node or node_at(settings.http_addr), overlaybd_config, datetime.now(UTC)))
     if as_json:
         click.echo(json.dumps([asdict(finding) for finding in findings], indent=2))
     else:
