@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import click
 
 from app.kubernetes.api import ApiServer
-from app.kubernetes.pod import pod_of
+from app.kubernetes.events import pod_of
 
 
 def release(server: ApiServer, key: str, *, joined_before: datetime) -> bool:

@@ -22,8 +22,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from app import __version__
 from app.content.retry_after import retry_after_seconds
-from app.kubernetes.events import Event, Unavailable
-from app.kubernetes.pod import SERVICE_ACCOUNT, Pod
+from app.kubernetes.events import SERVICE_ACCOUNT, Event, Pod, Unavailable
 
 CONNECT_SECONDS = 2.0
 READ_SECONDS = 5.0

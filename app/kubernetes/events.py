@@ -1,4 +1,4 @@
-"""The events of a node's pod, and the queue of those that the API server has not received. Pure.
+"""A node's pod, its events, and the queue of those that the API server has not received.
 
 There is one Event object for each reason and incarnation of the node. When something recurs, the object's count, last
 time and message are patched, so at most one write for each reason is waiting. A write can be repeated safely: the
@@ -10,13 +10,19 @@ them (k8s.io/client-go/tools/record, events_cache.go).
 
 import math
 import random
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from app.kubernetes.lifecycle import Occurrence, Reason
-from app.kubernetes.pod import Pod
 
+SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+"""Folder with the token, the CA and the namespace (Kubernetes, Tasks, "Accessing the API from a Pod")."""
+
+NAME_CHARACTERS_MAX = 253
+"""Maximum length of a DNS subdomain name (Kubernetes, Concepts, "Object Names and IDs")."""
 COMPONENT = "peerd"
 MESSAGE_CHARACTERS_MAX = 1024
 """The limit of the newer events API (ValidateEventCreate); longer messages are cut."""
@@ -42,6 +48,37 @@ _SENTENCES = {
     Reason.UNMIRRORED: "P2P proxy does not mirror all registries on instance",
 }
 """All but the last two are Azure/peerd's (pkg/k8s/events/events.go). The pod's name follows, then the details."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pod:
+    """The pod that the events describe. If `uid` is None, ask the API server for it."""
+
+    name: str
+    namespace: str
+    uid: str | None
+    node: str
+
+    def event_name(self, suffix: str) -> str:
+        """The name of an Event object: the pod's name and a suffix, as in client-go, cut to the maximum length."""
+        return f"{self.name[: NAME_CHARACTERS_MAX - 1 - len(suffix)].rstrip('.-')}.{suffix}"
+
+
+def pod_of(environ: Mapping[str, str], *, node_name: str, host_name: str, account: Path = SERVICE_ACCOUNT) -> Pod:
+    """The pod according to POD_NAME, POD_NAMESPACE, POD_UID and NODE_NAME, with defaults for unset variables.
+
+    It needs only the downward API and the service account, and no network request.
+    With `hostNetwork`, POD_NAME must be set, because the host name is not the pod's name.
+
+    Raises:
+        OSError: POD_NAMESPACE is not set, and the service account's `namespace` file cannot be read.
+    """
+    return Pod(
+        name=environ.get("POD_NAME") or host_name,
+        namespace=environ.get("POD_NAMESPACE") or (account / "namespace").read_text().strip(),
+        uid=environ.get("POD_UID") or None,
+        node=environ.get("NODE_NAME") or node_name,
+    )
 
 
 class Unavailable(LookupError):

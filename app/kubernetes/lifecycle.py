@@ -86,9 +86,6 @@ class Lifecycle:
         self._mirror_fault: str | None = None
         self._unmirrored: frozenset[str] = frozenset()
 
-    def __repr__(self) -> str:
-        return f"Lifecycle({self._state.value})"
-
     def starts(self) -> Occurrence:
         """The event for a node that is starting."""
         return Occurrence(Reason.INITIALIZING, "Normal", "")

@@ -18,9 +18,8 @@ from pydantic import TypeAdapter, ValidationError
 from app.concurrency.tasks import Tasks
 from app.doctor.mirroring import unmirrored_text
 from app.keeping.kept_list import ReadLabels
-from app.kubernetes.events import Event, EventQueue, Unavailable
+from app.kubernetes.events import Event, EventQueue, Unavailable, pod_of
 from app.kubernetes.lifecycle import Lifecycle, NodeState, Occurrence, is_taint_removal_due
-from app.kubernetes.pod import pod_of
 from app.observability.logs import remove_secrets
 from app.operations.loads import load_of
 from app.routes.node import Node

@@ -137,27 +137,15 @@ def _notation_in(annotation: object) -> Notation | None:
 
 def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, RawValue]:
     config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
-    in_file = _from_file(Path(str(config))) if config else {}
+    given = _from_file(Path(str(config))) if config else {}
     if config and Path(str(config)).is_file():  # A pipe cannot be read again.
-        in_file.setdefault("keep_file", RawValue(config, "--config"))
-    return in_file | _from_environment(environ) | _from_command_line(command_line)
-
-
-def _from_command_line(command_line: Mapping[str, object]) -> dict[str, RawValue]:
-    return {
-        name: RawValue(value, _COMMAND_LINE)
-        for name, value in command_line.items()
-        if name in Settings.model_fields and value is not None and value != ()
-    }
-
-
-def _from_environment(environ: Mapping[str, str]) -> dict[str, RawValue]:
-    variables = {name: variable_of(name) for name in Settings.model_fields}
-    return {
-        name: RawValue(environ[variable], f"environment variable {variable}")
-        for name, variable in variables.items()
-        if environ.get(variable)
-    }
+        given.setdefault("keep_file", RawValue(config, "--config"))
+    for name in Settings.model_fields:
+        if (value := command_line.get(name)) not in (None, ()):
+            given[name] = RawValue(value, _COMMAND_LINE)
+        elif value := environ.get(variable_of(name)):
+            given[name] = RawValue(value, f"environment variable {variable_of(name)}")
+    return given
 
 
 def _from_file(path: Path) -> dict[str, RawValue]:

@@ -11,8 +11,7 @@ from pathlib import Path
 from app import docker_hub
 from app.errors import BadRequest, PeerdError, UpstreamForbidden
 from app.settings import Settings
-from app.settings.registry_hosts import RegistryHosts
-from app.settings.registry_tls import RegistryTls
+from app.settings.registry_hosts import RegistryHosts, RegistryTls
 from app.upstream.policy.guard import HostPattern, Policy
 from app.upstream.policy.proxies import Proxies
 from app.upstream.policy.trust import ReadRegistryTls

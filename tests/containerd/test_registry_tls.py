@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from app.containerd.mirrors.servers import registry_tls
-from app.settings.registry_tls import RegistryTls
+from app.settings.registry_hosts import RegistryTls
 
 ENTRY = "first/reg.test"
 FILE = f"{ENTRY}/hosts.toml"

@@ -13,9 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from app.kubernetes.events import Event
+from app.kubernetes.events import Event, Pod
 from app.kubernetes.lifecycle import Occurrence, Reason
-from app.kubernetes.pod import Pod
 from tests.docs.consoles import lines_for
 from tests.docs.markdown import Page
 from tests.helm.chart import ROOT, helm_program, kubectl_program

@@ -76,7 +76,7 @@ class TestPod:
         assert pod["spec"]["enableServiceLinks"] is False
 
     def test_environment_identifies_pod(self, rendered: Rendered) -> None:
-        """`app/kubernetes/pod.py` reads these variables, because the pod's host name is that of its node."""
+        """`app/kubernetes/events.py` reads these variables, because the pod's host name is that of its node."""
         fields = {
             one["name"]: one["valueFrom"]["fieldRef"]["fieldPath"]
             for one in serve_of(rendered("defaults"))["env"]

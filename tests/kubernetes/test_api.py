@@ -10,9 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from app.kubernetes.api import ApiServer, NoAccount
-from app.kubernetes.events import Event, Unavailable
+from app.kubernetes.events import Event, Pod, Unavailable, pod_of
 from app.kubernetes.lifecycle import Occurrence, Reason
-from app.kubernetes.pod import Pod, pod_of
 from tests.kubernetes.account import older_server_certificate
 from tests.kubernetes.fake_server import NAMESPACE, TOKEN, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver

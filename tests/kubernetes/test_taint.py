@@ -11,8 +11,8 @@ import pytest
 from app.cli.overdue import release
 from app.kubernetes import api as api_module
 from app.kubernetes.api import ApiServer
+from app.kubernetes.events import Pod
 from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, NodeState, is_taint_removal_due
-from app.kubernetes.pod import Pod
 from app.kubernetes.reporting import keep_untainted
 from tests.helm.api_server import Request
 from tests.helm.chart import render

@@ -14,7 +14,7 @@ from app.configured import opened_upstream
 from app.containerd.mirrors.servers import registry_tls
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
 from app.settings import load_settings
-from app.settings.registry_tls import RegistryTls
+from app.settings.registry_hosts import RegistryTls
 from app.upstream.config import UpstreamConfig
 from app.upstream.policy import trust
 from app.upstream.policy.url import Origin, RegistryAt

@@ -22,8 +22,7 @@ from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys, shared_tls, tls_of
 from app.containerd.mirrors.lookup import FILE, certificates_in, entry_of
 from app.containerd.mirrors.registry_name import RegistryName
-from app.settings.registry_hosts import RegistryHost, RegistryHosts
-from app.settings.registry_tls import RegistryTls
+from app.settings.registry_hosts import RegistryHost, RegistryHosts, RegistryTls
 from app.settings.values import Address, JoinTarget
 
 # They describe the connection or the body, so Go or peerd sets them for each request.

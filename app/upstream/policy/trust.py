@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 from cachetools import LRUCache
 
 from app.concurrency.followed import Followed
-from app.settings.registry_tls import RegistryTls
+from app.settings.registry_hosts import RegistryTls
 from app.upstream.policy.url import Origin, RegistryAt
 
 ReadRegistryTls = Callable[[str, str, int], RegistryTls]
