@@ -27,10 +27,6 @@ _CLOCK_DIFFERENCE: Final = dt.timedelta(days=1)
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
-class NoAuthority(PeerdError):
-    """The CA's files are missing or invalid."""
-
-
 @dataclass(frozen=True, slots=True)
 class Credentials:
     """A certificate and its private key."""
@@ -40,19 +36,19 @@ class Credentials:
 
     @classmethod
     def read(cls, certificate: Path, key: Path) -> Self:
-        """Read the files of a CA; raises NoAuthority."""
+        """Read the files of a CA; raises PeerdError."""
         try:
             authority, authority_key = read_certificates(certificate)[0], read_key(key)
         except PemUnreadable as error:
-            raise NoAuthority(
+            raise PeerdError(
                 f"{error}; name the CA's files with --ca and --ca-key, or create a CA with `peerd certs init`"
             ) from error
         if authority_key.public_key() != authority.public_key():
-            raise NoAuthority(f"{key} does not belong to {certificate}")
+            raise PeerdError(f"{key} does not belong to {certificate}")
         if not isinstance(authority_key, ec.EllipticCurvePrivateKey):
-            raise NoAuthority(f"{key} is not an elliptic-curve key; create another CA with `peerd certs init`")
+            raise PeerdError(f"{key} is not an elliptic-curve key; create another CA with `peerd certs init`")
         if not _may_sign(authority):
-            raise NoAuthority(f"{certificate} is not a CA's certificate; name the CA's files with --ca and --ca-key")
+            raise PeerdError(f"{certificate} is not a CA's certificate; name the CA's files with --ca and --ca-key")
         return cls(authority, authority_key)
 
     def write(self, certificate: Path, key: Path) -> None:

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import Final
@@ -24,47 +24,15 @@ _UPDATE_TIMEOUT_SECONDS: Final = 2.0
 _LINE_EVERY_SECONDS: Final = 10.0
 
 
-@contextmanager
-def _tracked_sources(node: Node, tally: Tally) -> Iterator[None]:
-    """Regularly get the bytes by source from the node during this block, and once more at the end.
+class _Figure(rich.progress.ProgressColumn):
+    """A right-aligned text about each download."""
 
-    Errors of the node are ignored.
-    """
-    stopped = threading.Event()
-    quick = replace(node, silence_seconds=_UPDATE_TIMEOUT_SECONDS)
-
-    def update() -> None:
-        with suppress(PeerdError):
-            tally.add_transfers(api.transfers(quick).transfers)
-
-    def keep_updating() -> None:
-        while not stopped.wait(_UPDATE_SECONDS):
-            update()
-
-    thread = threading.Thread(target=keep_updating, name="transfers", daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        stopped.set()
-        thread.join()
-        update()
-
-
-class _Amount(rich.progress.ProgressColumn):
-    """`12.0 MiB of 64.0 MiB`."""
+    def __init__(self, text_of: Callable[[rich.progress.Task], str]) -> None:
+        super().__init__(Column(justify="right", no_wrap=True))
+        self._text_of = text_of
 
     def render(self, task: rich.progress.Task) -> Text:
-        whole = "" if task.total is None else f" of {bytes_text(task.total)}"
-        return Text(f"{bytes_text(task.completed)}{whole}")
-
-
-class _Rate(rich.progress.ProgressColumn):
-    """`117.3 MiB/s`."""
-
-    def render(self, task: rich.progress.Task) -> Text:
-        rate = task.finished_speed or task.speed
-        return Text("" if rate is None else f"{bytes_text(rate)}/s")
+        return Text(self._text_of(task))
 
 
 def progress_bars(console: Console, *, transient: bool = False) -> rich.progress.Progress:
@@ -72,8 +40,8 @@ def progress_bars(console: Console, *, transient: bool = False) -> rich.progress
     return rich.progress.Progress(
         rich.progress.TextColumn("{task.description}"),
         rich.progress.BarColumn(bar_width=None),
-        _Amount(table_column=Column(justify="right", no_wrap=True)),
-        _Rate(table_column=Column(justify="right", no_wrap=True)),
+        _Figure(lambda one: " of ".join(bytes_text(size) for size in (one.completed, one.total) if size is not None)),
+        _Figure(lambda one: "" if (rate := one.finished_speed or one.speed) is None else f"{bytes_text(rate)}/s"),
         rich.progress.TimeRemainingColumn(compact=True),
         console=console,
         expand=True,
@@ -155,14 +123,29 @@ class Lines(Tally):
 
 @contextmanager
 def shown_progress(node: Node, console: Console, *, silent: bool) -> Iterator[Tally]:
-    """Count the downloads of this block, and show their progress in the form that suits the console."""
+    """Count the downloads of this block, and show their progress in the form that suits the console.
+
+    The node is asked regularly for the bytes by source, and once more at the end. Its errors are ignored.
+    """
     with ExitStack() as stack:
         if silent:
             tally = Tally()
         else:
             tally = Bar(stack.enter_context(progress_bars(console))) if console.is_terminal else Lines(console)
-        with _tracked_sources(node, tally):
-            yield tally
+        stopped = threading.Event()
+        thread = threading.Thread(target=_track_sources, args=(node, tally, stopped), name="transfers", daemon=True)
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(stopped.set)
+        yield tally
+
+
+def _track_sources(node: Node, tally: Tally, stopped: threading.Event) -> None:
+    is_last = False
+    while not is_last:
+        is_last = stopped.wait(_UPDATE_SECONDS)
+        with suppress(PeerdError):
+            tally.add_transfers(api.transfers(replace(node, silence_seconds=_UPDATE_TIMEOUT_SECONDS)).transfers)
 
 
 def short(name: str) -> str:

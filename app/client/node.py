@@ -132,26 +132,18 @@ class Node:
 
     @contextmanager
     def request(
-        self, method: str, target: str, *, headers: Mapping[str, str] | None = None, body: bytes | None = None
+        self,
+        method: str,
+        target: str,
+        *,
+        headers: Mapping[str, str] | None = None,
+        body: bytes | None = None,
+        any_status: bool = False,
     ) -> Iterator[httpx.Response]:
-        """Send a request and return the successful response, with its body unread.
+        """Send a request and return the response, with its body unread.
 
         Raises:
-            NodeRefused: the status is 400 or above.
-            NodeUnreachable, Aborted, httpx.TransportError: as `exchange`.
-        """
-        with self.exchange(method, target, headers=headers, body=body) as answer:
-            if answer.status_code >= 400:
-                raise _refusal(answer, f"{method} {target.partition('?')[0]}")
-            yield answer
-
-    @contextmanager
-    def exchange(
-        self, method: str, target: str, *, headers: Mapping[str, str] | None = None, body: bytes | None = None
-    ) -> Iterator[httpx.Response]:
-        """Send a request and return the response, whatever its status, with its body unread.
-
-        Raises:
+            NodeRefused: the status is 400 or above, unless `any_status` is set.
             NodeUnreachable: nothing listens there, or the server does not respond with HTTP.
             Aborted: the group `requests` was aborted.
             httpx.TransportError: the connection failed while the caller read the body.
@@ -182,6 +174,8 @@ class Node:
             except httpx.TransportError as error:
                 raise self._unreachable(method, error) from error
             answer.headers.encoding = "latin-1"
+            if answer.status_code >= 400 and not any_status:
+                raise _refusal(answer, f"{method} {target.partition('?')[0]}")
             yield answer
 
     def _client(self) -> httpx.Client:
@@ -268,7 +262,7 @@ def recognise(node: Node) -> None:
     Raises NodeUnreachable, or its subclass NotPeerd.
     """
     try:
-        with node.exchange("GET", "/v2/") as response:
+        with node.request("GET", "/v2/", any_status=True) as response:
             if _NODE_HEADER not in response.headers:
                 raise NotPeerd(node.url, _describe(response))
     except NotHttp as error:

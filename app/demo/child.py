@@ -13,14 +13,7 @@ from app.cli import main
 
 _PR_SET_PDEATHSIG = 1
 
-
-def run(parent_pid: int, arguments: list[str]) -> None:
-    """Run a peerd command that ends with its parent."""
-    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-    if os.getppid() != parent_pid:  # the parent had already ended
-        return
-    main(arguments, prog_name="peerd")
-
-
 if __name__ == "__main__":
-    run(int(sys.argv[1]), sys.argv[2:])
+    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+    if os.getppid() == int(sys.argv[1]):  # Otherwise the parent has already ended.
+        main(sys.argv[2:], prog_name="peerd")
