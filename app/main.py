@@ -20,7 +20,7 @@ from app.cache.ownership import CacheRefused, is_owned
 from app.concurrency.threads import share_heap
 from app.configured import check_options
 from app.errors import PeerdError
-from app.kubernetes import reporting
+from app.kubernetes.reporting import reporting
 from app.observability import logs
 from app.observability.request import instrument
 from app.routes import error_responses

@@ -22,8 +22,7 @@ from app.client import api
 from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recognise
 from app.containerd.mirrors import mirror_url, node_url
 from app.doctor.finding import Finding, Severity, counted, failed, ok, size_text, warning
-from app.doctor.mirroring import check_logins, examine_mirroring
-from app.doctor.observe_mirroring import nearest_existing, observe_mirroring
+from app.doctor.mirroring import check_logins, examine_mirroring, nearest_existing, observe_mirroring
 from app.doctor.overlaybd import check_overlaybd
 from app.doctor.pem import PemUnreadable, read_certificates, read_key
 from app.errors import PeerdError

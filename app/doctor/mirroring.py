@@ -1,17 +1,41 @@
-"""Checks whether containerd asks this node for images, and what to do if not. Pure. `peerd serve` uses it, too.
+"""Whether containerd asks this node for images, and what to do if not. `peerd serve` uses it, too.
 
-In each class of facts, `error` is the system's reason why something is unknown.
+`observe_mirroring` collects containerd's version, its configuration and its mirror files, and the checks are pure. In
+each class of facts, `error` is the system's reason why something is unknown.
 """
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from app.containerd.config import ContainerdConfig, Release, plugin_section
-from app.containerd.mirrors import joined_path
+from app.containerd.config import (
+    ConfigUnreadable,
+    ContainerdConfig,
+    Release,
+    VersionUnknown,
+    is_missing,
+    plugin_section,
+    read_config,
+    version_at,
+)
+from app.containerd.mirrors import (
+    HostsTomlRefused,
+    RegistryName,
+    entry_of,
+    hosts_toml,
+    joined_path,
+    mirror_folder,
+    mirror_url,
+    mirrored_registries,
+    search_path,
+    unused_files,
+)
+from app.containerd.mirrors.registry_name import DEFAULT
 from app.containerd.store.inventory import Unmirrored
 from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
-from app.settings import MirroredRegistry
+from app.settings import MirroredRegistry, Settings
+from app.upstream.auth.credentials import CredentialFile
 
 # The first version with `hosts.toml`.
 _OLDEST_CONTAINERD = (1, 5)
@@ -171,7 +195,7 @@ def _section(facts: ConfigFacts, config: ContainerdConfig, running: Release | No
     return plugin_section(config.version, running), f'  config_path = "{facts.mirror_folder}"'
 
 
-def check_mirror_file(facts: MirrorFileFacts, mirror_url: str) -> Finding:
+def check_mirror_file(facts: MirrorFileFacts, url: str) -> Finding:
     """Whether containerd asks this node first for images of a registry."""
     subject = f"mirror of {facts.registry}"
     advice = f"run `peerd hosts install --hosts {facts.registry}`"
@@ -182,18 +206,18 @@ def check_mirror_file(facts: MirrorFileFacts, mirror_url: str) -> Finding:
         return failed(subject, facts.error, "correct the file, then " + advice)
     if facts.hosts is None:
         return failed(subject, f"no {facts.file}: containerd does not ask peerd", advice)
-    if mirror_url not in facts.hosts:
+    if url not in facts.hosts:
         hidden_files = f", and hides {', '.join(facts.hidden)} from containerd" if facts.hidden else ""
-        return failed(subject, f"{facts.file} does not name {mirror_url}{hidden_files}", advice)
+        return failed(subject, f"{facts.file} does not name {url}{hidden_files}", advice)
     if facts.hidden:
         return warning(
             subject,
             f"containerd stops at {facts.file.parent} and does not read {', '.join(facts.hidden)}",
             f"{advice}, which copies the settings if peerd made this folder; otherwise copy them into {facts.file}",
         )
-    if facts.hosts[0] != mirror_url:
-        return warning(subject, f"{facts.file} asks {facts.hosts[0]} before {mirror_url}", "put peerd's host first")
-    return ok(subject, f"{facts.file} asks {mirror_url} first")
+    if facts.hosts[0] != url:
+        return warning(subject, f"{facts.file} asks {facts.hosts[0]} before {url}", "put peerd's host first")
+    return ok(subject, f"{facts.file} asks {url} first")
 
 
 def check_logins(facts: MirroringFacts) -> list[Finding]:
@@ -216,3 +240,98 @@ def unmirrored_text(found: Sequence[Unmirrored], hosts: Sequence[MirroredRegistr
     pulls = ", ".join(f"{one.registry} ({counted(one.images, 'image')}, {size_text(one.size_bytes)})" for one in found)
     value = " ".join([*(str(one).removeprefix("https://") for one in hosts), *(one.registry for one in found)])
     return f'pulls from {pulls} bypass peerd; to share them, set peerd.hosts (without the chart: --hosts) to "{value}"'
+
+
+def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFacts:
+    """Collect the facts. Blocks for seconds if containerd does not answer.
+
+    `url` is the node's own URL, if it differs from that in the options.
+    """
+    containerd = observe_containerd(settings.containerd_socket)
+    config = observe_config(settings, containerd.version)
+    mirrors = observe_mirrors(settings, Release.parse(containerd.version))
+    passwords = _unknown_passwords(settings, config, mirrors)
+    return MirroringFacts(containerd, config, mirrors, url or mirror_url(settings), passwords)
+
+
+def _unknown_passwords(settings: Settings, facts: ConfigFacts, mirrors: tuple[MirrorFileFacts, ...]) -> tuple[str, ...]:
+    servers = {one.registry for one in mirrors}
+    servers |= {url.rpartition("://")[2].partition("/")[0] for one in mirrors for url in one.hosts or ()}
+    credentials = CredentialFile(None if settings.consent == "upstream" else settings.registry_auth)
+    return tuple(
+        host
+        for host in (facts.config.passwords if facts.config else ())
+        if (host in servers or DEFAULT in servers) and not credentials.find(host, "")
+    )
+
+
+def observe_containerd(path: Path) -> ContainerdFacts:
+    """The version of containerd."""
+    try:
+        return ContainerdFacts(path, version_at(path))
+    except VersionUnknown as error:
+        return ContainerdFacts(path, None, str(error))
+
+
+def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
+    """The settings for mirrors, as a containerd of this version reads them."""
+    path, folder = settings.containerd_config, mirror_folder(settings).path
+    try:
+        config = read_config(path, Release.parse(version))
+    except ConfigUnreadable as error:
+        is_forbidden = isinstance(error.__cause__, PermissionError)
+        return ConfigFacts(path, None, folder, str(error), is_missing=is_missing(path), is_forbidden=is_forbidden)
+    return ConfigFacts(
+        path,
+        config,
+        folder,
+        is_linked=joined_path(config.config_path).resolve() == folder.resolve(),
+        is_newer=_is_newer(path, config, settings.containerd_socket),
+    )
+
+
+def _is_newer(path: Path, config: ContainerdConfig, socket: Path) -> bool:
+    """Whether the file or one of its drop-ins has changed since containerd started and made its socket."""
+    drop_ins = config.drop_ins.glob("*.toml") if config.drop_ins else ()
+    started_at = _modified_at(socket)
+    return started_at > 0 and any(_modified_at(file) > started_at for file in (path, *drop_ins))
+
+
+def _modified_at(path: Path) -> float:
+    """In seconds since the epoch; 0 if the file is missing."""
+    try:
+        return path.stat().st_mtime
+    except OSError:
+        return 0.0
+
+
+def observe_mirrors(settings: Settings, running: Release | None = None) -> tuple[MirrorFileFacts, ...]:
+    """What containerd, of the release `running`, reads for each registry that should be mirrored."""
+    folder, folders = mirror_folder(settings), search_path(settings)
+    names = [one.name for one in mirrored_registries(settings, folder)]
+    return tuple(_observe_mirror(folders, folder.path, name, running) for name in names)
+
+
+def _observe_mirror(folders: tuple[Path, ...], folder: Path, name: str, running: Release | None) -> MirrorFileFacts:
+    registry = RegistryName(name)
+    file = folder / registry.new_folder / "hosts.toml"
+    is_writable = os.access(nearest_existing(folder), os.W_OK)
+    try:
+        entry = entry_of(registry, folders)
+        if entry is None:
+            return MirrorFileFacts(name, file, None, is_writable=is_writable)
+        file = entry / "hosts.toml"
+        text = file.read_bytes().decode() if file.exists() else None
+        if text and text.startswith("\ufeff") and running is not None and running.major >= 2:
+            raise HostsTomlRefused("it begins with a byte-order mark, so containerd 2 ignores it")
+        hosts = tuple(hosts_toml.hosts(text)) if text is not None else None
+        later = entry_of(registry, folders[folders.index(entry.parent) + 1 :])
+        hidden = tuple(unused_files(entry, later)) if later is not None else ()
+        return MirrorFileFacts(name, file, hosts, hidden=hidden, is_writable=is_writable)
+    except (HostsTomlRefused, OSError, UnicodeDecodeError) as error:
+        return MirrorFileFacts(name, file, None, f"{file}: {error}", is_writable=is_writable)
+
+
+def nearest_existing(path: Path) -> Path:
+    """The path, or its nearest parent that exists and that this process can see."""
+    return next(one for one in (path.absolute(), *path.absolute().parents) if os.access(one, os.F_OK))

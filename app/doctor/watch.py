@@ -11,8 +11,7 @@ from functools import partial
 
 from app.concurrency.tasks import Tasks
 from app.doctor.finding import Finding, Severity
-from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring
-from app.doctor.observe_mirroring import observe_mirroring
+from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring, observe_mirroring
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -46,14 +45,11 @@ class MirroringFaults:
             if finding.verdict is Severity.FAILED
         }
         confirmed = failed.keys() if self._suspected is None else failed.keys() & self._suspected
-        without_problems = {
-            reason for reason, results in findings.items() if all(one.verdict is Severity.OK for one in results)
-        }
         previous, self.by_reason = self.by_reason, {}
-        for reason in findings:
+        for reason, results in findings.items():
             if reason in confirmed:
                 self.by_reason[reason] = failed[reason]
-            elif reason in previous and reason not in without_problems:
+            elif reason in previous and any(one.verdict is not Severity.OK for one in results):
                 self.by_reason[reason] = previous[reason]
         self._suspected = frozenset(failed)
 

@@ -7,8 +7,7 @@ import pytest
 
 from app.consent.logins import Logins, Turn
 from app.content.location import ManifestInRegistry
-from app.doctor.mirroring import check_logins
-from app.doctor.observe_mirroring import observe_mirroring
+from app.doctor.mirroring import check_logins, observe_mirroring
 from app.errors import UpstreamRefused
 from app.settings.loading import load_settings
 from tests.consent.in_process import local_node

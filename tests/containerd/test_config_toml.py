@@ -15,9 +15,8 @@ from app.containerd.config import (
 )
 from app.containerd.mirrors import install
 from app.containerd.mirrors.install import mirror_folder
-from app.doctor import Severity
-from app.doctor.mirroring import check_config
-from app.doctor.observe_mirroring import observe_config
+from app.doctor.finding import Severity
+from app.doctor.mirroring import check_config, observe_config
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, dump_config

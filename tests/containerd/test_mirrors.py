@@ -10,7 +10,7 @@ import tomlkit
 from app.containerd.config import Release
 from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, restore_mirrors
-from app.doctor.observe_mirroring import observe_mirrors
+from app.doctor.mirroring import observe_mirrors
 from tests.containerd.folders import mirrored, settings_for, two_folders
 
 ADMINISTRATORS = '# my own\nserver = "https://quay.example"\n'

@@ -16,14 +16,13 @@ from click.testing import CliRunner
 from app.api.models import Cache
 from app.cli import main
 from app.cli.authority import Credentials, issue, new_authority
-from app.doctor import Severity
 from app.doctor.checks import (
     check_certificate,
     check_disk,
     check_endpoint,
 )
-from app.doctor.finding import size_text
-from app.doctor.observe_mirroring import observe_config, observe_containerd
+from app.doctor.finding import Severity, size_text
+from app.doctor.mirroring import observe_config, observe_containerd
 from app.settings import Settings, TlsFiles, load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.registry import tiny_registry

@@ -8,7 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from app.cli import main
-from app.doctor import Finding, Severity, overlaybd
+from app.doctor import overlaybd
+from app.doctor.finding import Finding, Severity
 from app.doctor.overlaybd import check_overlaybd
 from app.settings import Address
 

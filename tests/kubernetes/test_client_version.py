@@ -5,7 +5,7 @@ import sys
 import pytest
 from kubernetes.client.configuration import Configuration
 
-from app.kubernetes import reporting
+from app.kubernetes.reporting import reporting
 from app.settings import Settings
 
 IN_A_POD = {"POD_NAMESPACE": "default", "KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "1"}

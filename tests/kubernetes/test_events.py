@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.kubernetes import Reports
 from app.kubernetes.events import WRITE_SECONDS, WRITES_BURST, Event, EventQueue, Unavailable
 from app.kubernetes.lifecycle import Occurrence, Reason
+from app.kubernetes.reporting import Reports
 
 MONDAY = datetime(2024, 1, 1, tzinfo=UTC)
 

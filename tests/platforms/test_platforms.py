@@ -14,7 +14,8 @@ from app.cli import main
 from app.containerd.config import Release
 from app.containerd.mirrors import install
 from app.containerd.mirrors.watcher import MirrorKeeper
-from app.doctor import Finding, Severity, observe_mirroring
+from app.doctor import mirroring
+from app.doctor.finding import Finding, Severity
 from app.doctor.mirroring import examine_mirroring
 from app.settings import load_settings
 from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, Tree, dump_config, snapshot
@@ -39,7 +40,7 @@ def platform(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
     """Each platform, with its release of containerd."""
     platform: Platform = request.param
     monkeypatch.setattr(install, "release_at", lambda _: platform.containerd)
-    monkeypatch.setattr(observe_mirroring, "version_at", lambda _: ".".join(map(str, platform.containerd)))
+    monkeypatch.setattr(mirroring, "version_at", lambda _: ".".join(map(str, platform.containerd)))
     return platform
 
 
@@ -73,7 +74,7 @@ def test_install_and_restore(platform: Platform, node: Machine) -> None:
 
 def finding(node: Machine) -> Finding:
     """The finding of `peerd serve` and `peerd doctor` about containerd's configuration."""
-    facts = node.run(lambda: observe_mirroring.observe_mirroring(load_settings({"hosts": "docker.io"}, {})))
+    facts = node.run(lambda: mirroring.observe_mirroring(load_settings({"hosts": "docker.io"}, {})))
     (result,) = examine_mirroring(facts)["config_path"]
     return result
 

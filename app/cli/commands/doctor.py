@@ -11,8 +11,8 @@ import click
 from app.cli.node_option import configured_node_option, json_option, node_at
 from app.cli.options import ExampleCommand, settings_options
 from app.client.node import Node
-from app.doctor import Severity
 from app.doctor.checks import examine
+from app.doctor.finding import Severity
 from app.doctor.overlaybd import USUAL_CONFIG
 from app.settings import Settings
 

@@ -17,9 +17,8 @@ from app.containerd.mirrors import (
 )
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import Snapshots
-from app.doctor import Severity
-from app.doctor.mirroring import check_config, examine_mirroring
-from app.doctor.observe_mirroring import observe_config, observe_containerd, observe_mirroring
+from app.doctor.finding import Severity
+from app.doctor.mirroring import check_config, examine_mirroring, observe_config, observe_containerd, observe_mirroring
 from app.errors import BadRequest, PeerdError
 from app.settings import Settings
 
