@@ -59,9 +59,8 @@ def start_preheat(
     authorization: str | None = None,
 ) -> Preheat:
     """Start to preheat this many nodes, or `all`; returns at once. `selection` and `authorization` are for models."""
-    patterns = {
-        name: values for name, values in asdict(selection).items() if values
-    }  # Older nodes refuse these fields.
+    # Older nodes refuse these fields.
+    patterns = {name: values for name, values in asdict(selection).items() if values}
     document = {"references": references, "nodes": nodes, **patterns}
     headers = {"X-Hub-Authorization": authorization} if authorization else {}
     return _call(node, Preheat, "POST", "/api/v1/preheat", json.dumps(document).encode(), **headers)

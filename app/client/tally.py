@@ -6,40 +6,34 @@ the correlation id that this client has sent; they are used while the node still
 
 import threading
 from collections import Counter
-from dataclasses import dataclass
 
 from app.api.models import Transfer
 
 
-@dataclass(slots=True)
-class _Response:
-    """One response of the node."""
-
-    first_source: str
-    received: int = 0
-    by_source: Counter[str] | None = None
-
-
 class Tally:
-    """Counts the bytes of downloads, which call it on their threads.
+    """Counts the bytes of downloads, which call it on their threads. `size` is their total.
 
     Subclasses show progress by a download's `name`.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._responses: dict[str, _Response] = {}
+        self._first_sources: dict[str, str] = {}  # These three by correlation id.
+        self._received: Counter[str] = Counter()
+        self._reported: dict[str, Counter[str]] = {}
+        self.size = 0
         self.resumptions = 0
 
     def began(self, name: str, correlation_id: str, size: int | None, source: str) -> None:  # noqa: ARG002
         """The headers of a response have arrived; `source` is from its `Cache-Status`."""
         with self._lock:
-            self._responses[correlation_id] = _Response(source)
+            self._first_sources[correlation_id] = source
 
     def received(self, name: str, correlation_id: str, count: int) -> None:  # noqa: ARG002
         """`count` more bytes have arrived."""
         with self._lock:
-            self._responses[correlation_id].received += count
+            self._received[correlation_id] += count
+            self.size += count
 
     def resumed(self, name: str, offset: int, reason: str) -> None:  # noqa: ARG002
         """A response was aborted for `reason`; the download resumes at `offset`."""
@@ -53,14 +47,8 @@ class Tally:
         """Add the node's own numbers for our requests."""
         with self._lock:
             for transfer in transfers:
-                if response := self._responses.get(transfer.correlation_id):
-                    response.by_source = Counter(transfer.source_bytes.model_dump())
-
-    @property
-    def size(self) -> int:
-        """Total number of bytes received."""
-        with self._lock:
-            return sum(response.received for response in self._responses.values())
+                if transfer.correlation_id in self._first_sources:
+                    self._reported[transfer.correlation_id] = Counter(transfer.source_bytes.model_dump())
 
     def by_source(self) -> dict[str, int]:
         """Return the number of bytes by source.
@@ -69,8 +57,8 @@ class Tally:
         """
         total: Counter[str] = Counter()
         with self._lock:
-            for response in self._responses.values():
-                known = response.by_source or Counter()
+            for correlation_id, source in self._first_sources.items():
+                known = self._reported.get(correlation_id, Counter())
                 total += known
-                total[response.first_source] += max(0, response.received - known.total())
+                total[source] += max(0, self._received[correlation_id] - known.total())
         return {source: count for source, count in total.items() if count}

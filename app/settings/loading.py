@@ -227,7 +227,9 @@ def _lines(error: ValidationError, given: Mapping[str, RawValue]) -> Iterator[st
 def _line(detail: ErrorDetails, given: Mapping[str, RawValue]) -> str:
     name = str(detail["loc"][0])
     place = given[name].place if name in given else "found on this machine"
-    fault = str(detail["ctx"]["error"]) if detail["type"] == "value_error" else _pydantic_fault(detail)
+    # The fault continues a sentence that begins with the value.
+    fault = str(detail["ctx"]["error"]) if detail["type"] == "value_error" else f"is wrong: {detail['msg']}"
+    fault = fault.replace("is wrong: Input should", "should", 1)
     field = Settings.model_fields[name]
     # The user's own text if the fault is in the whole value: pydantic checks limits after parsing, e.g. bytes instead
     # of 20GiB.
@@ -236,13 +238,3 @@ def _line(detail: ErrorDetails, given: Mapping[str, RawValue]) -> str:
     several = "repeat the option for several" if place == _COMMAND_LINE else "separate several with spaces, not commas"
     hint = f"; {several}" if is_list(field) and "," in text else ""
     return f"{option_of(name)}: {text!r} ({place}) {fault}; expected {expected}{hint}"
-
-
-def _pydantic_fault(detail: ErrorDetails) -> str:
-    """Pydantic's message `Input should be …`, as the end of a sentence that begins with the value."""
-    message = detail["msg"]
-    return (
-        message.replace("Input should be", "should be", 1)
-        if message.startswith("Input should")
-        else f"is wrong: {message}"
-    )

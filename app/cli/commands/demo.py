@@ -10,7 +10,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from app.cli.options import ExampleCommand
+from app.cli.options import ExampleCommand, parsed_by
 from app.cli.texts import bytes_text, new_table, share_text
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry, serving
@@ -20,14 +20,13 @@ from app.settings.values import parse_size
 _IMAGE_BYTES_MIN = 1024  # A quarter of it is the file of which the demo reads ranges.
 
 
-def _size(ctx: click.Context, parameter: click.Parameter, value: str) -> int:  # noqa: ARG001 - click's signature
-    try:
-        size = parse_size(value)
-        if size < _IMAGE_BYTES_MIN:
-            raise ValueError("is too small")
-    except ValueError as error:
-        raise click.BadParameter(f"{value!r} {error}; expected a size, e.g. 64MiB") from error
+def _size(text: str) -> int:
+    if (size := parse_size(text)) < _IMAGE_BYTES_MIN:
+        raise ValueError("is too small")
     return size
+
+
+_SIZE = parsed_by(_size, "expected a size, e.g. 64MiB")
 
 
 @click.command(
@@ -41,7 +40,7 @@ def _size(ctx: click.Context, parameter: click.Parameter, value: str) -> int:  #
 @click.option("--nodes", "count", type=click.IntRange(2, 50), default=3, show_default=True, help="Number of nodes.")
 @click.option("--keep", is_flag=True, help="Keep the nodes running until Ctrl-C, and print their addresses.")
 @click.option(
-    "--image-size", metavar="SIZE", default="64MiB", show_default=True, callback=_size, help="Size of each demo image."
+    "--image-size", metavar="SIZE", default="64MiB", show_default=True, callback=_SIZE, help="Size of each demo image."
 )
 def command(*, count: int, keep: bool, image_size: int) -> None:
     """Run a cluster and a registry on this machine, and show where the bytes come from.
