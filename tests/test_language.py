@@ -4,12 +4,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.commands import completed
+
 ROOT = Path(__file__).parent.parent
 
 
 def check(*files: Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, ROOT / "scripts" / "check_language.py", *files]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return completed(command)
 
 
 def test_phrases_are_found_in_all_kinds_of_text(tmp_path: Path) -> None:

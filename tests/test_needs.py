@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.commands import completed
+
 ROOT = Path(__file__).parent.parent
 TESTS = """
 import pytest
@@ -43,7 +45,7 @@ def run_tests(folder: Path, environment: dict[str, str]) -> subprocess.Completed
     (folder / "some" / "test_some.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--rootdir", folder, "some"]
     environment = environment | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    return completed(command, cwd=folder, env=environment)
 
 
 def test_run_ends_with_each_reason_once(tmp_path: Path, bare_machine: dict[str, str]) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from app import __version__
 from tests.helm.chart import helm_program
+from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port
@@ -79,9 +80,7 @@ class Clone:
 
     def run(self, command: str, **variables: str) -> subprocess.CompletedProcess[str]:
         variables |= self._environment
-        return subprocess.run(
-            command.split(), cwd=self.path, env=variables, capture_output=True, text=True, check=False, timeout=120
-        )
+        return completed(command.split(), cwd=self.path, env=variables, timeout=120)
 
     def output(self, command: str, **variables: str) -> str:
         ended = self.run(command, **variables)

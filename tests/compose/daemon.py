@@ -21,6 +21,7 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.network import Host, network
+from tests.support.commands import completed
 from tests.support.needs import installed, need_root
 from tests.support.program import Program, running
 
@@ -50,12 +51,9 @@ class Daemon:
 
     def call(self, *command: str | Path, seconds_max: float = CALL_SECONDS_MAX, **environment: str) -> str:
         """The standard output of a client of this daemon. An error fails the test."""
-        run = subprocess.run(
+        run = completed(
             command,
-            check=False,
             stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
             errors="replace",
             timeout=seconds_max,
             env=self.environment(**environment),

@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import subprocess
 import time
 import urllib.request
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.compose.daemon import Daemon
+from tests.support.commands import completed
 from tests.support.needs import installed
 
 ROOT = Path(__file__).parents[2]
@@ -109,7 +109,7 @@ class Project:
             skopeo, "copy", "--quiet", "--all", "--dest-tls-verify=false",
             f"oci:{layout}:{tag}", f"docker://{REGISTRY_PUBLISHED}/{name}",
         )  # fmt: skip
-        run = subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
+        run = completed(command, timeout=120)
         assert run.returncode == 0, run.stderr
 
     def exit_codes(self) -> dict[str, int]:

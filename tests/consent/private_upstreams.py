@@ -1,21 +1,17 @@
 """Clients, and upstreams with private content: a registry with two users, and a blob store with signed URLs."""
 
-import base64
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.consent.world import basic
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.registry import AUTHORIZATION, HTPASSWD, Registry, running_registry
 
 # `htpasswd -nbBC 4 colleague another`.
 _COLLEAGUE = "colleague:$2y$04$peerdpeerdpeerdpeerdpO6YB1bLmqJunVRw9tDq3r.vMjXbwGKpm\n"
-
-
-def basic(name: str, password: str) -> str:
-    return "Basic " + base64.b64encode(f"{name}:{password}".encode()).decode()
 
 
 CLIENTS: Mapping[str, str | None] = {

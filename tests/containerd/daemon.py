@@ -13,6 +13,7 @@ import pytest
 
 from tests.containerd.network import Host
 from tests.containerd.releases import Programs, containerd_1
+from tests.support.commands import completed
 from tests.support.needs import need_root
 
 START_SECONDS_MAX = 20.0
@@ -115,14 +116,7 @@ class Containerd:
 
     def ctr(self, *arguments: object, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run containerd's client, which also pulls images."""
-        result = subprocess.run(
-            self._ctr(arguments),
-            check=False,
-            capture_output=True,
-            text=True,
-            timeout=CALL_SECONDS_MAX,
-            env=self.programs.environ,
-        )
+        result = completed(self._ctr(arguments), timeout=CALL_SECONDS_MAX, env=self.programs.environ)
         if check and result.returncode != 0:
             pytest.fail(f"ctr {' '.join(map(str, arguments))}: {result.stderr}\ncontainerd:\n{self.tail()}")
         return result

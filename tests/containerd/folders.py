@@ -2,12 +2,25 @@
 
 import stat
 import subprocess
+from collections.abc import Mapping
 from pathlib import Path
 
 from app.settings import Settings, load_settings
+from tests.support.commands import completed
 
 Tree = dict[str, tuple[int, bytes | str | None]]
 CRI_PLUGIN, IMAGES_PLUGIN = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
+
+
+def write_files(root: Path, files: Mapping[str, str | bytes]) -> None:
+    """Write files by path, with their folders. A path that ends with a slash is a folder."""
+    for name, data in files.items():
+        path = root / name
+        if name.endswith("/"):
+            path.mkdir(parents=True, exist_ok=True)
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(data.encode() if isinstance(data, str) else data)
 
 
 def snapshot(root: Path) -> Tree:
@@ -48,4 +61,4 @@ def two_folders(tmp_path: Path, *names: str) -> Settings:
 def dump_config(binary: str, path: Path) -> subprocess.CompletedProcess[str]:
     """The settings that containerd reads from a file. It runs in /, like a service."""
     command = [binary, "--config", path, "config", "dump"]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=30, cwd="/")
+    return completed(command, timeout=30, cwd="/")

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from tests.support.commands import output_of
 from tests.support.needs import installed, need_root
 
 Result = TypeVar("Result")
@@ -136,5 +137,4 @@ def _disable_bridge_netfilter() -> None:
 
 
 def _ip(*arguments: str) -> None:
-    result = subprocess.run(["ip", *arguments], check=False, capture_output=True, text=True, timeout=10)
-    assert result.returncode == 0, f"ip {' '.join(arguments)}: {result.stderr}"
+    output_of(["ip", *arguments], timeout=10)

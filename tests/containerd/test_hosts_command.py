@@ -1,6 +1,5 @@
 """The command `peerd hosts`."""
 
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -8,6 +7,8 @@ from click.testing import CliRunner, Result
 
 from app.cli import main
 from app.containerd.mirrors import install
+from tests.containerd.folders import write_files
+from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.needs import need_root
 from tests.support.program import UNPRIVILEGED
@@ -53,8 +54,7 @@ def test_hosts_dir_is_a_link_to_folder_of_config_path(tmp_path: Path) -> None:
     first, second, link = tmp_path / "first", tmp_path / "second", tmp_path / "link"
     first.mkdir()
     link.symlink_to(first)
-    (second / "ghcr.io").mkdir(parents=True)
-    (second / "ghcr.io" / "ca.crt").write_text("a certificate")
+    write_files(second, {"ghcr.io/ca.crt": "a certificate"})
     config = tmp_path / "config.toml"
     config.write_text(
         f'version = 2\n[plugins."io.containerd.grpc.v1.cri".registry]\nconfig_path = "{first}:{second}"\n'
@@ -81,13 +81,7 @@ def test_unchanged_files_on_read_only_disk(tmp_path: Path) -> None:
     peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path)
     mount = 'mount --bind "$1" "$1" && mount -o remount,bind,ro "$1" && exec "$2" hosts install --hosts docker.io --hosts-dir "$1"'
     program = forked_peerd()
-    run = subprocess.run(
-        ["unshare", "--mount", "sh", "-c", mount, "sh", tmp_path, program],
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
+    run = completed(["unshare", "--mount", "sh", "-c", mount, "sh", tmp_path, program], timeout=60)
     assert (run.returncode, run.stdout, run.stderr) == (0, f"docker.io: unchanged ({tmp_path})\n", "")
 
 
@@ -96,8 +90,7 @@ def test_show_and_restore_next_to_unreadable_files(tmp_path: Path) -> None:
     (tmp_path / "docker.io" / "hosts.toml").mkdir(
         parents=True
     )  # Docker creates such a folder if the file for --volume is missing.
-    (tmp_path / "ghcr.io").mkdir()
-    (tmp_path / "ghcr.io" / "hosts.toml").write_bytes("# für alle\n".encode("latin-1"))
+    write_files(tmp_path, {"ghcr.io/hosts.toml": "# für alle\n".encode("latin-1")})
     listed = peerd("show", "--hosts-dir", tmp_path)
     assert listed.exit_code == 0
     assert "# f\N{REPLACEMENT CHARACTER}r alle\n" in listed.output
@@ -116,8 +109,7 @@ def test_entry_that_an_administrator_wrote_is_not_denied(tmp_path: Path) -> None
 
 
 def test_invalid_file_does_not_affect_others(tmp_path: Path) -> None:
-    (tmp_path / "docker.io").mkdir()
-    (tmp_path / "docker.io" / "hosts.toml").write_text("[host")
+    write_files(tmp_path, {"docker.io/hosts.toml": "[host"})
     run = peerd("install", "--hosts", "docker.io", "--hosts", "ghcr.io", "--hosts-dir", tmp_path)
     assert run.exit_code == 1
     assert run.output.startswith(f"{tmp_path}, docker.io: hosts.toml is left as it is: it is not TOML")
@@ -128,7 +120,7 @@ def test_configuration_that_only_root_can_read(tmp_path: Path) -> None:
     config = tmp_path / "config.toml"
     config.touch(mode=0)
     command = [*UNPRIVILEGED, forked_peerd(), "hosts", "show", "--containerd-config", config]
-    run = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    run = completed(command, timeout=60)
     assert run.returncode == 1
     assert run.stderr.startswith(
         f"peerd hosts: {config} cannot be read: Permission denied; run peerd as root, or name "

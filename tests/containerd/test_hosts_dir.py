@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from app.containerd.mirrors import hosts_dir, hosts_toml
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFile, Outcome
 from app.containerd.mirrors.registry_name import RegistryName
-from tests.containerd.folders import snapshot
+from tests.containerd.folders import snapshot, write_files
 from tests.containerd.hosts_texts import hosts_texts
 
 URL = "http://127.0.0.1:5000"
@@ -36,16 +36,6 @@ def existing_folders(draw: st.DrawFn) -> dict[str, str]:
         if draw(st.integers(0, 3)) == 0:
             files[f"{folder}/"] = ""
     return files
-
-
-def write_files(root: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        path = root / name
-        if name.endswith("/"):
-            path.mkdir(parents=True, exist_ok=True)
-        else:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(text.encode())
 
 
 @settings(deadline=None)
@@ -435,8 +425,7 @@ def test_files_without_peerd_are_listed_and_kept(tmp_path: Path) -> None:
     ids=["not TOML", "not UTF-8"],
 )
 def test_invalid_file_is_refused_and_kept(text: str, fault: str, tmp_path: Path) -> None:
-    (tmp_path / "ghcr.io").mkdir()
-    (tmp_path / "ghcr.io" / "hosts.toml").write_bytes(text.encode("latin-1"))
+    write_files(tmp_path, {"ghcr.io/hosts.toml": text.encode("latin-1")})
     before = snapshot(tmp_path)
     with pytest.raises(HostsDirRefused, match=rf"ghcr\.io: .*{fault}"):
         HostsDir(tmp_path).install(RegistryName("ghcr.io"), URL)

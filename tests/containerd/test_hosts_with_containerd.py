@@ -14,6 +14,7 @@ from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.hosts_toml import node_url
 from app.containerd.mirrors.registry_name import RegistryName
 from tests.containerd.daemon import Containerd
+from tests.containerd.folders import write_files
 from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import with_each_release
 from tests.support.oci import build_image
@@ -89,8 +90,7 @@ def test_order_of_hosts(containerd: Containerd, tmp_path: Path, existing: str) -
         tiny_registry(None, order) as cache,
         tiny_registry(build_image(), order) as registry,
     ):
-        (tmp_path / "example.local").mkdir()
-        (tmp_path / "example.local" / "hosts.toml").write_bytes(existing.format(cache=cache.url).encode())
+        write_files(tmp_path, {"example.local/hosts.toml": existing.format(cache=cache.url).encode()})
         install(tmp_path, "example.local", peerd.url, registry.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
     assert list(dict.fromkeys(order)) == [peerd.url, cache.url, registry.url]
@@ -98,8 +98,7 @@ def test_order_of_hosts(containerd: Containerd, tmp_path: Path, existing: str) -
 
 def test_existing_server_is_kept(containerd: Containerd, tmp_path: Path) -> None:
     with tiny_registry(None) as peerd, tiny_registry(build_image()) as proxy:
-        (tmp_path / "example.local").mkdir()
-        (tmp_path / "example.local" / "hosts.toml").write_text(f'server = "{proxy.url}"\n')
+        write_files(tmp_path, {"example.local/hosts.toml": f'server = "{proxy.url}"\n'})
         install(tmp_path, "example.local", peerd.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
     assert peerd.asked
@@ -108,8 +107,7 @@ def test_existing_server_is_kept(containerd: Containerd, tmp_path: Path) -> None
 
 def test_existing_default_is_used_after_peerd(containerd: Containerd, tmp_path: Path) -> None:
     with tiny_registry(None) as peerd, tiny_registry(build_image()) as cache:
-        (tmp_path / "_default").mkdir()
-        (tmp_path / "_default" / "hosts.toml").write_text(f'[host."{cache.url}"]\n')
+        write_files(tmp_path, {"_default/hosts.toml": f'[host."{cache.url}"]\n'})
         install(tmp_path, "example.local", peerd.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
     assert peerd.asked
@@ -150,8 +148,7 @@ def test_registry_with_path_and_private_ca(containerd: Containerd, tmp_path: Pat
     )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "hub.crt", tmp_path / "hub.key")
-    (tmp_path / "docker.io").mkdir()
-    (tmp_path / "docker.io" / "ca.crt").write_bytes(authority.certificate.public_bytes(Encoding.PEM))
+    write_files(tmp_path, {"docker.io/ca.crt": authority.certificate.public_bytes(Encoding.PEM)})
     with tiny_registry(None) as peerd, tiny_registry(build_image(), root="/v2/hub/", tls=context) as registry:
         install(tmp_path, "docker.io", peerd.url, f"{registry.url}/hub")
         pull(containerd, tmp_path, "docker.io/library/app:v1")
@@ -160,8 +157,7 @@ def test_registry_with_path_and_private_ca(containerd: Containerd, tmp_path: Pat
 
 def test_pull_after_restore(containerd: Containerd, tmp_path: Path) -> None:
     with tiny_registry(build_image()) as peerd, tiny_registry(build_image()) as registry:
-        (tmp_path / "example.local").mkdir()
-        (tmp_path / "example.local" / "hosts.toml").write_text(f'[host."{registry.url}"]\n')
+        write_files(tmp_path, {"example.local/hosts.toml": f'[host."{registry.url}"]\n'})
         install(tmp_path, "example.local", peerd.url)
         HostsDir(tmp_path).restore(RegistryName("example.local"))
         pull(containerd, tmp_path, "example.local/test/app:v1")

@@ -11,7 +11,7 @@ from app.containerd.config import Release
 from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, restore_mirrors
 from app.doctor.mirroring import observe_mirrors
-from tests.containerd.folders import mirrored, settings_for, two_folders
+from tests.containerd.folders import mirrored, settings_for, two_folders, write_files
 
 ADMINISTRATORS = '# my own\nserver = "https://quay.example"\n'
 
@@ -19,8 +19,7 @@ ADMINISTRATORS = '# my own\nserver = "https://quay.example"\n'
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     """A folder with mirror files for three registries. quay.io also has an original file."""
-    (tmp_path / "quay.io").mkdir()
-    (tmp_path / "quay.io" / "hosts.toml").write_text(ADMINISTRATORS)
+    write_files(tmp_path, {"quay.io/hosts.toml": ADMINISTRATORS})
     install_mirrors(settings_for(tmp_path, "docker.io", "quay.io", "example.local:5000"))
     return tmp_path
 
@@ -63,8 +62,7 @@ def test_failed_restore_does_not_affect_others(folder: Path) -> None:
 
 
 def test_unreadable_file_without_peerd_is_ignored(folder: Path) -> None:
-    (folder / "gcr.io").mkdir()
-    (folder / "gcr.io" / "hosts.toml").write_bytes(b"\xff")
+    write_files(folder, {"gcr.io/hosts.toml": b"\xff"})
     assert [one.name for one in keep_mirrors(settings_for(folder, "docker.io", "quay.io"))] == [
         *("docker.io", "quay.io", "example.local_5000_")
     ]
@@ -91,8 +89,7 @@ def test_byte_order_mark_is_reported_for_containerd_2(folder: Path) -> None:
 def test_invalid_file_in_later_folder_is_reported(tmp_path: Path) -> None:
     options = two_folders(tmp_path, "ghcr.io")
     install_mirrors(options)
-    (tmp_path / "second" / "ghcr.io").mkdir()
-    (tmp_path / "second" / "ghcr.io" / "hosts.toml").write_text('[[host]]\nurl = "https://cache.example"\n')
+    write_files(tmp_path, {"second/ghcr.io/hosts.toml": '[[host]]\nurl = "https://cache.example"\n'})
     reason = 'its "host" is not a table'
     assert [reason in str(facts.error) for facts in observe_mirrors(options)] == [True]
     assert [reason in str(done.refusal) for done in install_mirrors(options)] == [True]

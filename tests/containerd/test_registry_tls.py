@@ -6,6 +6,7 @@ import pytest
 
 from app.containerd.mirrors.servers import registry_tls
 from app.settings.registry_hosts import RegistryTls
+from tests.containerd.folders import write_files
 
 ENTRY = "first/reg.test"
 FILE = f"{ENTRY}/hosts.toml"
@@ -13,9 +14,7 @@ MIRROR = '\n[host."https://mirror.test"]\nca = "mirror.pem"\nskip_verify = true\
 
 
 def found(folder: Path, files: dict[str, str | bytes], name="reg.test", host="reg.test", port=443) -> RegistryTls:
-    for path, content in files.items():
-        (folder / path).parent.mkdir(parents=True, exist_ok=True)
-        (folder / path).write_bytes(content.encode() if isinstance(content, str) else content)
+    write_files(folder, files)
     return registry_tls([folder / "first", folder / "second"], name, host, port)
 
 

@@ -3,9 +3,11 @@
 import asyncio
 import re
 import signal
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -87,6 +89,14 @@ class Environment:
     def add(self, image: OciImage, *names: str) -> None:
         self.containerd.import_image(image.save(self._folder / "image.tar", *names))
 
+    @asynccontextmanager
+    async def sharing(self, image: OciImage, **options: Any) -> AsyncIterator[ContainerdStore]:
+        """Import an image as NAME, and run a store that already shares it within this block."""
+        self.add(image, NAME)
+        async with self.store(**options).running() as store:
+            await self.until_shared(image.digests)
+            yield store
+
     async def until_shared(self, digests: set[Digest]) -> None:
         await eventually(lambda: set(self.advertised.blobs) == digests, f"{digests} shared")
 
@@ -127,9 +137,7 @@ async def test_existing_images_are_advertised(environment: Environment) -> None:
 
 async def test_missing_platform_is_not_shared(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
-    async with environment.store().running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image) as store:
         assert store.shared(image.foreign) is None
         assert not store.can_serve(content_of(image.foreign, 7))
 
@@ -174,9 +182,7 @@ async def test_new_image_is_advertised_and_deleted_one_withdrawn(environment: En
 @with_each_release
 async def test_deleted_blob_is_withdrawn(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
-    async with environment.store(timing=EVENTS_ONLY).running():
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, timing=EVENTS_ONLY):
         await asyncio.to_thread(environment.containerd.ctr, "content", "rm", image.layers[1])
         await environment.until_shared(image.digests - {image.layers[1]})
 
@@ -214,10 +220,8 @@ async def test_only_allowed_images_are_shared(environment: Environment, rule: Sh
 @pytest.mark.parametrize("by_file", [True, False], ids=["files", "API"])
 async def test_bytes_of_all_blobs(environment: Environment, by_file: bool) -> None:
     image = build_image(layer_size=3 << 20)
-    environment.add(image, NAME)
     content_dir = environment.containerd.content_dir if by_file else None
-    async with environment.store(content_dir=content_dir).running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, content_dir=content_dir) as store:
         for digest, data in image.blobs.items():
             for span in (ByteRange(0, len(data)), ByteRange(len(data) // 3, len(data) // 2), ByteRange(0, 1)):
                 assert store.can_serve(content_of(digest, len(data)))
@@ -229,9 +233,7 @@ async def test_bytes_of_all_blobs(environment: Environment, by_file: bool) -> No
 
 async def test_open_file_outlives_deletion(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
-    async with environment.store(content_dir=environment.containerd.content_dir).running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, content_dir=environment.containerd.content_dir) as store:
         [layer, _] = image.layers
         file = store.open_file(layer)
         assert file is not None
@@ -244,9 +246,7 @@ async def test_open_file_outlives_deletion(environment: Environment) -> None:
 
 async def test_api_is_used_without_content_folder(environment: Environment, tmp_path: Path) -> None:
     image = build_image()
-    environment.add(image, NAME)
-    async with environment.store(content_dir=tmp_path / "absent").running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, content_dir=tmp_path / "absent") as store:
         assert store.open_file(image.config) is None
         sink = BytesSink()
         await store.fetch(image.config, ByteRange(0, len(image.blobs[image.config])), sink)
@@ -272,10 +272,8 @@ async def test_missing_file_is_withdrawn_on_read(environment: Environment) -> No
 
 async def test_regular_listing_shares_blob_that_is_back(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
     timing = Timing(list_interval_seconds=0.2)
-    async with environment.store(content_dir=environment.containerd.content_dir, timing=timing).running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, content_dir=environment.containerd.content_dir, timing=timing) as store:
         file = blob_file(environment, image.layers[0])
         data = file.read_bytes()
         file.unlink()
@@ -287,9 +285,7 @@ async def test_regular_listing_shares_blob_that_is_back(environment: Environment
 
 async def test_checksums_of_chunks(environment: Environment) -> None:
     image = build_image(layer_size=100_000)
-    environment.add(image, NAME)
-    async with environment.store().running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image) as store:
         data = image.blobs[image.layers[0]]
         chunks = [data[start : start + 4096] for start in range(0, len(data), 4096)]
         want = tuple(map(checksum_of, chunks))
@@ -298,9 +294,7 @@ async def test_checksums_of_chunks(environment: Environment) -> None:
 
 async def test_corrupt_layer_stays_withdrawn(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
-    async with environment.store(timing=Timing(list_interval_seconds=0.1)).running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, timing=Timing(list_interval_seconds=0.1)) as store:
         corrupt(blob_file(environment, image.layers[0]))
         with pytest.raises(SourceUnavailable, match="does not match its digest"):
             await store.checksums(image.layers[0], 4096)
@@ -354,10 +348,8 @@ async def test_restart_of_containerd_withdraws_nothing(environment: Environment)
 
 async def test_files_are_served_without_containerd(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
     timing = Timing(grace_seconds=0.0)
-    async with environment.store(content_dir=environment.containerd.content_dir, timing=timing).running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, content_dir=environment.containerd.content_dir, timing=timing) as store:
         await asyncio.to_thread(environment.containerd.stop)
         await eventually(lambda: "disconnected" in repr(store), "disconnected")
         data = image.blobs[image.layers[0]]
@@ -369,9 +361,7 @@ async def test_files_are_served_without_containerd(environment: Environment) -> 
 
 async def test_blobs_without_files_are_withdrawn_without_containerd(environment: Environment) -> None:
     image = build_image()
-    environment.add(image, NAME)
-    async with environment.store(timing=Timing(grace_seconds=0.2, retry_seconds_max=0.2)).running():
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image, timing=Timing(grace_seconds=0.2, retry_seconds_max=0.2)):
         await asyncio.to_thread(environment.containerd.stop)
         await environment.until_shared(set())
         assert environment.advertised.tags == {}

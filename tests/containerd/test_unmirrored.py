@@ -1,7 +1,6 @@
 """A node reports the registries whose pulls bypass it."""
 
 import re
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,6 +10,7 @@ from app.content.manifest_document import BlobDescriptor, Platform
 from app.doctor.mirroring import unmirrored_text
 from app.settings import load_settings
 from tests.containerd.fleet import REGISTRY_NAME, running_fleet
+from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.oci import LAYER, MANIFEST, build_image
 
@@ -101,7 +101,7 @@ def test_commands_warn_until_the_image_is_removed(new_folder: Callable[[], Path]
         doctor = ("doctor", "--containerd-socket", str(machine.containerd.socket))
         for words in (("status",), ("selftest", *option), doctor):
             command = machine.host.command(forked_peerd(), *words)
-            run = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+            run = completed(command, timeout=120)
             output = " ".join((run.stdout + run.stderr).split())
             assert run.returncode == 0, output
             assert f"{registry} (1 image, 1.0 MiB)" in output

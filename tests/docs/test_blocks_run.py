@@ -14,6 +14,7 @@ import pytest
 
 from tests.docs.markdown import ROOT, Page, pages
 from tests.docs.reader import own_namespaces, reader_environ
+from tests.support.commands import completed
 from tests.support.needs import installed
 
 FILE_SIZE = 32_000_000
@@ -104,15 +105,7 @@ def test_python_blocks(program: str, tmp_path: Path) -> None:
     installed("serf", "serf")
     (tmp_path / "block.py").write_text(program, encoding="utf-8")
     (tmp_path / "node_b.py").write_text(_NODE_B, encoding="utf-8")
-    result = subprocess.run(
-        [*own_namespaces(), "bash", "-c", _CLUSTER],
-        cwd=tmp_path,
-        env=reader_environ(),
-        text=True,
-        capture_output=True,
-        timeout=120,
-        check=False,
-    )
+    result = completed([*own_namespaces(), "bash", "-c", _CLUSTER], cwd=tmp_path, env=reader_environ(), timeout=120)
     logs = "\n".join(path.read_text(errors="replace")[-2000:] for path in tmp_path.glob("*.log"))
     assert result.returncode == 0, f"{result.stderr}\n{logs}"
     assert result.stdout == "node-b\n"

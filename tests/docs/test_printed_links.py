@@ -5,6 +5,7 @@ import subprocess
 import pytest
 
 from tests.docs.markdown import ROOT, Page
+from tests.support.commands import completed
 from tests.support.needs import installed
 
 REVISIONS = {"working tree": (), "0.3.0": ("13c56dbf",)}
@@ -13,7 +14,7 @@ PAGES_OF_CONTAINERD = {"docs/garbage-collection.md", "docs/hosts.md"}
 
 
 def git(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([installed("git", "git"), *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
+    return completed([installed("git", "git"), *arguments], cwd=ROOT)
 
 
 @pytest.mark.parametrize("revision", REVISIONS.values(), ids=REVISIONS)

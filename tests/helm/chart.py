@@ -14,6 +14,7 @@ from typing import Any
 import yaml
 
 from tests.support import yaml_texts
+from tests.support.commands import completed
 
 ROOT = Path(__file__).parents[2]
 CHART = ROOT / "deploy" / "helm"
@@ -57,12 +58,9 @@ def _packaged_program(name: str) -> Path:
 def helm(*arguments: str | Path, values: Values | None = None) -> subprocess.CompletedProcess[str]:
     """Run a command of Helm, with these values for `--values`."""
     value_arguments = ["--values", "-"] if values is not None else []
-    return subprocess.run(
+    return completed(
         [helm_program(), *arguments, *value_arguments],
         input=yaml.safe_dump(dict(values)) if values is not None else None,
-        capture_output=True,
-        text=True,
-        check=False,
         timeout=_SECONDS,
     )
 

@@ -20,6 +20,7 @@ from tests.containerd.network import Host, network
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import Document, helm_program
 from tests.helm.kubelet import Node
+from tests.support.commands import completed
 from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.program import Program
@@ -73,12 +74,9 @@ class Cluster:
 
     def run(self, *command: str | Path, folder: Path | None = None, **environ: str) -> subprocess.CompletedProcess[str]:
         """Run a command as an administrator, and wait for the resulting changes in the cluster."""
-        run = subprocess.run(
+        run = completed(
             command,
-            check=False,
             cwd=folder,
-            capture_output=True,
-            text=True,
             timeout=_SECONDS,
             env={"HOME": str(self._folder), "KUBECONFIG": str(self._kubeconfig), **environ},
         )
@@ -232,7 +230,7 @@ class Cluster:
         )
         process = self.node(next(iter(self.hosts))).process(document, pod["containers"][0]["name"])
         process = replace(process, environment={**process.environment, "KUBECONFIG": str(kubeconfig)})
-        run = subprocess.run(process.arguments, check=False, capture_output=True, text=True, timeout=_SECONDS)
+        run = completed(process.arguments, timeout=_SECONDS)
         self.logs[document["metadata"]["name"]] = run.stderr
         kind = "Complete" if run.returncode == 0 else "Failed"
         self.api.store(

@@ -17,6 +17,7 @@ from typing import Any
 
 from tests.containerd.network import Host
 from tests.helm.chart import Document, containers
+from tests.support.commands import completed
 from tests.support.forked import search_path
 
 _PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
@@ -132,13 +133,7 @@ class Node:
         """Run the init containers in order. Yields the name and result of each."""
         for container in owner["spec"]["template"]["spec"].get("initContainers", []):
             arguments: list[str | Path] = [*self.process(owner, container["name"]).arguments]
-            run = subprocess.run(
-                host.command(*arguments) if host else arguments,
-                check=False,
-                capture_output=True,
-                text=True,
-                timeout=_SECONDS,
-            )
+            run = completed(host.command(*arguments) if host else arguments, timeout=_SECONDS)
             yield container["name"], run
 
     def _field(self, path: str) -> str:

@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,7 @@ from tests.helm.conftest import Rendered
 from tests.helm.kubelet import Node
 from tests.helm.values import EXISTING_CONFIG_MAPS, EXISTING_SECRETS, MATRIX, NULL_VALUES
 from tests.support import yaml_texts
+from tests.support.commands import completed
 
 WITH_ALL_VALUES = pytest.mark.parametrize("values", MATRIX)
 CUSTOM_KINDS = {"PodMonitor", "PrometheusRule", "ServiceMonitor"}
@@ -279,9 +279,7 @@ def test_only_a_missing_certificate_prevents_the_start(
     (tmp_path / "peerd").write_text(f'#!/bin/sh\necho "$1"\n[ "$1" != {failing} ]\n')
     (tmp_path / "peerd").chmod(0o755)
     (prepare,) = peerd_of(rendered(values))["spec"]["template"]["spec"]["initContainers"]
-    run = subprocess.run(
-        prepare["command"], env={"PATH": f"{tmp_path}:/bin"}, capture_output=True, text=True, check=False
-    )
+    run = completed(prepare["command"], env={"PATH": f"{tmp_path}:/bin"})
     assert (set(run.stdout.split()), run.returncode) == (commands, code)
 
 

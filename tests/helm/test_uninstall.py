@@ -1,13 +1,13 @@
 """The script of the chart's Jobs, with time-outs, errors and large clusters."""
 
 import os
-import subprocess
 import sys
 import threading
 from pathlib import Path
 
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import CHART, Document
+from tests.support.commands import completed
 
 SCRIPT = CHART / "files" / "uninstall.py"
 NODES = 250
@@ -51,13 +51,8 @@ def run(api: ApiServer, folder: Path, step: str, daemon_set: str, *, seconds: fl
         f"--app={daemon_set}",
         f"--seconds={seconds}",
     )
-    result = subprocess.run(
-        [sys.executable, SCRIPT, *arguments],
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        env={"PATH": os.defpath, "KUBECONFIG": str(kubeconfig)},
+    result = completed(
+        [sys.executable, SCRIPT, *arguments], timeout=60, env={"PATH": os.defpath, "KUBECONFIG": str(kubeconfig)}
     )
     return result.returncode, result.stderr
 

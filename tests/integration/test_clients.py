@@ -5,7 +5,6 @@ skopeo and Podman take it from registries.conf, and crane and oras from the imag
 
 import json
 import os
-import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +12,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.support.commands import output_of, skopeo
 from tests.support.conda_programs import conda_folder
 from tests.support.needs import installed, need_root
 from tests.support.nodes import Node, running_alone
@@ -37,16 +37,11 @@ class Client:
 
     def run(self, program: str, *arguments: str | Path) -> str:
         """Run a program. Returns its output."""
-        run = subprocess.run(
+        return output_of(
             [program, *arguments],
-            check=False,
-            capture_output=True,
-            text=True,
             timeout=120,
             env={**os.environ, "CONTAINERS_REGISTRIES_CONF": str(self.folder / "registries.conf")},
         )
-        assert run.returncode == 0, run.stderr
-        return run.stdout
 
     def skopeo(self, *arguments: str | Path) -> str:
         files = ("--policy", self.folder / "policy.json", "--registries-conf", self.folder / "registries.conf")
@@ -67,11 +62,9 @@ def client() -> Iterator[Client]:
 def pushed(folder: Path, registry: Registry) -> Image:
     """Push an image to the registry as `org/app:v1`."""
     image = make_image(folder, {"amd64": [100_000]})
-    subprocess.run(
-        [installed("skopeo", "skopeo"), "--insecure-policy", "copy", "--all", "--dest-tls-verify=false",
-         f"oci:{image.layout}:1", f"docker://{registry.netloc}/org/app:v1"],
-        check=True, capture_output=True, timeout=120,
-    )  # fmt: skip
+    skopeo(
+        "copy", "--all", "--dest-tls-verify=false", f"oci:{image.layout}:1", f"docker://{registry.netloc}/org/app:v1"
+    )
     return image
 
 

@@ -3,7 +3,6 @@
 import hashlib
 import os
 import shutil
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
-from tests.support.needs import installed
+from tests.support.commands import skopeo
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.oci import Image, blobs_of, hash_of, make_image
 from tests.support.registry import Registry
@@ -39,18 +38,6 @@ def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
 def pulled(nodes: list[Node], image: Image, new_folder: Callable[[], Path]) -> dict[str, int]:
     """The blobs that skopeo received through the first node, with their sizes."""
     return copy(nodes[0], new_folder())
-
-
-def skopeo(*arguments: str) -> str:
-    run = subprocess.run(
-        [installed("skopeo", "skopeo"), "--insecure-policy", *arguments],
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=200,
-    )
-    assert run.returncode == 0, f"skopeo {' '.join(arguments)}: {run.stderr}"
-    return run.stdout
 
 
 def copy(node: Node, folder: Path) -> dict[str, int]:

@@ -1,8 +1,6 @@
 """Programs that start from a lazily loaded layer, on real nodes: blocks are shared, and the next node reads ahead."""
 
 import random
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -10,6 +8,7 @@ from app.fetching.scattered import BLOCK_BYTES
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.overlaybd import RemoteFile
+from tests.support.waiting import becomes_true
 
 SIZE = 40 << 20
 READS = [(0, 512), *((start, 9000) for start in random.Random(1).sample(range(0, SIZE - 9000, 5000), 40))]
@@ -22,24 +21,17 @@ def start_program(node: Node, url: str, data: bytes, reads: list[tuple[int, int]
         assert not file.problems
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def test_next_node_fetches_what_the_program_read_on_the_first(nodes: list[Node], blob_store: BlobStore) -> None:
     first, second, _ = nodes
     url, data = blob_store.publish("in-turn", SIZE)
     start_program(first, url, data)
-    until(lambda: first.metric("peerd_cache_bytes") == SIZE)
+    assert becomes_true(lambda: first.metric("peerd_cache_bytes") == SIZE, 60)
     assert next(line.count for line in blob_store.log() if line.count > 1) == BLOCK_BYTES
     assert blob_store.sent_of("/in-turn") < SIZE + 100
     wait_until_agreed(nodes)
 
     start_program(second, url, data, READS[:1])
-    until(lambda: second.metric("peerd_cache_bytes") == SIZE)
+    assert becomes_true(lambda: second.metric("peerd_cache_bytes") == SIZE, 60)
     beyond_chunks = second.metric("peerd_received_bytes_total", source="peer") - SIZE
     assert beyond_chunks > 3 * BLOCK_BYTES, "parts that the program has not read here"
     assert blob_store.sent_of("/in-turn") < SIZE + 100
@@ -50,5 +42,5 @@ def test_nodes_that_start_at_once_share_blocks(nodes: list[Node], blob_store: Bl
     cached = [node.metric("peerd_cache_bytes") for node in nodes]
     with ThreadPoolExecutor(len(nodes)) as programs:
         list(programs.map(lambda node: start_program(node, url, data), nodes))
-    until(lambda: [node.metric("peerd_cache_bytes") - SIZE for node in nodes] == cached)
+    assert becomes_true(lambda: [node.metric("peerd_cache_bytes") - SIZE for node in nodes] == cached, 60)
     assert blob_store.sent_of("/at-once") < 1.15 * SIZE, "the blocks of three nodes would be 0.39 copies"

@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 
+from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone
@@ -26,7 +27,7 @@ BASIC = 'Basic realm="tests"'
 
 def oras(*arguments: str | Path, folder: Path | None = None) -> subprocess.CompletedProcess[str]:
     command = [conda_folder("oras") / "oras", *arguments]
-    return subprocess.run(command, check=False, capture_output=True, text=True, timeout=120, cwd=folder)
+    return completed(command, timeout=120, cwd=folder)
 
 
 def copy(node: Node, image: str, layout: Path) -> subprocess.CompletedProcess[str]:

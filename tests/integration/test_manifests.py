@@ -2,7 +2,6 @@
 
 import gzip
 import json
-import subprocess
 from collections.abc import Callable, Iterator
 
 import httpx
@@ -10,6 +9,7 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
+from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.nodes import Node
 from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST, descriptor, document
@@ -258,12 +258,7 @@ def test_foreign_layers_are_downloaded_or_reported(nodes: list[Node], origin: Or
     ):
         origin.at(f"/v2/{kind}/{path}", file(data))
     peerd = forked_peerd()
-    ended = subprocess.run(
-        [peerd, *command, "--node", f"http://{node.netloc}", f"reg.test/{kind}:v1"],
-        capture_output=True,
-        check=False,
-        text=True,
-    )
+    ended = completed([peerd, *command, "--node", f"http://{node.netloc}", f"reg.test/{kind}:v1"])
     assert ended.returncode == 0, ended.stderr
     assert f"skipped: foreign layer {made.digest_of(forbidden)}" in ended.stderr
     assert made.digest_of(given) not in ended.stderr.partition("skipped")[2]

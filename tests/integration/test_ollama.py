@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
@@ -76,7 +77,7 @@ class Ollama:
 
     def pull(self, name: str) -> subprocess.CompletedProcess[str]:
         command = [*self.command, "pull", "--insecure", name]
-        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=120)
+        return completed(command, timeout=120)
 
     def blobs(self) -> set[str]:
         """The digests of the files that Ollama has."""

@@ -1,13 +1,13 @@
 """The `peerd` command next to another project whose package is also called `app`."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from app import __version__
+from tests.support.commands import completed
 
 
 @pytest.mark.parametrize(
@@ -20,14 +20,11 @@ from app import __version__
 def test_other_app_on_pythonpath_and_in_working_folder(tmp_path: Path, arguments: list[str], expected: str) -> None:
     (tmp_path / "app").mkdir()
     (tmp_path / "app" / "__init__.py").write_text("raise SystemExit('the other app was imported')")
-    run = subprocess.run(
+    run = completed(
         [Path(sys.executable).with_name("peerd"), *arguments],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(tmp_path)},
-        capture_output=True,
-        text=True,
         timeout=120,
-        check=False,
     )
     assert run.returncode == 0, run.stderr
     assert expected in run.stdout

@@ -3,7 +3,6 @@
 import re
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -15,6 +14,7 @@ from tests.containerd.unmirrored import unmirrored_image
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.blob_store import BlobStore
+from tests.support.commands import output_of
 from tests.support.made import content
 from tests.support.nodes import INSECURE, Node, end_node, start_node
 
@@ -290,5 +290,4 @@ def test_imported_modules() -> None:
         "import app.kubernetes.api\n"
         "assert 'kubernetes.client.api.core_v1_api' not in sys.modules\n"
     )
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    output_of([sys.executable, "-c", script])

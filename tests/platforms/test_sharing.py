@@ -16,6 +16,7 @@ from app.settings import Settings, load_settings
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
+from tests.support.commands import completed
 from tests.support.machine import Machine, machine
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.oci import OciImage, build_image
@@ -79,9 +80,7 @@ class Kubelet:
 
     def _ctr(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["ctr", "--address", str(self.settings().containerd_socket), "--namespace", "k8s.io", *arguments]
-        return self._machine.run(
-            lambda: subprocess.run(command, env=self._programs.environ, check=False, capture_output=True, text=True)
-        )
+        return self._machine.run(lambda: completed(command, env=self._programs.environ))
 
     def _write_files(self) -> None:
         for name, text in self._files.items():

@@ -11,12 +11,13 @@ from typing import Any
 import httpx
 import pytest
 
+from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
 from app.cache.small import store
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
-from app.content.source import SourceKind
+from app.content.source import Content, SourceKind
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
@@ -46,6 +47,13 @@ def listener_of(
         me="node-0",
         zone="",
     )
+
+
+async def cached(it: RunningCore, data: bytes) -> tuple[Content, Entry]:
+    content, entry = it.content(data)
+    assert await it.read(content, entry) == data
+    await it.settled()
+    return content, entry
 
 
 class Asker:
@@ -107,9 +115,7 @@ async def run_from(listener: PeerListener, key: ContentKey, data: bytes, first: 
 async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected: int) -> None:
     data, clock = pattern(26 * CHUNK + 5), Clock()
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
-        content, entry = it.content(data)
-        await it.read(content, entry)
-        await it.settled()
+        content, entry = await cached(it, data)
         it.cache._drop(entry, range(20, 21))
         assert await run_from(listener_of(it), content.key, data, first, until) == expected
         await it.assert_nothing_is_left_behind()
@@ -132,9 +138,7 @@ async def test_node_that_has_declined_a_request_sends_single_chunks_for_a_while(
     data, clock = pattern(4 * CHUNK), Clock()
     admission = Admission(uploads_max=1, rate_max=None, clock=clock)
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
-        content, entry = it.content(data)
-        await it.read(content, entry)
-        await it.settled()
+        content, _entry = await cached(it, data)
         assert [admission.admit("other", 0, CHUNK) for _ in range(2)] == [True, False]
         admission.ended("other", 0)
         listener = listener_of(it, admission)
@@ -146,9 +150,7 @@ async def test_node_that_has_declined_a_request_sends_single_chunks_for_a_while(
 async def test_run_stays_within_the_upload_limit(tmp_path: Path) -> None:
     data = pattern(10 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as it:
-        content, entry = it.content(data)
-        await it.read(content, entry)
-        await it.settled()
+        content, _entry = await cached(it, data)
         listener = listener_of(it, Admission(uploads_max=16, rate_max=3 * CHUNK, clock=Clock()))
         assert await run_from(listener, content.key, data, 0, str(len(data))) == 3
 
@@ -157,9 +159,7 @@ async def test_chunks_of_waiting_requests_are_not_evicted(tmp_path: Path) -> Non
     chunks = SENDING_AT_ONCE + 4
     data = pattern(chunks * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=len(data), chunk_size=CHUNK) as it:
-        content, entry = it.content(data)
-        assert await it.read(content, entry) == data
-        await it.settled()
+        content, _entry = await cached(it, data)
         listener = listener_of(it)
         askers = [Asker(listener, content.key, chunk, chunk + 1) for chunk in range(chunks)]
         asking = [asyncio.create_task(asker.ask()) for asker in askers]
@@ -175,9 +175,7 @@ async def test_chunks_of_waiting_requests_are_not_evicted(tmp_path: Path) -> Non
 async def test_chunks_are_not_evicted_while_the_next_one_of_a_request_is_checked(tmp_path: Path) -> None:
     data, clock = pattern(2 * CHUNK), Clock()
     async with running_core(tmp_path, [FakeSource(data)], quota=3 * CHUNK, chunk_size=CHUNK, clock=clock) as it:
-        content, entry = it.content(data)
-        assert await it.read(content, entry) == data
-        await it.settled()
+        content, entry = await cached(it, data)
         clock.now += 700.0  # The chunks are verified again.
         asker = Asker(listener_of(it), content.key, 0, 2)
         asker.may_take.set()
@@ -191,24 +189,14 @@ async def test_chunks_are_not_evicted_while_the_next_one_of_a_request_is_checked
         await it.assert_nothing_is_left_behind()
 
 
-@pytest.mark.parametrize(("method", "path"), [("GET", ""), ("POST", "/lease")])
+@pytest.mark.parametrize("lease", [None, {"without": []}])
 @pytest.mark.parametrize("last", [str(protocol.CHUNK_SIZE_MAX), "99999999999999999999", "9" * 5000])
-async def test_a_range_larger_than_any_chunk_is_refused(tmp_path: Path, method: str, path: str, last: str) -> None:
+async def test_a_range_larger_than_any_chunk_is_refused(tmp_path: Path, lease: object, last: str) -> None:
     """A blob that containerd shares would be read into memory as a whole."""
-    data, statuses = pattern(CHUNK), []
+    data = pattern(CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=CHUNK, chunk_size=CHUNK) as it:
         content, _ = it.content(data)
-        headers = [(b"range", f"bytes=0-{last}".encode())]
-        scope = {"type": "http", "method": method, "path": f"/contents/{content.key}{path}", "headers": headers}
-
-        async def receive() -> Any:
-            return {"type": "http.request", "body": b'{"without": []}'}
-
-        async def send(message: Any) -> None:
-            statuses.append(message.get("status"))
-
-        await listener_of(it)(scope, receive, send)
-    assert statuses[0] == 416
+        assert (await ask(listener_of(it), content.key, f"0-{last}", lease)).status_code == 416
 
 
 async def ask(
@@ -265,9 +253,7 @@ async def test_one_request_gets_the_leases_up_to_one_of_another_node(tmp_path: P
 async def test_block_of_a_rotten_chunk_is_not_sent(tmp_path: Path) -> None:
     data, clock = pattern(CHUNK), Clock()
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
-        content, entry = it.content(data)
-        await it.read(content, entry)
-        await it.settled()
+        content, entry = await cached(it, data)
         entry.file().write(b"rot", 5)
         clock.now += 3
         assert (await ask(listener_of(it), content.key, "0-99")).status_code == 404
