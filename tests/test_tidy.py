@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from app.settings import Settings
+from tests.support.commands import completed
 from tests.support.needs import installed
 
 ROOT = Path(__file__).parent.parent
@@ -31,7 +32,7 @@ MODULES = {str(path.relative_to(ROOT)): path for path in sources()}
 
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
+    return completed(words, cwd=ROOT)
 
 
 def users_of(*names: str) -> set[str]:
@@ -59,6 +60,12 @@ def test_options_come_from_settings_alone() -> None:
     readers = users_of("environ", "getenv")
     assert readers, "the search finds nothing"
     assert {one for one in readers if not one.startswith(("app/cli/", "app/demo/", "scripts/"))} == set()
+
+
+def test_tests_import_neither_test_files_nor_benchmarks() -> None:
+    """Shared code has its own module. `bench` imports `tests`, so its tests are in bench/tests."""
+    forbidden = re.compile(r"^ *(from|import) (bench\b|tests\b.*\btest_)", re.MULTILINE)
+    assert [path for path in (ROOT / "tests").rglob("*.py") if forbidden.search(path.read_text())] == []
 
 
 def test_released_options_still_exist() -> None:
