@@ -6,7 +6,7 @@ does not depend on the size of the download.
 
 import hashlib
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import BinaryIO, Final
 
@@ -19,6 +19,7 @@ from app.content.byte_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
 
+_BUFFER_BYTES: Final = 256 * 1024
 _IDLE_ATTEMPTS_MAX: Final = 5
 """Number of consecutive attempts without any new byte before giving up."""
 _PAUSE_SECONDS_MAX: Final = 10.0
@@ -118,7 +119,7 @@ class _Download:
             self._check_start(response)
             self._headers = response.headers
             self._tally.began(self._item.name, correlation_id, self._size, source_of(response.headers))
-            for piece in response.iter_raw():
+            for piece in _pieces(response):
                 self._write(piece)
                 self._tally.received(self._item.name, correlation_id, len(piece))
         if self._size is not None and self.offset < self._size:
@@ -183,7 +184,7 @@ class _Download:
             self._sink.truncate(0)
             self._sink.seek(0)
 
-    def _write(self, data: bytes) -> None:
+    def _write(self, data: memoryview) -> None:
         if self._size is not None and self.offset + len(data) > self._size:
             raise ContentChanged(f"{self._item.name} is longer than the expected {self._size} bytes")
         self._hash.update(data)
@@ -193,6 +194,24 @@ class _Download:
         except OSError as error:  # not a network error, so a retry would not help
             raise WriteFailed(f"cannot write {self._item.name} after {self.offset} bytes: {error}") from error
         self.offset += len(data)
+
+
+def _pieces(response: httpx.Response) -> Iterator[memoryview]:
+    """The body, in pieces that are valid until the next one. It may end early.
+
+    httpx copies each 64 KiB several times, which would double the CPU time of a pull. So a body of known length is read
+    from the socket, after the first piece, which has all that httpx has read ahead.
+    """
+    pieces = (memoryview(piece) for piece in response.iter_raw())
+    if "Content-Length" not in response.headers or "Transfer-Encoding" in response.headers:
+        yield from pieces
+    elif first := next(pieces, None):
+        yield first
+        connection = response.extensions["network_stream"].get_extra_info("socket")
+        left, buffer = int(response.headers["Content-Length"]) - len(first), memoryview(bytearray(_BUFFER_BYTES))
+        while left and (count := connection.recv_into(buffer[:left])):
+            left -= count
+            yield buffer[:count]
 
 
 def _validator(headers: Mapping[str, str]) -> str | None:
