@@ -69,12 +69,14 @@ def _load() -> None:
 
 def _renew_random_values() -> None:
     """Give this process its own values where a module draws them during its import."""
+    inherited, own = sys.modules["app.upstream.auth.token"].THIS_PROCESS, secrets.token_hex()
     for name, module in list(sys.modules.items()):
         if name.startswith(("app.", "peerd_gossip.")):
-            for value in vars(module).values():
+            for key, value in vars(module).items():
                 if type(value) is random.Random:
                     value.seed()
-    sys.modules["app.upstream.auth.token"]._THIS_PROCESS = secrets.token_hex()  # type: ignore[attr-defined]
+                elif value is inherited:
+                    setattr(module, key, own)
 
 
 def _fork() -> int:
