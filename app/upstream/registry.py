@@ -305,11 +305,13 @@ class Registry:
             # Only for blobs, which are large: Artifactory answers 400 to a request for a range of a manifest.
             headers = RANGE_OF_ONE_BYTE if isinstance(location, BlobInRegistry) else _ACCEPT_MANIFESTS
             send_probe = sending(self._client.peek, headers)
+            # The wrong root may refuse a valid credential.
+            probed = replace(location, on_refusal=None) if isinstance(location, ManifestInRegistry) else location
 
             async def probe(root: str) -> Evidence:
                 try:
                     url, budget = self._url(host, root, location), self._retries.begin(quick_retries=0)
-                    _, answer = await ask_at(location, url, send_probe, budget)
+                    _, answer = await ask_at(probed, url, send_probe, budget)
                 except UpstreamRefused:
                     return Evidence.NEEDS_LOGIN
                 except UpstreamUnavailable:

@@ -1,5 +1,8 @@
 """`--registry NAME=https://host/prefix`, for registries below a path and for pull-through projects."""
 
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
 import pytest
 
 from app.errors import PeerdError, UpstreamUnavailable
@@ -65,6 +68,15 @@ async def test_root_is_found_by_first_blob(open_source, path: str) -> None:
     async with upstream(mounted_at(path, Registry())) as store:
         source = await open_source(registry_at(f"{store.url}/hub"))
         assert await fetch(source, content(blob("example.local"), len(BLOB)), 5, 9) == BLOB[5:9]
+
+
+async def test_refusal_at_the_wrong_root_is_not_reported(open_source) -> None:
+    on_refusal = AsyncMock()
+    asked = replace(manifest("example.local"), authorization="Basic YTpi", on_refusal=on_refusal)
+    async with upstream(mounted_at("/v2/hub", Registry(), response(403))) as store:
+        source = await open_source(registry_at(f"{store.url}/hub"))
+        assert (await source.manifest(asked))[0] == MANIFEST
+    on_refusal.assert_not_called()
 
 
 async def test_root_is_found_if_manifests_have_no_ranges(open_source) -> None:
