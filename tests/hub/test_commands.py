@@ -108,9 +108,10 @@ def test_errors_name_invalid_models(hub: Hub, nodes: list[Node]) -> None:
     ],
 )
 def test_preheat_reports_invalid_list_of_files(hub: Hub, nodes: list[Node], page: bytes, reason: str) -> None:
-    commit = hub.repository("org/unlisted").push({"config.json": page})
-    hub.pages[f"api/models/org/unlisted/tree/{commit}"] = page
-    preheat = json.loads(peerd(nodes[0], "preheat", "hf://org/unlisted").stdout)
+    name = f"org/unlisted-{len(page)}"  # The nodes may still remember the commit of the previous case.
+    commit = hub.repository(name).push({"config.json": page})
+    hub.pages[f"api/models/{name}/tree/{commit}"] = page
+    preheat = json.loads(peerd(nodes[0], "preheat", f"hf://{name}").stdout)
     assert reason in preheat["nodes"][0]["error"]
     assert not [node for node in preheat["nodes"] if "stopped" in node["error"]]
 
