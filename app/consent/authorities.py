@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
 from app.consent.gate import Gate
-from app.consent.rule import Identity, Mode, Standing
+from app.consent.rule import ANONYMOUS, Identity, Mode, Standing
 from app.consent.subject import Authority, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -90,7 +90,9 @@ class ManifestAuthority(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifes
         try:
             stat = await ask(location)
         except (ContentUnknown, SourceLied, UpstreamDown, UpstreamRefused) as error:
-            if location.tag is None or (isinstance(error, UpstreamRefused) and error.status == 401):
+            # A policy for a private digest, such as Harbor's against vulnerabilities, holds for its tag too.
+            final = (401,) if identity == ANONYMOUS else (401, 403, 412)
+            if location.tag is None or (isinstance(error, UpstreamRefused) and error.status in final):
                 raise
             stat = await ask(replace(location, reference=location.tag))  # See `ManifestInRegistry`.
         if stat.digest != location.reference:
