@@ -43,6 +43,14 @@ class Digest:
         return cls(algorithm, encoded)
 
     @classmethod
+    def if_valid(cls, text: str) -> Self | None:
+        """Parse a digest; None if it is invalid, or has an algorithm that peerd cannot check."""
+        try:
+            return cls.parse(text)
+        except BadRequest:
+            return None
+
+    @classmethod
     def of(cls, data: bytes, algorithm: str = "sha256") -> Self:
         """The digest of `data`."""
         return cls(algorithm, hashlib.new(algorithm, data).hexdigest())

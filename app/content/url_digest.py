@@ -6,11 +6,10 @@ operator can store content. Even then, the digest is only a claim until the whol
 """
 
 import re
-from collections.abc import Collection, Iterator
-from urllib.parse import SplitResult, unquote, urlsplit
+from collections.abc import Collection
+from urllib.parse import unquote, urlsplit
 
 from app.content.digest import Digest
-from app.errors import BadRequest
 
 # Azure Container Registry, its clouds, and its data endpoints `<name>.<region>.data.azurecr.io` ("Mitigate data
 # exfiltration with dedicated data endpoints"). The leading label is required, so that `evilazurecr.io` does not match.
@@ -46,21 +45,22 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
     except ValueError:
         return None
     host = parts.netloc.lower()
-    if f"{parts.scheme}://{host}" in registry_hosts:
-        claims = [*_in_blob_path(parts), *_in_storage_path(parts), *_in_query(parts)]
-    elif parts.scheme != "https":
+    is_listed = f"{parts.scheme}://{host}" in registry_hosts
+    if not is_listed and parts.scheme != "https":
         # With plain http, anybody on the network path can answer for a public host.
         return None
-    elif _AZURE_REGISTRY.fullmatch(host):
-        claims = [*_in_blob_path(parts), *_in_storage_path(parts), *_in_query(parts)]
-    elif _MICROSOFT_REGISTRY.fullmatch(host):
-        claims = [*_in_blob_path(parts), *_in_storage_path(parts)]
-    elif _STORAGE_ACCOUNT.fullmatch(host):
-        claims = [*_in_storage_path(parts)]
-    else:
-        return None
-    # Contradictory claims are ignored.
-    return _parsed(claims[0]) if len(set(claims)) == 1 else None
+    has_queries = is_listed or _AZURE_REGISTRY.fullmatch(host)
+    is_registry = has_queries or _MICROSOFT_REGISTRY.fullmatch(host)
+    if is_registry and (match := _BLOB_PATH.fullmatch(parts.path)):
+        return Digest.if_valid(match[1])
+    if (is_registry or _STORAGE_ACCOUNT.fullmatch(host)) and (match := _STORAGE_PATH.fullmatch(parts.path)):
+        return Digest("sha256", match[2]) if match[2].startswith(match[1]) else None
+    if has_queries and parts.path in ("", "/"):
+        # Azure's data endpoints have no path, but `?…&d=sha256:<hex>…`. Contradictory claims are ignored.
+        pairs = (pair.partition("=") for pair in parts.query.split("&"))
+        claims = {unquote(value) for name, _, value in pairs if name == "d"}
+        return Digest.if_valid(claims.pop()) if len(claims) == 1 else None
+    return None
 
 
 def is_at_registry(url: str, *, registry_hosts: Collection[str]) -> bool:
@@ -69,29 +69,3 @@ def is_at_registry(url: str, *, registry_hosts: Collection[str]) -> bool:
     host = parts.netloc.lower()
     is_known = any(known.fullmatch(host) for known in (_AZURE_REGISTRY, _MICROSOFT_REGISTRY))
     return is_known or f"{parts.scheme}://{host}" in registry_hosts
-
-
-def _in_blob_path(parts: SplitResult) -> Iterator[str]:
-    if match := _BLOB_PATH.fullmatch(parts.path):
-        yield match[1]
-
-
-def _in_storage_path(parts: SplitResult) -> Iterator[str]:
-    if (match := _STORAGE_PATH.fullmatch(parts.path)) and match[2].startswith(match[1]):
-        yield f"sha256:{match[2]}"
-
-
-def _in_query(parts: SplitResult) -> Iterator[str]:
-    """The digest in `?…&d=sha256:<hex>…` of Azure's data endpoints, which have no path."""
-    if parts.path in ("", "/"):
-        for pair in parts.query.split("&"):
-            name, _, value = pair.partition("=")
-            if name == "d":
-                yield unquote(value)
-
-
-def _parsed(claim: str) -> Digest | None:
-    try:
-        return Digest.parse(claim)
-    except BadRequest:
-        return None

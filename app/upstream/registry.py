@@ -29,7 +29,6 @@ from app.content.manifest_document import (
 )
 from app.content.source import ManifestStat
 from app.errors import (
-    BadRequest,
     ContentUnknown,
     PeerdError,
     SourceLied,
@@ -58,6 +57,7 @@ from app.upstream.transport.exchange import ask
 log = logging.getLogger(__name__)
 
 _ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
+_DIGEST = "Docker-Content-Digest"
 _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
 # How long a mirror that gave no response is asked last. Each attempt may cost a client a time-out.
@@ -150,7 +150,7 @@ class Registry:
             # outage.
             raise UpstreamRefused(refusal_text(answer, str(location)), status=answer.status)
         body = _document(answer, location)
-        claimed = _digest(answer.headers) if isinstance(location.reference, str) else None
+        claimed = Digest.if_valid(answer.headers.get(_DIGEST, "")) if isinstance(location.reference, str) else None
         expected = claimed if isinstance(location.reference, str) else location.reference
         try:
             media_type = manifest_type(body, answer.headers.get("Content-Type", ""), expected)
@@ -448,7 +448,7 @@ def _document(answer: Answer, location: ManifestInRegistry | ListInRegistry) -> 
 
 def _stat_of_headers(headers: Mapping[str, str]) -> ManifestStat | None:
     """The manifest that a response to HEAD describes; None for a login page or missing headers."""
-    digest, media_type = _digest(headers), plain_type(headers.get("Content-Type", ""))
+    digest, media_type = Digest.if_valid(headers.get(_DIGEST, "")), plain_type(headers.get("Content-Type", ""))
     try:
         refuse_encoded(headers)  # The length would be that of the encoded bytes.
         size = content_length(headers)
@@ -465,10 +465,3 @@ def _has_field(data: bytes, name: str) -> bool:
     except ValueError:
         return False
     return isinstance(document, dict) and name in document
-
-
-def _digest(headers: Mapping[str, str]) -> Digest | None:
-    try:
-        return Digest.parse(headers.get("Docker-Content-Digest", ""))
-    except BadRequest:
-        return None

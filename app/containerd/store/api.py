@@ -20,7 +20,7 @@ from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.containerd.store.inventory import HeldBlob, Image
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
-from app.errors import BadRequest, SourceUnavailable
+from app.errors import SourceUnavailable
 
 # Labels with this prefix name blobs that the garbage collector keeps for as long as the labelled one.
 _PROTECTS = "containerd.io/gc.ref.content"
@@ -85,7 +85,7 @@ class ContainerdApi:
         response = await self._call(images_pb2, "Images", "List", images_pb2.ListImagesRequest())
         images = []
         for image in response.images:
-            digest = _digest(image.target.digest)
+            digest = Digest.if_valid(image.target.digest)
             if digest is not None:
                 target = BlobDescriptor(image.target.media_type, digest, image.target.size)
                 updated_at = image.updated_at.seconds + image.updated_at.nanos / 1e9
@@ -96,7 +96,7 @@ class ContainerdApi:
         """All complete blobs of the namespace. Raises ContainerdUnavailable."""
         held: dict[Digest, HeldBlob] = {}
         async for info in self._listed(content_pb2, "Content", content_pb2.ListContentRequest()):
-            digest = _digest(info.digest)
+            digest = Digest.if_valid(info.digest)
             if digest is not None:
                 is_pulled = any(name.startswith(_SOURCE) for name in info.labels)
                 held[digest] = HeldBlob(info.size, _protected_by(info.labels), is_pulled)
@@ -180,13 +180,5 @@ class ContainerdApi:
 
 def _protected_by(labels: Mapping[str, str]) -> frozenset[Digest]:
     """The blobs that a blob's labels protect (containerd's docs/garbage-collection.md, Garbage Collection Labels)."""
-    protected = (_digest(value) for name, value in labels.items() if name.startswith(_PROTECTS))
+    protected = (Digest.if_valid(value) for name, value in labels.items() if name.startswith(_PROTECTS))
     return frozenset(digest for digest in protected if digest is not None)
-
-
-def _digest(text: str) -> Digest | None:
-    """Parse a digest. Returns None for an algorithm that peerd cannot check."""
-    try:
-        return Digest.parse(text)
-    except BadRequest:
-        return None

@@ -15,7 +15,7 @@ import logging
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
@@ -40,7 +40,7 @@ from app.content.key import ContentKey
 from app.content.manifest_document import BlobDescriptor, children
 from app.content.names import Name, Resolution
 from app.content.source import Content, Sink, Stat
-from app.errors import BadRequest, SourceUnavailable
+from app.errors import SourceUnavailable
 from app.settings import Settings
 
 _log = logging.getLogger(__name__)
@@ -136,9 +136,9 @@ class ContainerdStore:
 
     # What is shared: these methods only read memory.
 
-    def shared(self, digest: Digest) -> SharedBlob | None:
+    def shared(self, digest: Digest | None) -> SharedBlob | None:
         """The blob of this digest, if it is shared."""
-        return self._shared.blobs.get(digest)
+        return None if digest is None else self._shared.blobs.get(digest)
 
     def images(self) -> Mapping[Name, Sequence[HeldImage]]:
         """The shared images of each repository, by `Name.of_scope`."""
@@ -159,15 +159,13 @@ class ContainerdStore:
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Size and media type of the first shared blob among `keys`. Only keys that consist of a digest are found."""
         for key in keys:
-            with suppress(BadRequest):
-                blob = self.shared(Digest.parse(key.text))
-                if blob is not None:
-                    return Stat(blob.size, None, blob.media_type)
+            if blob := self.shared(Digest.if_valid(key.text)):
+                return Stat(blob.size, None, blob.media_type)
         return None
 
     def can_serve(self, content: Content) -> bool:
         """Whether the content is a shared blob of the same size, and can be read now."""
-        blob = self.shared(content.digest) if content.digest is not None and content.key.names_digest else None
+        blob = self.shared(content.digest) if content.key.names_digest else None
         is_readable = self._content_dir is not None or self._api is not None
         return blob is not None and blob.size == content.size and is_readable
 

@@ -36,7 +36,7 @@ from app.content.key import ContentKey, common_name
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.source import Content, Offer, Sink, SourceKind
-from app.errors import BadRequest, SourceError, SourceUnavailable
+from app.errors import SourceError, SourceUnavailable
 
 log = logging.getLogger(__name__)
 
@@ -224,10 +224,7 @@ class SharedBlobs:
 
     def _blob_of(self, key: str) -> SharedBlob | None:
         """The blob that containerd shares under a key. Other sources that the key names are ignored."""
-        try:
-            return self._store.shared(Digest.parse(common_name(key)))
-        except BadRequest:
-            return None
+        return self._store.shared(Digest.if_valid(common_name(key)))
 
     async def verify(self, digest: Digest, chunk_size: int) -> tuple[bytes, ...]:
         """The checksum of each chunk, once the digest of the whole blob was verified. Raises SourceError.
