@@ -16,7 +16,7 @@ from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
 from app.consent.build import Consent
 from app.containerd.mirrors import kept_mirrors
-from app.containerd.store import SharedBlobs, store_for
+from app.containerd.store import ContainerdStore, SharedBlobs
 from app.doctor.watch import watched_mirroring
 from app.hub.hub import open_hubs
 from app.keeping.build import Keeping
@@ -155,7 +155,7 @@ async def _build(
     transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
 
     # Sources: containerd, other nodes and upstream
-    store = store_for(settings, threads.upstream, metrics.set_unmirrored)
+    store = ContainerdStore(settings, threads.upstream, metrics.set_unmirrored)
     shared = SharedBlobs(cache, store, base.advertiser.holder(), tasks=tasks)
     store.follow(shared.changed)
     client = stack.enter_context(closing(PeerClient(settings.node_name, base.certificates, threads.peers)))

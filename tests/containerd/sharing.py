@@ -8,10 +8,11 @@ from types import SimpleNamespace
 
 from app.cache.entry import Entry
 from app.containerd.store.content_store import ContainerdStore
-from app.containerd.store.inventory import Inventory, SharedBlob, ShareRule
+from app.containerd.store.inventory import Inventory, SharedBlob
 from app.containerd.store.shared_blobs import SharedBlobs
 from app.content.digest import Digest
 from app.content.key import ContentKey
+from app.settings import load_settings
 from tests.content.core import FakeSource, RunningCore, running_core
 
 
@@ -26,13 +27,8 @@ async def shared(
     file.write_bytes(data)
     listener = SimpleNamespace(held=lambda _keys: None, gone=lambda _keys: None)
     async with running_core(folder / "cache", [FakeSource(data)] if upstream else []) as it:
-        store = ContainerdStore(
-            socket=folder / "none.sock",
-            namespace="k8s.io",
-            rule=ShareRule(),
-            content_dir=folder / "content",
-            executor=it.threads.upstream,
-        )
+        options = {"containerd_socket": folder / "none.sock", "containerd_content_dir": folder / "content"}
+        store = ContainerdStore(load_settings({}, {}).model_copy(update=options), it.threads.upstream)
         blobs = SharedBlobs(it.cache, store, listener, tasks=it.tasks)
         store.follow(blobs.changed)
         store._set_shared(Inventory({blob.digest: blob}))

@@ -20,6 +20,8 @@ from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.content.source import Content, Stat
 from app.errors import SourceUnavailable
+from app.settings import load_settings
+from app.settings.values import MirroredRegistry
 from tests.containerd.daemon import Containerd
 from tests.containerd.releases import with_each_release
 from tests.support.oci import OciImage, build_image
@@ -75,14 +77,14 @@ class Environment:
     def store(
         self, rule: ShareRule = EVERYTHING, *, content_dir: Path | None = None, timing: Timing | None = None
     ) -> ContainerdStore:
-        store = ContainerdStore(
-            socket=self.containerd.socket,
-            namespace=self.containerd.namespace,
-            rule=rule,
-            content_dir=content_dir,
-            executor=self._executor,
-            timing=timing,
-        )
+        options = {
+            "containerd_socket": self.containerd.socket,
+            "containerd_namespace": self.containerd.namespace,
+            "containerd_content_dir": content_dir,
+            "hosts": tuple(MirroredRegistry(name, "https") for name in rule.registries),
+            "share_filter": rule.pattern,
+        }
+        store = ContainerdStore(load_settings({}, {}).model_copy(update=options), self._executor, timing=timing)
         store.follow(self.advertised.on_change)
         return store
 

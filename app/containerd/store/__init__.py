@@ -1,6 +1,6 @@
 """containerd's content store, as a source of bytes for this node and for others."""
 
-from app.containerd.store.content_store import ContainerdStore, store_for
+from app.containerd.store.content_store import ContainerdStore
 from app.containerd.store.shared_blobs import SharedBlobs
 
-__all__ = ["ContainerdStore", "SharedBlobs", "store_for"]
+__all__ = ["ContainerdStore", "SharedBlobs"]

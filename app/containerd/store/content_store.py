@@ -75,11 +75,8 @@ class ContainerdStore:
     """Shared content of containerd. A `Catalogue` of blobs and tags, which also reads their bytes.
 
     Args:
-        socket: containerd's socket, which may be missing.
-        namespace: of the shared images.
-        rule: which images are shared.
-        content_dir: containerd's content folder (`…/io.containerd.content.v1.content`) as this process sees it, or None
-            to read through containerd's API.
+        settings: name the shared images, containerd's socket, which may be missing, and its content folder. Without
+            that folder, bytes are read through containerd's API.
         executor: threads for reading files, hashing, and writing into sinks.
         timing: intervals and time limits.
         on_listed: called on the event loop with `unmirrored` after each listing.
@@ -87,20 +84,16 @@ class ContainerdStore:
 
     def __init__(
         self,
-        *,
-        socket: Path,
-        namespace: str,
-        rule: ShareRule,
-        content_dir: Path | None,
+        settings: Settings,
         executor: Executor,
-        timing: Timing | None = None,
         on_listed: Callable[[Sequence[Unmirrored]], None] = lambda _: None,
+        timing: Timing | None = None,
     ) -> None:
-        self._socket = socket
-        self._namespace = namespace
-        self._rule = rule
+        self._socket = settings.containerd_socket
+        self._namespace = settings.containerd_namespace
+        self._rule = ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter)
         self._executor = executor
-        self._content_dir = content_dir
+        self._content_dir = settings.containerd_content_dir
         self._followers: list[Callable[[Change], None]] = []
         self._on_listed = on_listed
         self.unmirrored: Sequence[Unmirrored] = ()
@@ -415,22 +408,6 @@ class ContainerdStore:
                 tags={tag: target for tag, target in self._shared.tags.items() if target != digest},
             )
         )
-
-
-def store_for(
-    settings: Settings,
-    executor: Executor,
-    on_listed: Callable[[Sequence[Unmirrored]], None],
-) -> ContainerdStore:
-    """The store that the options name. `executor` has threads for reading and hashing."""
-    return ContainerdStore(
-        socket=settings.containerd_socket,
-        namespace=settings.containerd_namespace,
-        rule=ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter),
-        content_dir=settings.containerd_content_dir,
-        executor=executor,
-        on_listed=on_listed,
-    )
 
 
 @dataclass(slots=True)
