@@ -39,11 +39,11 @@ async def test_checksums_are_dropped_with_blob() -> None:
     listener = SimpleNamespace(held=lambda _keys: None, gone=lambda _keys: None)
     store, blob = FakeStore(), SharedBlob(Digest.of(b"x"), MIB, "application/vnd.oci.image.layer.v1.tar+gzip")
     async with Tasks() as tasks:
-        shared_blobs = SharedBlobs(SimpleNamespace(get=lambda _key: None), store, listener, tasks=tasks)
+        shared_blobs = SharedBlobs(SimpleNamespace(chunk_size=MIB, get=lambda _key: None), store, listener, tasks=tasks)
         for _ in range(2):
             shared_blobs.changed(Change(added=(blob,)))
-            await shared_blobs.verify(blob.digest, MIB)
-            await shared_blobs.verify(blob.digest, MIB)
+            await shared_blobs.verify(blob.digest)
+            await shared_blobs.verify(blob.digest)
             shared_blobs.changed(Change(removed=(blob.digest,)))
     assert store.count == 2, "the blob is hashed once after each time that it was added"
 

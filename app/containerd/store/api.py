@@ -114,12 +114,9 @@ class ContainerdApi:
         request = content_pb2.ReadContentRequest(digest=str(digest), offset=offset, size=size)
         call = self._read(request, metadata=self._metadata)
         try:
-            async for response in call:
-                yield response.data
-        except grpc.aio.AioRpcError as error:
-            if error.code() in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.OUT_OF_RANGE):
-                raise BlobAbsent(f"containerd has no {digest} in namespace {self._namespace}") from error
-            raise self._unavailable(error) from error
+            with self._calling(reading=digest):
+                async for response in call:
+                    yield response.data
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
@@ -141,11 +138,10 @@ class ContainerdApi:
 
     async def _topics(self, call: Any) -> AsyncGenerator[str, None]:
         try:
-            async for envelope in call:
-                if envelope.namespace == self._namespace:
-                    yield envelope.topic
-        except grpc.aio.AioRpcError as error:
-            raise self._unavailable(error) from error
+            with self._calling():
+                async for envelope in call:
+                    if envelope.namespace == self._namespace:
+                        yield envelope.topic
         finally:
             call.cancel()
         raise ContainerdUnavailable(f"containerd at {self._socket} ended the stream of events")
@@ -166,16 +162,16 @@ class ContainerdApi:
     def _leased(self, lease: str) -> tuple[tuple[str, str], ...]:
         return (*self._metadata, ("containerd-lease", lease))
 
-    def _unavailable(self, error: grpc.aio.AioRpcError) -> ContainerdUnavailable:
-        kinds = {grpc.StatusCode.ALREADY_EXISTS: AlreadyExists, grpc.StatusCode.NOT_FOUND: NotFound}
-        return kinds.get(error.code(), ContainerdUnavailable)(f"containerd at {self._socket}: {reason_of(error)}")
-
     @contextmanager
-    def _calling(self) -> Iterator[None]:
+    def _calling(self, *, reading: Digest | None = None) -> Iterator[None]:
         try:
             yield
         except grpc.aio.AioRpcError as error:
-            raise self._unavailable(error) from error
+            if reading and error.code() in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.OUT_OF_RANGE):
+                raise BlobAbsent(f"containerd has no {reading} in namespace {self._namespace}") from error
+            kinds = {grpc.StatusCode.ALREADY_EXISTS: AlreadyExists, grpc.StatusCode.NOT_FOUND: NotFound}
+            kind = kinds.get(error.code(), ContainerdUnavailable)
+            raise kind(f"containerd at {self._socket}: {reason_of(error)}") from error
 
 
 def _protected_by(labels: Mapping[str, str]) -> frozenset[Digest]:

@@ -215,21 +215,22 @@ class ContainerdStore:
             self._hashed_bytes.pop(digest, None)
         chunks = checksums.finish()
         if chunks is None:
-            raise self._rejected(digest)
+            raise self.reject(digest)
         return chunks
 
     def hashed_bytes(self, digest: Digest) -> int:
         """How many bytes of a blob `checksums` has read so far; 0 while it does not run."""
         return self._hashed_bytes.get(digest, 0)
 
-    def reject(self, digest: Digest) -> None:
-        """Withdraw a corrupt blob for as long as containerd lists it."""
+    def reject(self, digest: Digest) -> SourceUnavailable:
+        """Withdraw a corrupt blob for as long as containerd lists it. Returns the error for its readers."""
         if digest not in self._corrupt:
             _log.error(
                 "containerd's blob %s is corrupted and is not shared; remove its image and pull it again", digest
             )
             self._corrupt.add(digest)
             self._withdraw(digest)
+        return SourceUnavailable(f"containerd's {digest} does not match its digest, and is no longer shared")
 
     def _shared_blob(self, digest: Digest) -> SharedBlob:
         blob = self.shared(digest)
@@ -298,12 +299,8 @@ class ContainerdStore:
             async with aclosing(self._pieces(blob, ByteRange(0, blob.size))) as pieces:
                 data = b"".join([piece async for piece in pieces])
         if Digest.of(data, blob.digest.algorithm) != blob.digest:
-            raise self._rejected(blob.digest)
+            raise self.reject(blob.digest)
         return data
-
-    def _rejected(self, digest: Digest) -> SourceUnavailable:
-        self.reject(digest)
-        return SourceUnavailable(f"containerd's {digest} does not match its digest, and is no longer shared")
 
     # Watching.
 

@@ -103,7 +103,7 @@ class StoreEntry(Entry):
         """Read the whole blob once, if necessary. Raises SourceError if it is corrupt."""
         if not self._is_verified and (has_mismatch or not self._has_checksums):
             try:
-                self.checksums[:] = b"".join(await self._shared_blobs.verify(self._digest, self.meta.chunk_size))
+                self.checksums[:] = b"".join(await self._shared_blobs.verify(self._digest))
             except SourceError:
                 self._has_checksums = False
                 if self._kept_open is not None:  # Otherwise the cache detaches it now.
@@ -129,17 +129,13 @@ class SharedBlobs:
     """
 
     def __init__(self, cache: ChunkCache, store: ContainerdStore, advertiser: HeldListener, *, tasks: Tasks) -> None:
+        self.chunk_size = cache.chunk_size
         self._cache = cache
         self._store = store
         self._advertiser = advertiser
         self._tasks = tasks
         self._verifications: dict[Digest, asyncio.Future[tuple[bytes, ...]]] = {}
         self._read_slots = asyncio.Semaphore(READS_MAX)
-
-    @property
-    def chunk_size(self) -> int:
-        """The chunk size of the cache."""
-        return self._cache.chunk_size
 
     def changed(self, change: Change) -> None:
         """Apply a change of containerd's content. To be called on the event loop."""
@@ -183,7 +179,7 @@ class SharedBlobs:
         blob = self._blob_of(key)
         if blob is not None:
             with suppress(SourceError):  # `lend` reports it.
-                await self.verify(blob.digest, self.chunk_size)
+                await self.verify(blob.digest)
 
     async def lend(self, key: str, span: ByteRange) -> Entry | None:
         """The chunks that cover `span` of a blob, read into memory, as an entry that claims to have all chunks.
@@ -194,7 +190,7 @@ class SharedBlobs:
         if blob is None or span.stop > blob.size:
             return None
         try:
-            checksums = await self.verify(blob.digest, self.chunk_size)
+            checksums = await self.verify(blob.digest)
             async with self._read_slots:
                 return await self._read(blob, span.chunks(self.chunk_size), checksums)
         except (SourceError, OSError) as error:
@@ -226,7 +222,7 @@ class SharedBlobs:
         """The blob that containerd shares under a key. Other sources that the key names are ignored."""
         return self._store.shared(Digest.if_valid(common_name(key)))
 
-    async def verify(self, digest: Digest, chunk_size: int) -> tuple[bytes, ...]:
+    async def verify(self, digest: Digest) -> tuple[bytes, ...]:
         """The checksum of each chunk, once the digest of the whole blob was verified. Raises SourceError.
 
         All callers share one reading of the blob. It continues if they stop waiting, and serves the next caller.
@@ -234,12 +230,12 @@ class SharedBlobs:
         result = self._verifications.get(digest)
         if result is None:
             result = self._verifications[digest] = asyncio.get_running_loop().create_future()
-            self._tasks.create_task(self._verify(digest, chunk_size, result), name=f"verify {digest}")
+            self._tasks.create_task(self._verify(digest, result), name=f"verify {digest}")
         return await asyncio.shield(result)
 
-    async def _verify(self, digest: Digest, chunk_size: int, result: "asyncio.Future[tuple[bytes, ...]]") -> None:
+    async def _verify(self, digest: Digest, result: "asyncio.Future[tuple[bytes, ...]]") -> None:
         try:
-            checksums = await self._store.checksums(digest, chunk_size)
+            result.set_result(await self._store.checksums(digest, self.chunk_size))
         except BaseException as error:
             if self._verifications.get(digest) is result:
                 del self._verifications[digest]
@@ -247,8 +243,6 @@ class SharedBlobs:
             result.exception()  # Callers may have stopped waiting.
             if not isinstance(error, SourceError):
                 raise
-        else:
-            result.set_result(checksums)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -265,7 +259,7 @@ class _ContainerdOffer:
     chunk: int
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
-        checksums = await self.shared_blobs.verify(self.digest, self.shared_blobs.chunk_size)
+        checksums = await self.shared_blobs.verify(self.digest)
         sink.expect_checksum(checksums[self.chunk])
         await self.store.fetch(self.digest, span, sink)
 
