@@ -228,11 +228,8 @@ def _merged(tables: Iterable[dict[str, Any]]) -> dict[str, Any]:
     merged: dict[str, Any] = {}
     for table in tables:
         for key, value in table.items():
-            previous = merged.get(key)
-            if isinstance(value, dict) and isinstance(previous, dict):
-                merged[key] = _merged([previous, value])
-            else:
-                merged[key] = value
+            are_tables = isinstance(value, dict) and isinstance(merged.get(key), dict)
+            merged[key] = _merged([merged[key], value]) if are_tables else value
     return merged
 
 

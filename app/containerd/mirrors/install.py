@@ -12,7 +12,7 @@ from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.hosts_toml import node_url
 from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.settings import Settings
-from app.settings.values import MirroredRegistry, RegistryLocation
+from app.settings.values import MirroredRegistry
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +98,10 @@ def install_mirrors(
     folder, url = folder or mirror_folder(settings), mirror_url(settings)
 
     def install(mirrored: MirroredRegistry) -> Outcome:
-        registry = RegistryName(mirrored.name)
-        return folder.install(registry, url, server=_server(mirrored, settings.registry), only=only)
+        """The server is the URL from `--registry`, or the `http://` URL from `--hosts`, or else the default."""
+        plain = f"http://{mirrored.name}" if mirrored.scheme == "http" else None
+        server = next((one.url for one in settings.registry if one.name == mirrored.name), plain)
+        return folder.install(RegistryName(mirrored.name), url, server=server, only=only)
 
     return [_result_of(one.name, partial(install, one)) for one in mirrored_registries(settings, folder)]
 
@@ -155,11 +157,3 @@ def _result_of(name: str, change: Callable[[], Outcome]) -> MirrorResult:
         return MirrorResult(name, change())
     except HostsDirRefused as error:
         return MirrorResult(name, None, str(error))
-
-
-def _server(mirrored: MirroredRegistry, registries: tuple[RegistryLocation, ...]) -> str | None:
-    """The registry's URL from `--registry`, or its `http://` URL from `--hosts`. None if the default URL applies."""
-    for location in registries:
-        if location.name == mirrored.name:
-            return location.url
-    return f"http://{mirrored.name}" if mirrored.scheme == "http" else None

@@ -145,18 +145,14 @@ def _servers_in(folder: Path) -> list[_Server]:
     file = folder / FILE
     try:
         document = hosts_toml.parse(file.read_bytes().decode() if file.exists() else "")
-        servers = list(_servers(document, folder))
+        hosts = document.get("host", {}).items()
+        servers = [(url, _settings(_checked(url, table, dict), folder)) for url, table in hosts]
+        servers.append((_checked("server", lower_keys(document).get("server", ""), str), _settings(document, folder)))
     except (HostsTomlRefused, TypeError, UnicodeDecodeError) as error:
         cause = "it is not UTF-8; containerd cannot read it either" if isinstance(error, ValueError) else error
         return [("", replace(_certificates(folder), problems=(f"the TLS settings in {file} are ignored: {cause}",)))]
     # containerd 1.6 cannot read a file without hosts, and then uses the certificates.
     return servers if "host" in document else [("", _certificates(folder)), *servers]
-
-
-def _servers(document: Mapping[str, Any], folder: Path) -> Iterator[_Server]:
-    for url, table in document.get("host", {}).items():
-        yield url, _settings(_checked(url, table, dict), folder)
-    yield _checked("server", lower_keys(document).get("server", ""), str), _settings(document, folder)
 
 
 def _settings(table: Mapping[str, Any], folder: Path) -> RegistryTls:
@@ -167,11 +163,8 @@ def _settings(table: Mapping[str, Any], folder: Path) -> RegistryTls:
         return Path(text if text.startswith("/") else os.path.normpath(folder / text))
 
     def pair(value: object) -> tuple[Path, Path]:
-        match value:
-            case [certificate, key]:
-                return path("client", certificate), path("client", key or certificate)
-            case _:
-                return path("client", value), path("client", value)
+        certificate, key = value if isinstance(value, list) and len(value) == 2 else (value, value)
+        return path("client", certificate), path("client", key or certificate)
 
     keys = lower_keys(table)
     return RegistryTls(
