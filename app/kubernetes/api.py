@@ -91,11 +91,7 @@ class ApiServer:
         self._client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = _tls_context()
         self._client.user_agent = f"peerd/{__version__}"
         self._pod = pod
-
-    @property
-    def node(self) -> str:
-        """The name of the pod's node."""
-        return self._pod.node
+        self.node = pod.node
 
     def write_event(self, event: Event) -> None:
         """Create or update an event. Raises ValueError if the server will never accept it."""

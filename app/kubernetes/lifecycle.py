@@ -8,7 +8,8 @@ and *active* before it tries to connect or to transfer. Here, *connected* means 
 arrived or that there is no other node, and *active* that a client has received bytes from a peer.
 """
 
-from collections.abc import Collection
+import math
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from typing import Literal
@@ -81,7 +82,7 @@ class Lifecycle:
 
     def __init__(self) -> None:
         self._state = _State.INITIALIZING
-        self._alone_since: float | None = None
+        self._alone_since = math.inf
         self._active = False
         self._mirror_fault: str | None = None
         self._unmirrored: frozenset[str] = frozenset()
@@ -94,58 +95,33 @@ class Lifecycle:
         """The events that are due for a serving node, in order."""
         if self._state in (_State.LEFT, _State.FAILED):
             return []
-        due = (self._connects(facts, now), self._becomes_active(facts), self._disconnects(facts), self._mirrors(facts))
-        return [one for one in (*due, self._finds_unmirrored(facts)) if one is not None]
+        return [*self._of_cluster(facts, now), *self._of_containerd(facts)]
 
-    def _connects(self, facts: NodeState, now: float) -> Occurrence | None:
-        if self._state is _State.CONNECTED:
-            return None
-        if connected_nodes := facts.exchanged & facts.alive:
+    def _of_cluster(self, facts: NodeState, now: float) -> Iterator[Occurrence]:
+        if self._state is not _State.CONNECTED and (connected_nodes := facts.exchanged & facts.alive):
             self._state = _State.CONNECTED
-            return Occurrence(Reason.CONNECTED, "Normal", f"filters exchanged with {_joined_names(connected_nodes)}")
-        if self._state is not _State.INITIALIZING:
-            return None
-        if facts.alive:
-            self._alone_since = None  # wait for the Bloom filters of these nodes
-            return None
-        if self._alone_since is None:
-            self._alone_since = now
-        if now - self._alone_since < ALONE_SECONDS:
-            return None
-        self._state = _State.ALONE
-        return Occurrence(
-            Reason.CONNECTED,
-            "Normal",
-            f"no other node found within {ALONE_SECONDS:.0f} s; serving alone until one joins",
-        )
+            yield Occurrence(Reason.CONNECTED, "Normal", f"filters exchanged with {_joined_names(connected_nodes)}")
+        # While there are other nodes, wait for their Bloom filters.
+        self._alone_since = math.inf if facts.alive else min(self._alone_since, now)
+        if self._state is _State.INITIALIZING and now - self._alone_since >= ALONE_SECONDS:
+            self._state = _State.ALONE
+            detail = f"no other node found within {ALONE_SECONDS:.0f} s; serving alone until one joins"
+            yield Occurrence(Reason.CONNECTED, "Normal", detail)
+        if self._state is _State.CONNECTED and not self._active and facts.from_peers > 0:
+            self._active = True
+            yield Occurrence(Reason.ACTIVE, "Normal", "a client has received bytes from a peer")
+        if self._state is _State.CONNECTED and not facts.alive:
+            self._state = _State.DISCONNECTED
+            yield Occurrence(Reason.DISCONNECTED, "Warning", "all other nodes are gone; serving alone until one joins")
 
-    def _becomes_active(self, facts: NodeState) -> Occurrence | None:
-        if self._active or self._state is not _State.CONNECTED or facts.from_peers <= 0:
-            return None
-        self._active = True
-        return Occurrence(Reason.ACTIVE, "Normal", "a client has received bytes from a peer")
-
-    def _disconnects(self, facts: NodeState) -> Occurrence | None:
-        if self._state is not _State.CONNECTED or facts.alive:
-            return None
-        self._state = _State.DISCONNECTED
-        return Occurrence(Reason.DISCONNECTED, "Warning", "all other nodes are gone; serving alone until one joins")
-
-    def _mirrors(self, facts: NodeState) -> Occurrence | None:
-        before, self._mirror_fault = self._mirror_fault, facts.mirror_fault
-        if before == facts.mirror_fault:
-            return None
-        if facts.mirror_fault is None:
-            return Occurrence(Reason.MIRROR, "Normal", "containerd is configured to use this node as a mirror again")
-        return Occurrence(
-            Reason.MIRROR, "Warning", f"containerd does not use this node as a mirror: {facts.mirror_fault}"
-        )
-
-    def _finds_unmirrored(self, facts: NodeState) -> Occurrence | None:
-        before, self._unmirrored = self._unmirrored, facts.unmirrored
-        if facts.unmirrored_text is None or facts.unmirrored <= before:
-            return None
-        return Occurrence(Reason.UNMIRRORED, "Warning", facts.unmirrored_text)
+    def _of_containerd(self, facts: NodeState) -> Iterator[Occurrence]:
+        if (fault := facts.mirror_fault) is None and self._mirror_fault is not None:
+            yield Occurrence(Reason.MIRROR, "Normal", "containerd is configured to use this node as a mirror again")
+        elif fault != self._mirror_fault:
+            yield Occurrence(Reason.MIRROR, "Warning", f"containerd does not use this node as a mirror: {fault}")
+        if facts.unmirrored_text is not None and facts.unmirrored - self._unmirrored:
+            yield Occurrence(Reason.UNMIRRORED, "Warning", facts.unmirrored_text)
+        self._mirror_fault, self._unmirrored = fault, facts.unmirrored
 
     def leaves(self) -> Occurrence | None:
         """The event for a regular shutdown, which is not a warning; None if the node was not connected."""
