@@ -68,12 +68,11 @@ class ApiRoots:
         evidence: list[Evidence] = []
         for root in roots:
             evidence.append(await probe(root))
-            if evidence[-1] is Evidence.FOUND:
-                self._choose(roots, root, _FOUND_SECONDS)
-                return root
-        best = roots[evidence.index(max(evidence))]
-        if evidence.count(Evidence.NEEDS_LOGIN) == 1:
-            self._choose(roots, best, _NEEDS_LOGIN_SECONDS)
+            if is_found := evidence[-1] is Evidence.FOUND:
+                break
+        best, now = roots[evidence.index(max(evidence))], self._clock()
+        if is_found or evidence.count(Evidence.NEEDS_LOGIN) == 1:
+            self._chosen[roots] = best, now, now + (_FOUND_SECONDS if is_found else _NEEDS_LOGIN_SECONDS)
         return best
 
     def recheck(self, roots: Sequence[str]) -> None:
@@ -81,7 +80,3 @@ class ApiRoots:
         if roots in self._chosen:
             root, since, until = self._chosen[roots]
             self._chosen[roots] = root, since, min(until, since + _RECHECK_SECONDS)
-
-    def _choose(self, roots: Sequence[str], root: str, seconds: float) -> None:
-        now = self._clock()
-        self._chosen[roots] = root, now, now + seconds

@@ -15,7 +15,6 @@ from app.upstream.messages import Answer
 from app.upstream.transport.body import REFUSES_RANGES, content_encoding, content_length, content_range, refuse_partial
 
 RANGE_OF_ONE_BYTE = {"Range": "bytes=0-0"}
-WHOLE: Mapping[str, str] = {}
 
 AskFor = Callable[[Mapping[str, str]], Awaitable[Answer]]
 """Requests the file with these headers."""
@@ -29,24 +28,19 @@ async def probe_file(ask_for: AskFor, what: str) -> Stat:
         SourceLied: the response contradicts itself.
     """
     answer = await ask_for(RANGE_OF_ONE_BYTE)
-    if answer.status == 416:
-        # There is no byte 0, so the file is empty (RFC 9110, section 15.5.17). A 416 has no validator and no media
-        # type, so request the whole file.
-        return _stat_of_whole(await ask_for(WHOLE), what, ranged=True)
+    # Without a byte 0, the file is empty (RFC 9110, section 15.5.17). A 416 has no validator and no media type, so
+    # request the whole file.
+    is_empty = answer.status == 416
     if answer.status == 206:
         with contextlib.suppress(SourceLied):
             span, total = content_range(answer.headers)
             if span == ByteRange(0, 1) and total != 0:
                 return _stat(answer.headers, total, ranged=True)
-    if answer.status == 206 or answer.status in REFUSES_RANGES:
-        answer = await ask_for(WHOLE)
-    return _stat_of_whole(answer, what, ranged=False)
-
-
-def _stat_of_whole(answer: Answer, what: str, *, ranged: bool) -> Stat:
+    if answer.status in (206, 416, *REFUSES_RANGES):
+        answer = await ask_for({})
     refuse_partial(answer, what)
     size = content_length(answer.headers)
-    return _stat(answer.headers, size, ranged=ranged and size == 0)
+    return _stat(answer.headers, size, ranged=is_empty and size == 0)
 
 
 def _stat(headers: Mapping[str, str], size: int | None, *, ranged: bool) -> Stat:

@@ -246,21 +246,14 @@ class UpstreamSource:
     async def _fetch(
         self, content: Content, location: Location, span: ByteRange, sink: Sink, accepts: Accepts | None
     ) -> None:
-        stat = content.stat
-        whole = span.covers(content.size) or not stat.ranged
-
-        def check(answer: Answer) -> None:
-            if whole:
-                check_whole(answer, stat, accepts)
-            else:
-                check_part(answer, span, stat, accepts)
-
+        whole = span.covers(content.size) or not content.stat.ranged
+        check: Callable[..., None] = check_whole if whole else partial(check_part, span=span)
         await self._transfer(
             location,
             # Without If-Range: some servers then send the whole file although nothing changed, and `check_part`
             # compares versions anyway.
             {} if whole else {"Range": f"bytes={span.start}-{span.stop - 1}"},
-            check,
+            partial(check, stat=content.stat, accepts=accepts),
             lambda response: copy_body(response, sink, len(span), from_whole=whole and not span.covers(content.size)),
         )
 

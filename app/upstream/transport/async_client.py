@@ -192,14 +192,13 @@ class ControlClient:
         """
         deadline = asyncio.get_running_loop().time() + self._answer_timeout_seconds
         async with self.stream(method, hop, headers=headers, content=content, on_connected=on_connected) as answer:
-            body = None
+            body, limit = None, asyncio.timeout_at(deadline)
             try:
-                async with asyncio.timeout_at(deadline):
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(None if needs_body else _UNNEEDED_BODY_SECONDS_MAX):
-                            body = await _short_body(method, answer, body_bytes_max)
+                async with limit, asyncio.timeout(None if needs_body else _UNNEEDED_BODY_SECONDS_MAX):
+                    body = await _short_body(method, answer, body_bytes_max)
             except TimeoutError as error:
-                raise UpstreamUnavailable(_too_late(hop, self._answer_timeout_seconds)) from error
+                if limit.expired():
+                    raise UpstreamUnavailable(_too_late(hop, self._answer_timeout_seconds)) from error
             return Answer(answer.status, answer.headers, body)
 
     async def peek(self, hop: Hop, headers: Mapping[str, str]) -> Answer:

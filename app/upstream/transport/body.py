@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import Sink, Stat
 from app.content.validator import Validator
-from app.errors import ContentChanged, PeerdError, RangesUnsupported, SourceLied, SourceUnavailable
+from app.errors import ContentChanged, RangesUnsupported, SourceLied, SourceUnavailable
 from app.http1 import Response
 from app.upstream.messages import Answer, failure
 from app.upstream.transport.dialler import reason
@@ -38,10 +38,8 @@ def content_range(headers: Mapping[str, str]) -> tuple[ByteRange | None, int | N
 
 def content_length(headers: Mapping[str, str]) -> int | None:
     """The value of `Content-Length`; None if the body is chunked or ends with the connection. Raises SourceLied."""
-    if "Transfer-Encoding" in headers:
-        return None
     length = headers.get("Content-Length")
-    if length is None:
+    if length is None or "Transfer-Encoding" in headers:
         return None
     if not (length.isascii() and length.isdigit() and len(length) <= 18):
         raise SourceLied("upstream's Content-Length is not a valid size")
@@ -157,7 +155,7 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
         SourceLied: the body has more than `size` bytes.
         Abandoned: the bytes are no longer needed.
     """
-    count = 0
+    count, total = 0, "an unknown number of" if size is None else size
 
     def write(piece: memoryview) -> None:
         nonlocal count
@@ -175,14 +173,9 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
             seconds_max=_READ_SECONDS_MAX,
         )
     except OSError as error:
-        raise _truncated(count, size, reason(error)) from error
+        raise SourceUnavailable(f"upstream ended after {count} of {total} bytes: {reason(error)}") from error
     if count < (size or 0) or (response.is_over and response.length):
-        raise _truncated(count, size, "closed")
-
-
-def _truncated(count: int, size: int | None, cause: str) -> PeerdError:
-    total = "an unknown number of" if size is None else size
-    return SourceUnavailable(f"upstream ended after {count} of {total} bytes: {cause}")
+        raise SourceUnavailable(f"upstream ended after {count} of {total} bytes: closed")
 
 
 def _check_encoding(answer: Answer, stat: Stat, accepts: Accepts | None) -> None:
