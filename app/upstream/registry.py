@@ -42,8 +42,7 @@ from app.errors import (
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiRoots, Evidence, api_roots
 from app.upstream.auth.challenge import challenges
-from app.upstream.auth.login import LogIns
-from app.upstream.auth.token import LoginScope, Tokens
+from app.upstream.auth.token import LogIns, LoginScope, Tokens
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.messages import Answer, Hop, Send, failure, refusal_text, sending
 from app.upstream.policy.guard import Guard

@@ -33,8 +33,7 @@ from app.errors import (
 )
 from app.http1 import Pool, Response
 from app.upstream.auth.credentials import CredentialFile
-from app.upstream.auth.login import LogIns
-from app.upstream.auth.token import THIS_PROCESS, Tokens
+from app.upstream.auth.token import THIS_PROCESS, LogIns, Tokens
 from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure, sending

@@ -1,4 +1,4 @@
-"""Bearer tokens of registries.
+"""Logins at registries, and their bearer tokens.
 
 This module exchanges a challenge and a credential for an `Authorization` (distribution, "Token Authentication
 Specification" and "OAuth2 Token Authentication"), and remembers it.
@@ -7,6 +7,11 @@ A credential is sent to its registry and to the token server that this registry 
 containers/image, containerd and Docker. Logins at token servers need this, and the registry, which gets the password
 anyway, is trusted to name the right server. But if the registry uses TLS, the credential is never sent to a token
 server without TLS.
+
+`LogIns` decides which host gets which credential. The first host gets the client's or the node's, as the caller
+says. The target of a redirect never gets another host's credential. It gets the node's credential for exactly that
+host only if a pull from a registry is redirected to a blob or manifest there, and otherwise an anonymous token: any
+server can redirect to any path, and the client receives the response.
 """
 
 import asyncio
@@ -23,11 +28,11 @@ from app.concurrency.single_flight import SingleFlight
 from app.content.json_text import parsed
 from app.content.keyed_hash import KeyedHash
 from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
-from app.upstream.auth.challenge import Challenge
+from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.messages import Answer, Hop, failure
 from app.upstream.policy.guard import Guard
-from app.upstream.policy.url import UpstreamUrl
+from app.upstream.policy.url import Origin, UpstreamUrl
 from app.upstream.retry import RetryBudget
 from app.upstream.transport.async_client import ControlClient
 from app.upstream.transport.exchange import ask
@@ -49,6 +54,8 @@ _TOKEN_BYTES_MAX = 256 * 1024
 # Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs
 # threads of the same pool, which may have only five.
 _LOOKUPS_MAX = 2
+# distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.
+_PULL = re.compile(r"/v2(?:/\w[\w.-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?", re.ASCII)
 _FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 _URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
 
@@ -241,6 +248,59 @@ class Tokens:
                     reason="redirect",
                 )
         return realm
+
+
+class LogIns:
+    """Handles 401 and 403 for one request and its redirects; a `LogIn` for `exchange.ask`.
+
+    Args:
+        scope: the scope of logins at the first host; None if the client must answer its challenge itself.
+        first: the first host.
+
+    Attributes:
+        challenge: the first `WWW-Authenticate` of the first host; None if there was none.
+    """
+
+    def __init__(
+        self, tokens: Tokens, guard: Guard, budget: RetryBudget, *, first: Origin, scope: LoginScope | None
+    ) -> None:
+        self._tokens = tokens
+        self._guard = guard
+        self._budget = budget
+        self._scope = scope
+        self._first = first
+        self._offered: dict[Origin, Sequence[Challenge]] = {}  # The latest challenges of each host.
+        self._attempts: dict[Origin, int] = {}
+        self.challenge: str | None = None
+
+    async def __call__(self, hop: Hop, refusal: Answer) -> str | None:
+        """The `Authorization` to send next to `hop`; None if there is nothing more to try.
+
+        Raises the same errors as `Tokens.login`.
+        """
+        origin = hop.url.origin
+        if origin == self._first:
+            self.challenge = self.challenge or refusal.headers.get("WWW-Authenticate")
+        scope = self._scope if origin == self._first else self._redirected(hop.url)
+        # A 403 after a login has no challenge, but another credential may have the missing permission. If a remembered
+        # password is refused, look for another one: ECR answers 403 to an expired password. A remembered token is kept,
+        # because a 403 may apply to a single image.
+        challenge = refusal.headers.get("WWW-Authenticate")
+        remembered = [one for one in challenges(hop.authorization) if one.scheme == "basic"]
+        offered = self._offered[origin] = challenges(challenge) or self._offered.get(origin) or remembered
+        if scope is None or not offered:
+            return None
+        login = await self._tokens.login(scope, offered, hop.authorization, self._attempts.get(origin, 0), self._budget)
+        if login is None:
+            return None
+        self._attempts[origin] = login.next_attempt
+        return login.authorization
+
+    def _redirected(self, url: UpstreamUrl) -> LoginScope:
+        # Without TLS, send credentials only to hosts that options name, because any server can redirect to any host.
+        is_unencrypted = url.origin.scheme != "https" and not self._guard.is_listed(url)
+        is_pull = self._scope is not None and not self._scope.client_only and _PULL.fullmatch(url.target) is not None
+        return LoginScope(None, url, url.repository, client_only=is_unencrypted or not is_pull)
 
 
 def _usable(offered: Iterable[Challenge]) -> list[Challenge]:
