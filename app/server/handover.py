@@ -150,21 +150,15 @@ async def _inherited(folder: Path, ended: asyncio.Event) -> Inherited | None:
         with _reachable(folder) as path:
             predecessor.connect(path)
         log.info("taking over from the peerd that uses %s", folder)
-        if listeners := await _received(predecessor, ended):
-            stack.pop_all()
-            return Inherited(predecessor, listeners)
-    return None
-
-
-async def _received(predecessor: socket.socket, ended: asyncio.Event) -> list[int]:
-    """The descriptors that the other process sends; none if it ends first. Raises OSError."""
-    predecessor.setblocking(False)
-    while not ended.is_set():
-        try:
-            return socket.recv_fds(predecessor, 64, _LISTENERS_MAX)[1]
-        except BlockingIOError:
+        predecessor.setblocking(False)
+        while not ended.is_set():
+            with contextlib.suppress(BlockingIOError):
+                if not (listeners := socket.recv_fds(predecessor, 64, _LISTENERS_MAX)[1]):
+                    break
+                stack.pop_all()
+                return Inherited(predecessor, listeners)
             await asyncio.sleep(POLL_SECONDS)
-    return []
+    return None
 
 
 @contextlib.contextmanager
