@@ -21,7 +21,7 @@ def release(server: ApiServer, key: str, *, joined_before: datetime) -> bool:
         try:
             if server.remove_taint(node, key):
                 click.echo(f"{node}: removed the taint {key}, because peerd did not")
-        except (LookupError, PermissionError) as error:
+        except (ConnectionError, PermissionError) as error:
             click.echo(f"{node}: cannot remove the taint {key}: {error}", err=True)
             is_done = False
     return is_done

@@ -81,7 +81,7 @@ def pod_of(environ: Mapping[str, str], *, node_name: str, host_name: str, accoun
     )
 
 
-class Unavailable(LookupError):
+class Unavailable(ConnectionError):
     """The API server is unreachable, too slow or overloaded. The request may have been carried out."""
 
     def __init__(self, why: str, retry_after_seconds: float = 0.0) -> None:

@@ -76,7 +76,7 @@ class Reports:
     @property
     def read_labels(self) -> ReadLabels | None:
         """Asks for the labels of the pod's node; None outside a cluster."""
-        return None if self._server is None else partial(_labels, self._server)
+        return None if self._server is None else partial(_in_daemon_thread, self._server.labels_of_node)
 
     @asynccontextmanager
     async def watching(self, node: Node) -> AsyncIterator[None]:
@@ -205,13 +205,6 @@ def _facts(node: Node) -> NodeState:
     alive = frozenset(member.name for member, state in others if state is MemberState.ALIVE)
     exchanged = node.gossip.statistics().exchanged_with
     return NodeState(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault, unmirrored, text)
-
-
-async def _labels(server: "ApiServer") -> Mapping[str, str]:
-    try:
-        return await _in_daemon_thread(server.labels_of_node)
-    except Unavailable as error:
-        raise ConnectionError(str(error)) from error
 
 
 async def _zone(server: "ApiServer") -> str | None:

@@ -180,7 +180,7 @@ class TestFaults:
         server.stop()
         with pytest.raises(Unavailable):
             api.write_event(connected(pod))
-        with pytest.raises(LookupError):
+        with pytest.raises(Unavailable):
             api.zone_of_node()
         server.start()
         api.write_event(connected(pod))
@@ -195,7 +195,7 @@ class TestFaults:
 
     def test_lost_response_is_not_retried_immediately(self, server: FakeApiServer, api: ApiServer) -> None:
         server.faults.drops_responses = True
-        with pytest.raises(LookupError):
+        with pytest.raises(Unavailable):
             api.zone_of_node()
         assert len(server.asked) == 1
 

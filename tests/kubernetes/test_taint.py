@@ -11,7 +11,7 @@ import pytest
 from app.cli.overdue import release
 from app.kubernetes import api as api_module
 from app.kubernetes.api import ApiServer
-from app.kubernetes.events import Pod
+from app.kubernetes.events import Pod, Unavailable
 from app.kubernetes.lifecycle import MIRROR_SECONDS, PEERS_SECONDS, NodeState, is_taint_removal_due
 from app.kubernetes.reporting import keep_untainted
 from tests.helm.api_server import Request
@@ -67,7 +67,7 @@ def test_taint_that_is_added_meanwhile_stays(
         return answer(request)
 
     monkeypatch.setattr(fake_server, "answer", change_first)
-    with pytest.raises(LookupError, match="409"):
+    with pytest.raises(Unavailable, match="409"):
         api_of(fake_server, tmp_path).remove_taint("new", KEY)
     assert fake_server.taints("new") == [KEY, "gpu"]
 
