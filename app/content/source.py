@@ -274,37 +274,28 @@ Named = ManifestInRegistry | FileAtUrl | HubRequest
 class Delegate(Protocol):
     """Other nodes that ask upstream on behalf of all, so that it gets only one or two requests from the cluster."""
 
-    async def resolve(self, name: Name, location: Named) -> Resolution | None:
+    async def resolve(self, name: Name, location: Named) -> Resolution | None:  # noqa: ARG002
         """The current resolution of a name, if two other nodes got the same one from upstream.
 
         None: this node must ask upstream itself.
         """
+        return None
 
-    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
+    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:  # noqa: ARG002
         """An unverified manifest by digest, and its media type. None: this node must ask upstream itself."""
+        return None
 
-    async def public_size(self, location: Requested) -> int | None:
+    async def public_size(self, location: Requested) -> int | None:  # noqa: ARG002
         """The size of content with a digest, if upstream gives it to anonymous requests.
 
         None: this node must ask upstream itself.
         """
+        return None
 
 
 @dataclass(frozen=True, slots=True)
-class NoDelegate:
+class NoDelegate(Delegate):
     """A `Delegate` that always returns None, for nodes without peers and for the delegates themselves.
 
     All instances are equal, so that concurrent requests are combined.
     """
-
-    async def resolve(self, name: Name, location: Named) -> Resolution | None:  # noqa: ARG002
-        """Return None."""
-        return None
-
-    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:  # noqa: ARG002
-        """Return None."""
-        return None
-
-    async def public_size(self, location: Requested) -> int | None:  # noqa: ARG002
-        """Return None."""
-        return None
