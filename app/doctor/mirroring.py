@@ -31,7 +31,7 @@ from app.containerd.mirrors import (
     search_path,
     unused_files,
 )
-from app.containerd.mirrors.registry_name import DEFAULT
+from app.containerd.mirrors.lookup import DEFAULT
 from app.containerd.store.inventory import Unmirrored
 from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
 from app.settings import MirroredRegistry, Settings

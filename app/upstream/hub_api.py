@@ -13,10 +13,10 @@ from dataclasses import replace
 from app.errors import UpstreamDown, UpstreamUnavailable
 from app.upstream.messages import Answer, Hop
 from app.upstream.policy.guard import Guard
+from app.upstream.redirects import ask
 from app.upstream.retry import RetryPolicy
 from app.upstream.transport.async_client import ControlClient, StreamedAnswer
 from app.upstream.transport.body import content_encoding
-from app.upstream.transport.exchange import ask
 
 BODY_BYTES_MAX = 32 << 20
 """Of a response that is held in memory; the list of a repository with 100,000 files fits."""

@@ -47,11 +47,10 @@ from app.upstream.config import RegistryNames, is_host_of, normal_registry, norm
 from app.upstream.messages import Answer, Hop, Send, failure, refusal_text, sending
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import RegistryAt, UpstreamUrl
-from app.upstream.probe import RANGE_OF_ONE_BYTE
+from app.upstream.redirects import ask
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport.async_client import ControlClient
-from app.upstream.transport.body import content_length, refuse_encoded
-from app.upstream.transport.exchange import ask
+from app.upstream.transport.body import RANGE_OF_ONE_BYTE, content_length, refuse_encoded
 
 log = logging.getLogger(__name__)
 
@@ -184,7 +183,7 @@ class Registry:
     async def ask(
         self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool, is_head: bool = False
     ) -> tuple[Hop, Answer]:
-        """Send a request to one host after the other, as containerd does. Raises as `exchange.ask` and `_hosts`.
+        """Send a request to one host after the other, as containerd does. Raises as `redirects.ask` and `_hosts`.
 
         `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give
         to it. `is_head`: the caller repeats the request with GET after a 405, as containerd does.

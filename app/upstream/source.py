@@ -40,15 +40,13 @@ from app.upstream.messages import Answer, Hop, Send, failure, sending
 from app.upstream.policy.guard import Guard, Resolve, resolve
 from app.upstream.policy.trust import Trust
 from app.upstream.policy.url import UpstreamUrl
-from app.upstream.probe import probe_file
-from app.upstream.redirects import Locations, request_hash
+from app.upstream.redirects import Locations, ask, request_hash
 from app.upstream.registry import Registry
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport.async_client import ControlClient, GuardedTransport
-from app.upstream.transport.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body
+from app.upstream.transport.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body, probe_file
 from app.upstream.transport.connections import ByteConnections
 from app.upstream.transport.dialler import Dialler
-from app.upstream.transport.exchange import ask
 
 _IDLE_CONNECTIONS_MAX = 64
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from app.containerd.mirrors import hosts_dir, hosts_toml
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFile, Outcome
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import RegistryName
 from tests.containerd.folders import snapshot, write_files
 from tests.containerd.hosts_texts import hosts_texts
 

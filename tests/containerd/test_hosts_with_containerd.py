@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from app.cli.authority import issue, new_authority
 from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.hosts_toml import node_url
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import RegistryName
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import write_files
 from tests.containerd.registry import tiny_registry

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import RegistryName
 
 
 @pytest.mark.parametrize(

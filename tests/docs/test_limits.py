@@ -39,7 +39,7 @@ CONSTANTS = {
     "size of a gossip message": "peerd_gossip.replication.messages:FRAME_BYTES_MAX",
     "entries in the list of members": "peerd_gossip.replication.messages:ROSTER_MAX",
     "size of a manifest": "app.content.manifest_document:DOCUMENT_SIZE_MAX",
-    "redirects for one request": "app.upstream.transport.exchange:_REDIRECTS_MAX",
+    "redirects for one request": "app.upstream.redirects:_REDIRECTS_MAX",
     "concurrent responses that cannot be cached": "app.fetching.uncached:UNCACHED_MAX",
     "time that a credential helper may run": "app.upstream.auth.credential_helpers:RUN_SECONDS_MAX",
     "concurrent requests to model hubs for documents that peerd caches": "app.upstream.hub_api:REQUESTS_MAX",

@@ -9,7 +9,7 @@ import pytest
 
 from app.containerd.mirrors import hosts_toml, registry_hosts
 from app.containerd.mirrors.hosts_dir import HostsDir
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import RegistryName
 from app.content.location import FileAtUrl
 from app.errors import ContentUnknown, UpstreamDown, UpstreamForbidden, UpstreamRefused, UpstreamUntrusted
 from app.settings import Address

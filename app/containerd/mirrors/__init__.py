@@ -12,8 +12,7 @@ from app.containerd.mirrors.install import (
     restore_mirrors,
     search_path,
 )
-from app.containerd.mirrors.lookup import entry_of, joined_path, unused_files
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import RegistryName, entry_of, joined_path, unused_files
 from app.containerd.mirrors.servers import registry_hosts, registry_tls
 from app.containerd.mirrors.watcher import kept_mirrors
 

@@ -34,8 +34,10 @@ from pathlib import Path
 from app.containerd.mirrors import hosts_toml, managed_list
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, Mirror
 from app.containerd.mirrors.lookup import (
+    DEFAULT,
     FILE,
     HostSettings,
+    RegistryName,
     certificates_in,
     entries,
     entry_of,
@@ -43,7 +45,6 @@ from app.containerd.mirrors.lookup import (
     settings_in,
     unlink_joined_paths,
 )
-from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.errors import PeerdError
 
 _TEMPORARY = ".hosts.toml.peerd-new"

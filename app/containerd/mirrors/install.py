@@ -10,7 +10,7 @@ from app.containerd.config import DEFAULT_MIRROR_FOLDERS, USUAL_MIRROR_FOLDER, C
 from app.containerd.mirrors import managed_list
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.hosts_toml import node_url
-from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
+from app.containerd.mirrors.lookup import DEFAULT, RegistryName
 from app.settings import Settings
 from app.settings.values import MirroredRegistry
 

@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import RegistryName
 
 _FILE = ".kept-by-peerd"
 _TEMPORARY = ".kept-by-peerd.new"

@@ -20,8 +20,7 @@ from urllib.parse import urlsplit
 
 from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys, shared_tls, tls_of
-from app.containerd.mirrors.lookup import FILE, certificates_in, entry_of
-from app.containerd.mirrors.registry_name import RegistryName
+from app.containerd.mirrors.lookup import FILE, RegistryName, certificates_in, entry_of
 from app.settings.registry_hosts import RegistryHost, RegistryHosts, RegistryTls
 from app.settings.values import Address, JoinTarget
 

@@ -16,8 +16,8 @@ from app.containerd.config import ConfigUnreadable, read_config, release_at
 from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.hosts_dir import HostsDir, Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, keep_mirrors, mirror_folder, mirror_url
+from app.containerd.mirrors.lookup import DEFAULT, RegistryName
 from app.containerd.mirrors.managed_list import ManagedList
-from app.containerd.mirrors.registry_name import DEFAULT, RegistryName
 from app.settings import Settings
 
 log = logging.getLogger(__name__)

@@ -33,9 +33,9 @@ from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.messages import Answer, Hop, failure
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import Origin, UpstreamUrl
+from app.upstream.redirects import ask
 from app.upstream.retry import RetryBudget
 from app.upstream.transport.async_client import ControlClient
-from app.upstream.transport.exchange import ask
 
 # The specification: "If omitted, this defaults to 60 seconds".
 _EXPIRES_SECONDS = 60.0
@@ -251,7 +251,7 @@ class Tokens:
 
 
 class LogIns:
-    """Handles 401 and 403 for one request and its redirects; a `LogIn` for `exchange.ask`.
+    """Handles 401 and 403 for one request and its redirects; a `LogIn` for `redirects.ask`.
 
     Args:
         scope: the scope of logins at the first host; None if the client must answer its challenge itself.
