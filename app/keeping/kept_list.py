@@ -86,9 +86,10 @@ class KeptList:
         return self._goals.values()
 
     def undecided(self, others: Iterable[str]) -> frozenset[str]:
-        """The nodes that may yet find that an entry is for them."""
+        """The nodes that may yet find that an entry is for them. A list spreads while it is new to any node."""
         late: frozenset[str] = frozenset()
-        if asyncio.get_running_loop().time() < self._spread_at:
+        changed = (self.facts.nodes(Statement.CHANGED.about(identity)) for identity in self._by_goal)
+        if asyncio.get_running_loop().time() < self._spread_at or any(changed):
             late = frozenset([self.facts.me, *others]) - self.facts.nodes(Statement.APPLIED.about(self._list_id))
         return late | self.facts.nodes(Statement.UNDECIDED)
 
