@@ -72,7 +72,7 @@ class Fetcher:
         """
         goal, holdings = progress.goal, self._holdings
         holdings.save()
-        wanted, failure = None, None
+        wanted, failure, was_available = None, None, progress.upstream == "available"
         try:
             wanted, progress.upstream = await self._current(progress), "available"
         except PeerdError as error:
@@ -90,7 +90,8 @@ class Fetcher:
             progress.is_hashed = True
         via = Via.COPY if is_lost else Via.ANY
         whole = holdings.whole(goal.id) if is_held else None
-        is_trusted = progress.is_checked or (failure is not None and not is_lost)  # A refused node cannot check more.
+        # A copy that was made without upstream lacks its consent. A refused node cannot check more.
+        is_trusted = (progress.is_checked and was_available) if failure is None else progress.is_checked or not is_lost
         if whole is None or not (is_trusted or await self._is_complete(goal, whole, via)):
             progress.is_checked &= not is_held
             await self._download(progress, wanted, via)
@@ -116,7 +117,12 @@ class Fetcher:
         if not isinstance(image := goal.reference, ImageReference):
             return True
         plan = PullJob(PullInstruction(goal.id, (str(replace(image, digest=Digest.parse(held.version))),)), via=via)
-        await self._puller.plan(plan)
+        for blob in await self._puller.plan(plan):
+            if via is Via.ANY and not blob.urls:
+                try:
+                    await self._access.find(blob.location)  # Records consent for this node's credential.
+                except PeerdError:
+                    return False
         # Foreign layers are left out if they are unavailable, so such an image is read again.
         is_same = not plan.errors and plan.parts == held.parts
         return is_same and self._access.is_readable(image.location, map(Digest.parse, held.parts))

@@ -23,7 +23,11 @@ FAULTS = {
     "refused-tag-is-ignored": _fault(
         2, ("consent/access.py", "await self.gate.refuse(subject, identity)", "pass")
     ),
-    "refusal-covers-one-digest": _fault(2, ("consent/rule.py", "answer.status in (401, 403, 404)", "False")),
+    "refusal-covers-one-digest": _fault(
+        2,
+        ("consent/rule.py", "answer.status in (401, 403, 404)", "False"),
+        ("consent/access.py", "resolve(watched,", "resolve(tag,"),
+    ),
     "kept-content-yields-to-the-disk": _fault(
         3,
         ("keeping/rules.py", "if is_short and is_at_upstream:", "if is_short:"),

@@ -299,6 +299,8 @@ class Keeping:
             ]:
                 rule = 4 if upstream else 3 if tag in self._newest else 5
                 return Violation(rule, f"{image} does not become ready: {self._states()}")
+            if upstream and not self._is_open(image) and any(one["state"] == "ready" for one in goal["remarks"]):
+                return Violation(4, f"the holders of {image} do not find the registry again: {self._states()}")
         return None
 
     def _was_seen(self, image: Image) -> bool:

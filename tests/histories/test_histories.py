@@ -11,6 +11,12 @@ from tests.histories.steps import generated, shrunk
 
 ROOT = Path(__file__).parents[2]
 
+FOUND = {
+    "the only holder once lacked the chunk": 277024319,
+    "a private image is copied during an outage": 497439172,
+    "the list is new only to another node": 497441288,
+}
+
 
 def play(*options: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "tests.histories", "--seed", "1", "--jobs", "1", *options]
@@ -34,8 +40,9 @@ def test_old_fault_is_found() -> None:
 
 
 @pytest.mark.slow
-def test_only_holder_is_asked_although_it_once_lacked_the_chunk() -> None:
-    ran = play("--seed", "277024319", "--no-shrinking")
+@pytest.mark.parametrize("case", FOUND)
+def test_history_that_once_failed(case: str) -> None:
+    ran = play("--seed", str(FOUND[case]), "--no-shrinking")
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
