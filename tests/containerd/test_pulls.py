@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from app.cache.layout import Layout
 from tests.containerd.fleet import Fleet, Machine
 from tests.containerd.kubelet import pull_image
 from tests.support.needs import installed
@@ -84,6 +85,8 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     image = build_image(seed=f"before {registry_state}", layers=2, layer_size=5 * MIB)
     name = fleet.registry.publish(image, f"team/before-{registry_state}")
     pull_before_peerd_starts(a, name)
+    record = Layout(a.cache_dir).consent(hashlib.sha256(str(image.target).encode()).hexdigest())
+    a.node.program.wait_until(record.exists, "learning that the image is public")
     fleet.wait_until_advertised()
     before = a.node.metric("peerd_uploaded_bytes_total")
     away = fleet.registry.program.stopped() if registry_state == "stopped" else fleet.registry.host.unplugged()
