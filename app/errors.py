@@ -11,6 +11,7 @@ PeerdError
 │   ├── ContentUnknown              neither upstream nor a peer has it (404)
 │   ├── ContentChanged              upstream has a new version, so the started response cannot be completed
 │   ├── DigestMismatch              the complete content does not match its digest
+│   ├── NotCached                   no room for a download
 │   └── Unobtainable                all sources failed; retry later
 ├── UpstreamError               upstream refused or failed, or must not be asked
 │   ├── UpstreamRefused             401, 403: it requires another credential
@@ -76,6 +77,10 @@ class ContentChanged(ContentError):
 
 class DigestMismatch(ContentError):
     """The complete content does not match its digest."""
+
+
+class NotCached(ContentError):
+    """A download did not stay in the cache, for lack of room."""
 
 
 class Unobtainable(ContentError):

@@ -13,7 +13,7 @@ from app.cache.chunk_cache import UNREADABLE_SECONDS, ChunkCache
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cache.room import overhead_of
 from app.content.key import ContentKey
-from app.errors import ContentError
+from app.errors import ContentError, NotCached
 
 log = logging.getLogger(__name__)
 
@@ -163,7 +163,7 @@ class Holdings:
             self._protect()
 
     def put(self, goal_id: str, holding: Holding) -> None:
-        """Record a version that was just downloaded, in place of the previous one. Raises ContentError."""
+        """Record a version that was just downloaded, in place of the previous one. Raises NotCached."""
         old = self.whole(goal_id)
         if old is not None and old.parts == holding.parts:
             keys = old.keys
@@ -174,7 +174,7 @@ class Holdings:
                 if entry.meta.content_id in holding.parts and entry.owned and advertised.is_whole(entry)
             }
             if missing := holding.parts.keys() - found:
-                raise ContentError(f"{min(missing)} did not stay in the cache; free space on its disk")
+                raise NotCached(f"{min(missing)} did not stay in the cache; free space on its disk")
             keys = tuple(found.values())
         self._change(goal_id, replace(holding, keys=keys))
         self._protect()

@@ -11,7 +11,7 @@ from app.concurrency.tasks import Tasks
 from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.reference import ImageReference
-from app.errors import PeerdError
+from app.errors import NotCached, PeerdError
 from app.keeping.facts import Facts, Statement
 from app.keeping.goal import Goal, GoalSource, Progress, Unsuitable
 from app.keeping.holdings import Holdings
@@ -131,6 +131,8 @@ class Keeper:
                 log.exception("%s (%s) failed", goal.reference, goal.reason)
             progress.state, progress.why = "failed", str(error) or type(error).__name__
             pause = RETRY_SECONDS[goal.reason] * 2 ** min(progress.failures, 20)
+            if isinstance(error, NotCached):  # While the disk fills, each attempt would download in vain.
+                pause = max(pause, self._interval_seconds)
             pause = min(pause, self._interval_seconds * SLOW_INTERVALS)
             progress.failures += 1
             if pause < ROUND_SECONDS:

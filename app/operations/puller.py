@@ -26,7 +26,7 @@ from app.content.manifest_document import Platform
 from app.content.reference import FileReference, ImageReference, ModelReference, parse_reference
 from app.content.source import Content
 from app.content.url_digest import digest_in_url
-from app.errors import ContentError, ContentUnknown, PeerdError, without_frames
+from app.errors import ContentError, ContentUnknown, NotCached, PeerdError, without_frames
 from app.hub.files import HubFile, HubFiles
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
@@ -395,7 +395,7 @@ class Puller:
             for content in one.cached:
                 try:
                     self._check_whole(content)
-                except ContentError as error:
+                except NotCached as error:
                     job.fail(one.positions, error)
 
     def _check_whole(self, content: Content) -> None:
@@ -403,7 +403,7 @@ class Puller:
         entry = verified or self._cache.get(content.key)
         if entry is None or not entry.whole:
             held = entry.held_bytes if entry is not None else 0
-            raise ContentError(
+            raise NotCached(
                 f"only {held} of {content.size} bytes stayed in the cache, which uses {self._cache.used_bytes} of"
                 f" {self._cache.limit}; raise --cache-size, or free space on its disk"
             )
