@@ -4,7 +4,7 @@ Labels never contain URLs, digests or credentials. The label `self` is the node'
 dashboards continue to work.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
 from itertools import product
 from typing import Literal
@@ -33,19 +33,25 @@ UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
 class Metrics:
     """The metrics of one node, in a separate registry, so that a test can run several nodes in one process."""
 
-    def __init__(self, node: str) -> None:  # noqa: PLR0915 -- one statement for each metric
+    def __init__(self, node: str) -> None:
         self.registry = registry = CollectorRegistry()
         ProcessCollector(registry=registry)
         PlatformCollector(registry=registry)
-        gauge, histogram = partial(Gauge, registry=registry), partial(Histogram, registry=registry)
+        self._node = node
+        self._declare_durations(partial(Histogram, registry=registry))
+        gauge = partial(Gauge, registry=registry)
+        self._declare_bytes(self._counter, gauge)
+        self._declare_sources(self._counter, gauge)
+        self._declare_state(gauge)
 
-        def counter(name: str, text: str, **labels: Iterable[str]) -> Counter:
-            """A counter whose series for these values of its labels exist from the start."""
-            family = Counter(name, text, list(labels), registry=registry)
-            for values in product(*labels.values()) if labels else ():
-                family.labels(*values)
-            return family
+    def _counter(self, name: str, text: str, **labels: Iterable[str]) -> Counter:
+        """A counter whose series for these values of its labels exist from the start."""
+        family = Counter(name, text, list(labels), registry=self.registry)
+        for values in product(*labels.values()) if labels else ():
+            family.labels(*values)
+        return family
 
+    def _declare_durations(self, histogram: Callable[..., Histogram]) -> None:
         self.request_duration = histogram(
             "peerd_request_duration_seconds",
             "Duration of requests, from the first byte of the request to the last byte of the response.",
@@ -59,20 +65,13 @@ class Metrics:
             ["self"],
             buckets=_DISCOVERY_SECONDS,
         )
-        peer_speed = histogram(
-            "peerd_peer_response_speed_mib_per_second",
-            "Speed of responses from peers, from the request to the last byte.",
-            ["self", "op"],
-            buckets=_MIB_PER_SECOND,
-        )
-        upstream_speed = histogram(
-            "peerd_upstream_response_speed_mib_per_second",
-            "Speed of responses from upstream, from the request to the last byte.",
-            ["self", "op"],
-            buckets=_MIB_PER_SECOND,
-        )
-        self._speed_of = {SourceKind.PEER: cache(peer_speed.labels), SourceKind.UPSTREAM: cache(upstream_speed.labels)}
-        self._node = node
+        self._speed_of = {}
+        for kind, senders in ((SourceKind.PEER, "peers"), (SourceKind.UPSTREAM, "upstream")):
+            name = f"peerd_{kind.value}_response_speed_mib_per_second"
+            text = f"Speed of responses from {senders}, from the request to the last byte."
+            self._speed_of[kind] = cache(histogram(name, text, ["self", "op"], buckets=_MIB_PER_SECOND).labels)
+
+    def _declare_bytes(self, counter: Callable[..., Counter], gauge: Callable[..., Gauge]) -> None:
         served = counter(
             "peerd_served_bytes_total",
             "Bytes sent to clients of this node, by the source that they came from when they were first sent.",
@@ -109,6 +108,8 @@ class Metrics:
             "peerd_chunks_not_kept_total",
             "Chunks that could not be written to the cache's disk; they were served from memory and are not cached.",
         )
+
+    def _declare_sources(self, counter: Callable[..., Counter], gauge: Callable[..., Gauge]) -> None:
         self.members = gauge("peerd_members", "Members of the cluster, including this node.", ["state"])
         self.index_keys = gauge("peerd_index_keys", "Keys of all members, by their filters' own counts.")
         self.false_positives = counter(
@@ -146,6 +147,8 @@ class Metrics:
             "Responses with the last known version of a tag, file or model, because upstream did not answer.",
             kind=STALE_KINDS,
         )
+
+    def _declare_state(self, gauge: Callable[..., Gauge]) -> None:
         self.certificate_expiry = gauge(
             "peerd_certificate_expiry_timestamp_seconds",
             "Expiry time of this node's certificate, in seconds since the epoch; 0 without a certificate.",
