@@ -9,7 +9,7 @@ from app.content.names import Name, Resolution
 from app.hub.files import HubFile
 from app.hub.listing import Listing, is_card
 from app.hub.memory import HubMemory, Stored
-from app.hub.response import HubRefused, HubResponse
+from app.hub.response import HubRefused
 from app.hub.source import Unlisted
 from app.hub.target import Target
 
@@ -24,6 +24,7 @@ class Listed:
         stored: names its listing.
         listing: None if the hub has not answered, so that the listing must be read from a node.
         credential: the client's, if the repository is private.
+        is_private: whether the hub gives its files only to tokens.
     """
 
     target: Target
@@ -31,6 +32,11 @@ class Listed:
     listing: Listing | None
     credential: str | None = field(repr=False)
     is_private: bool
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the hub has confirmed this within the time to live. Otherwise it has not answered."""
+        return self.listing is not None
 
 
 class RepositoryAuthority(Authority[Listed]):
@@ -102,8 +108,11 @@ class ResponseAuthority(Authority[Answered]):
             if error.response.is_refusal:
                 raise
             return Version(None, Answered(self._target, Stored(error.response), None))
-        if credential != self._authorization:
-            _check_complete(stored.response)
+        if credential != self._authorization:  # The client's token may get more than this anonymous response.
+            if stored.response.is_refusal:
+                raise HubRefused(stored.response)
+            if stored.response.is_masked:
+                raise Inconclusive("the hub hides the hashes of files from anonymous requests")
         return _version(self._memory, found, Answered(pinned, stored, credential), is_private=credential is not None)
 
     async def last_known(self, identity: Identity) -> Version[Answered] | None:
@@ -114,13 +123,10 @@ class ResponseAuthority(Authority[Answered]):
             return None
         answered = Answered(pinned, known[0], identity.authorization)
         version = _version(self._memory, known[1], answered, is_private=is_private)
-        return None if not is_private and await self._is_gated(version.key) else version
-
-    async def _is_gated(self, key: ContentKey | None) -> bool:
-        """Whether a file that was public is not any more. The refusal of any file of its repository shows that."""
-        if key is None or not self._target.is_file or is_card(self._target.path):
-            return False
-        return await self._gate.ledger.is_closed(key, self._repository, self._host)
+        if is_private or version.key is None or not self._target.is_file or is_card(self._target.path):
+            return version
+        # A file that was public may not be any more. The refusal of any file of its repository shows that.
+        return None if await self._gate.ledger.is_closed(version.key, self._repository, self._host) else version
 
 
 def _version(memory: HubMemory, found: Resolution, details: T, *, is_private: bool) -> Version[T]:
@@ -133,11 +139,3 @@ def _version(memory: HubMemory, found: Resolution, details: T, *, is_private: bo
         age_seconds=memory.age_seconds(found),
         standing=Standing.PRIVATE if is_private else Standing.PUBLIC,
     )
-
-
-def _check_complete(response: HubResponse) -> None:
-    """Raise an error if a client's token may get more than this anonymous response."""
-    if response.is_refusal:
-        raise HubRefused(response)
-    if response.is_masked:
-        raise Inconclusive("the hub hides the hashes of files from anonymous requests")

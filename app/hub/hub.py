@@ -86,7 +86,7 @@ class Hub:
         """The entries of the paths in `content`. The hub is asked for their last commits, as long as it answers."""
         asked = asked_paths(content)
         repository = None if asked is None else await self._repository(target.tree, authorization)
-        if asked is None or repository is None or (asked[1] and repository.is_current):
+        if asked is None or repository is None or (asked[1] and repository.version.is_current):
             async with self.source.passed_on("POST", str(target), authorization, headers, content) as answer:
                 yield answer
         else:
@@ -104,7 +104,7 @@ class Hub:
                 if isinstance(error, HubRefused) and not error.response.is_refusal:
                     raise
             except UpstreamUnavailable as error:  # The hub may limit only anonymous requests.
-                if error.retry_after_seconds is None or authorization in (None, repository.credential):
+                if error.retry_after_seconds is None or authorization in (None, repository.version.credential):
                     raise
         file = (await self._admit(target, authorization)).file
         return await self.files.read(file, partial(read, file.response), authorization)
@@ -116,7 +116,8 @@ class Hub:
     ) -> tuple[list[HubFile], str | None]:
         """The wanted files of a repository; and its commit if it is private, for `copied_files` on other nodes."""
         if (repository := await self._open(tree, authorization)) is not None:
-            return await _files_of(repository, tree, is_wanted), repository.commit if repository.is_private else None
+            commit = repository.version.target.revision if repository.version.is_private else None
+            return await _files_of(repository, tree, is_wanted), commit
 
         async def file(target: Target) -> HubFile:
             return (await self._admit(target, authorization)).file
@@ -188,17 +189,7 @@ class Hub:
                 await self._gate.ledger.copy_grants(version.key, self._scope(listed.target), self.source.host)
             if (listing := await self.memory.read_listing(listed.stored, is_private=listed.is_private)) is None:
                 raise Unlisted("no node has its list of files any more")
-        return Repository(
-            url=self.source.url,
-            access=self._access,
-            memory=self.memory,
-            files=self.files,
-            commit=listed.target.revision,
-            listing=listing,
-            is_private=listed.is_private,
-            credential=listed.credential,
-            is_current=listed.listing is not None,
-        )
+        return Repository(self.source.url, self._access, self.memory, self.files, listed, listing)
 
     def _scope(self, target: Target) -> Name:
         return Name.of_scope(f"{self.source.url}/{target.description.repository}")

@@ -8,7 +8,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Self
+from typing import Self
 
 from app.content.digest import Digest
 from app.content.json_text import parsed
@@ -46,6 +46,7 @@ _NEXT = re.compile(
     r"<[^<>]*?/(api/(?:models|datasets|spaces|kernels|buckets|collections|organizations|users|settings|jobs)[/?][^<>]*)>"
     r"[^,<]*\brel=\"?next\b"
 )
+_XET_KEYS = ("xetHash", "xetEnabled")
 _MASKED = re.compile(rb'"oid": ?"\*+"')
 _ERRORS_WITH_ACCESS = frozenset({"EntryNotFound", "RevisionNotFound"})
 
@@ -162,17 +163,9 @@ def _without_xet(body: bytes) -> bytes:
     if b'"xet' not in body:
         return body
     try:
-        document = parsed(body)
-    except ValueError:
+        document = json.loads(body, object_hook=lambda one: {key: one[key] for key in one if key not in _XET_KEYS})
+    except (ValueError, RecursionError):
         return body
     # Non-ASCII characters stay escaped: hubs truncate texts within a surrogate pair, and UTF-8 cannot encode half of
     # one.
-    return json.dumps(_without_xet_keys(document), separators=(",", ":")).encode()
-
-
-def _without_xet_keys(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _without_xet_keys(nested) for key, nested in value.items() if key not in ("xetHash", "xetEnabled")}
-    if isinstance(value, list):
-        return [_without_xet_keys(nested) for nested in value]
-    return value
+    return json.dumps(document, separators=(",", ":")).encode()
