@@ -30,7 +30,7 @@ from app.observability.recent_errors import RecentErrors
 from app.observability.request import RequestLog
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
-from app.operations.loads import reported_load_of
+from app.operations.loads import load_of
 from app.reading.build import Core
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
@@ -189,7 +189,7 @@ async def _build(
     hubs = open_hubs(settings.hub, upstream.hub_api, core, consent.own_access, consent.labels)
 
     # Background work. It ends before what it uses, and keeping also before a handover.
-    jobs, pursuits, load = Tasks(), Tasks(), partial(reported_load_of, cache, metrics, copies)
+    jobs, pursuits, load = Tasks(), Tasks(), partial(load_of, cache, metrics, copies)
     operations = Operations(
         settings, core, consent, hubs, store, cluster.others, load=load, threads=threads, tasks=jobs, rng=_RANDOM
     )

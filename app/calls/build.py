@@ -9,7 +9,7 @@ from starlette.routing import Route
 
 from app.calls.delegate import NameDelegate, NameRoutes
 from app.calls.nodes import OtherNodes
-from app.calls.notices import ReplacedNotifier, replaced_route
+from app.calls.notices import replaced_route, tell_replaced
 from app.calls.shared_schedule import SharedSchedule, schedule_route
 from app.calls.witnesses import NodeWitnesses, consent_route
 from app.concurrency.tasks import Tasks
@@ -73,7 +73,7 @@ class Cluster:
             [store, peers],
             limits(SharedSchedule(swarm.roster, client, self._schedule)),
             self._delegate,
-            ReplacedNotifier(gossip, swarm.roster, self.others, tasks).tell,
+            partial(tell_replaced, gossip, swarm.roster, self.others, tasks),
             partial(find_guide, peers),
         )
 

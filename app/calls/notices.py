@@ -5,7 +5,6 @@ They would use the old version for up to `--tag-ttl`, and no source could provid
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from starlette.routing import Route
 
@@ -25,24 +24,17 @@ WAIT_SECONDS = 1.0
 """How long the aborted response waits until the others are informed; an unreachable node must not delay it further."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReplacedNotifier:
-    """Announces replaced files."""
-
-    gossip: Members
-    roster: Callable[[], Roster]
-    others: OtherNodes
-    tasks: Tasks
-
-    async def tell(self, name: Name, key: ContentKey) -> None:
-        """Announce that upstream has replaced version `key`, to the nodes that remember or resolve `name`."""
-        members = set(self.gossip.holders(key_hash(advertised.name(name.identity))))
-        members |= set(self.roster().homes(chunk_hash(name.identity, 0)))
-        names = [one.name for one in members - {self.gossip.me}]
-        # A node that misses this notices it itself, after one aborted response.
-        telling = self.others.ask_all(names, REPLACED, ReplacedFile(name.identity, key.text))
-        task = self.tasks.create_task(telling, name=f"announce that {key} was replaced")
-        await asyncio.wait([task], timeout=WAIT_SECONDS)
+async def tell_replaced(
+    gossip: Members, roster: Callable[[], Roster], others: OtherNodes, tasks: Tasks, name: Name, key: ContentKey
+) -> None:
+    """Announce that upstream has replaced version `key`, to the nodes that remember or resolve `name`."""
+    members = set(gossip.holders(key_hash(advertised.name(name.identity))))
+    members |= set(roster().homes(chunk_hash(name.identity, 0)))
+    names = [one.name for one in members - {gossip.me}]
+    # A node that misses this notices it itself, after one aborted response.
+    telling = others.ask_all(names, REPLACED, ReplacedFile(name.identity, key.text))
+    task = tasks.create_task(telling, name=f"announce that {key} was replaced")
+    await asyncio.wait([task], timeout=WAIT_SECONDS)
 
 
 def replaced_route(replaced: Replaced) -> Route:

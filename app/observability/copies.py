@@ -73,11 +73,6 @@ class Received:
             whole -= size - len(chunk_range(last, self.size, size))
         return min(whole, self.count)
 
-    def __add__(self, other: "Received") -> "Received":
-        """Combine what two nodes received of the same blob."""
-        at = max(other.at, self.at)
-        return Received(self.name, self.content, self.size, self.count + other.count, self.pieces | other.pieces, at)
-
 
 def piece_size(size: int) -> int:
     """Return the piece size for a blob of `size` bytes: a power of two with which it has at most PIECES_MAX pieces."""
@@ -129,8 +124,8 @@ def combined(reported: Iterable[Received]) -> list[Received]:
     for one in reported:
         # If nodes report different sizes, it is not the same blob.
         identity = (one.name, one.content, one.size)
-        before = known.get(identity)
-        known[identity] = one if before is None else before + one
+        total = known.setdefault(identity, Received(*identity, count=0, pieces=0, at=0))
+        total.count, total.pieces, total.at = total.count + one.count, total.pieces | one.pieces, max(total.at, one.at)
     return sorted(known.values(), key=lambda one: one.at, reverse=True)[:CONTENTS_MAX]
 
 

@@ -3,23 +3,15 @@
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from datetime import UTC, datetime
 
 from cachetools import FIFOCache
 
+from app.api.models import LoggedError
 from app.observability.logs import remove_secrets
 
 REMEMBERED_MAX = 20
 MESSAGE_LENGTH_MAX = 500
-
-
-@dataclass(frozen=True, slots=True)
-class LoggedError:
-    """Identical log messages. `at` is the time of the last one, in seconds since the epoch."""
-
-    at: float
-    message: str
-    count: int
 
 
 class RecentErrors(logging.Handler):
@@ -49,7 +41,8 @@ class RecentErrors(logging.Handler):
             message += f": {type(error).__name__}: {remove_secrets(str(error))}"
         message = message[:MESSAGE_LENGTH_MAX]
         known = self._by_message.pop(message, None)
-        self._by_message[message] = LoggedError(record.created, message, known.count + 1 if known else 1)
+        at = datetime.fromtimestamp(record.created, UTC)
+        self._by_message[message] = LoggedError(at=at, message=message, count=known.count + 1 if known else 1)
 
     def newest_first(self) -> list[LoggedError]:
         """Return the collected messages, the latest first."""

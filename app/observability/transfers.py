@@ -45,10 +45,11 @@ class Transfer:
     def rate(self, now: float) -> float:
         """Return bytes per second: over the last RATE_SECONDS, or over the whole duration if the transfer has ended."""
         if self.ended_at is not None:
-            return _per_second(self.done, self.ended_at - self.started_at)
-        since = max(self.started_at, now - RATE_SECONDS)
-        before = next((done for at, done in self.samples if at >= since), self.done)
-        return _per_second(self.done - before, now - since)
+            before, seconds = 0, self.ended_at - self.started_at
+        else:
+            since = max(self.started_at, now - RATE_SECONDS)
+            before, seconds = next((done for at, done in self.samples if at >= since), self.done), now - since
+        return (self.done - before) / seconds if seconds > 0 else 0.0
 
 
 class Transfers:
@@ -104,7 +105,3 @@ class Transfers:
         transfer.done += count
         transfer.by_source[kind] += count
         self._sent(kind, count)
-
-
-def _per_second(count: int, seconds: float) -> float:
-    return count / seconds if seconds > 0 else 0.0

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from app.calls.documents import Load
 from app.calls.nodes import OtherNodes
@@ -15,7 +16,7 @@ from app.operations.items import ClusterItems, Items
 from app.operations.loads import Loads
 from app.operations.preheat import Preheats
 from app.operations.puller import Puller
-from app.operations.purge import Purger, Purges
+from app.operations.purge import Purger
 from app.reading.build import Core
 from app.settings import Settings
 
@@ -39,7 +40,7 @@ class Operations:
     ) -> None:
         me, access, hosts = settings.node_name, consent.own_access, consent.access.registry_hosts
         purger = Purger(core.cache, core.resolver, threads=threads, registry_hosts=hosts)
-        self.purges = Purges(me, purger, others)
+        self.purge = partial(purger.purge_nodes, me=me, others=others)
         self.puller = Puller(core.cache, access, hubs, registry_hosts=hosts, is_announced=others.is_announced)
         self.preheats = Preheats(me, settings.zone or "", self.puller, others, tasks=tasks, rng=rng)
         self.items = Items(core.cache, store, consent.labels, consent.records, threads=threads)

@@ -6,7 +6,6 @@ This is not part of gossip, because regular updates between a thousand nodes wou
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 
 from app.api.models import Savings
@@ -16,7 +15,6 @@ from app.calls.nodes import OtherNodes
 from app.calls.table import LOAD
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
-from app.content.source import SourceKind
 from app.observability.copies import CONTENTS_REPORTED_MAX, Copies, Received, combined
 from app.observability.metrics import Metrics, value_of
 from app.operations.items import CLUSTER_SECONDS
@@ -26,26 +24,13 @@ REQUESTS_PER_SECOND = 50
 """Maximum request rate to all nodes together; with more than a hundred, each is asked less often."""
 
 
-def load_of(cache: ChunkCache, metrics: Metrics) -> Load:
-    """Return the values of this node."""
-    served = {kind: value_of(counter) for kind, counter in metrics.served.items()}
-    received = {kind: value_of(counter) for kind, counter in metrics.received.items()}
-    return Load(
-        cache_used=cache.used_bytes,
-        cache_quota=cache.quota,
-        served_cache=served[SourceKind.CACHE],
-        served_containerd=served[SourceKind.CONTAINERD],
-        served_peer=served[SourceKind.PEER],
-        served_upstream=served[SourceKind.UPSTREAM],
-        received_peer=received[SourceKind.PEER],
-        received_upstream=received[SourceKind.UPSTREAM],
-        uploaded=value_of(metrics.uploaded),
-    )
-
-
-def reported_load_of(cache: ChunkCache, metrics: Metrics, copies: Copies) -> Load:
-    """Return the values of this node for other nodes, including what upstream has sent to it recently."""
-    return replace(load_of(cache, metrics), from_upstream=tuple(copies.newest_first()[:CONTENTS_REPORTED_MAX]))
+def load_of(cache: ChunkCache, metrics: Metrics, copies: Copies | None = None) -> Load:
+    """Return the values of this node. For other nodes, `copies` adds what upstream has sent to it recently."""
+    served = {f"served_{kind.value}": value_of(counter) for kind, counter in metrics.served.items()}
+    received = {f"received_{kind.value}": value_of(counter) for kind, counter in metrics.received.items()}
+    recent = tuple(copies.newest_first()[:CONTENTS_REPORTED_MAX]) if copies else ()
+    uploaded = value_of(metrics.uploaded)
+    return Load(cache.used_bytes, cache.quota, **served, **received, uploaded=uploaded, from_upstream=recent)
 
 
 class Loads:

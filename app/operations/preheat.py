@@ -9,12 +9,12 @@ Only the node that starts a preheat has the token for a model hub. The others co
 """
 
 import asyncio
-import logging
 import random
 import secrets
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import zip_longest
 
 from app.calls.documents import JobId, PullInstruction, PullProgress
 from app.calls.nodes import OtherNodes
@@ -24,8 +24,6 @@ from app.content.reference import ALL_FILES, Selection, parse_reference
 from app.errors import SourceError
 from app.operations.jobs import JobList
 from app.operations.puller import Puller, PullJob
-
-log = logging.getLogger(__name__)
 
 FIRST_MAX = 3
 """Number of nodes that may try, one after the other, to download the content from upstream."""
@@ -224,7 +222,5 @@ def choose(zone: str, zones: Mapping[str, str], count: int | None, rng: random.R
     for name in rng.sample(list(zones), len(zones)):
         by_zone.setdefault(zones[name], []).append(name)
     by_zone[zone] = by_zone.pop(zone, [])
-    chosen: list[str] = []
-    while any(by_zone.values()):
-        chosen += [names.pop() for names in by_zone.values() if names]
+    chosen = [name for turn in zip_longest(*map(reversed, by_zone.values())) for name in turn if name is not None]
     return chosen if count is None else chosen[: count - 1]

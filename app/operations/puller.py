@@ -7,8 +7,8 @@ lead to the manifest. Everything is downloaded completely, and verified if it ha
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import partial
@@ -101,6 +101,7 @@ class PullJob:
         errors: the first one of each reference, by its position.
         done: number of bytes in complete manifests and blobs.
         total: number of bytes of the whole instruction, as soon as it is known.
+        left_out: why foreign layers are not available; the image is still useful without them.
     """
 
     instruction: PullInstruction
@@ -115,13 +116,13 @@ class PullJob:
     state: PullState = "waiting"
     total: int | None = None
     done: int = 0
-    _readings: set[Readable] = field(default_factory=set)
-    _left_out: list[str] = field(default_factory=list)
+    readings: set[Readable] = field(default_factory=set)
+    left_out: list[str] = field(default_factory=list)
 
     @property
     def progress(self) -> PullProgress:
         """The current progress."""
-        done = self.done + sum(readable.progress() for readable in self._readings)
+        done = self.done + sum(readable.progress() for readable in self.readings)
         errors = [
             f"{parse_reference(self.instruction.references[position])}: {error}"
             for position, error in sorted(self.errors.items())
@@ -132,32 +133,13 @@ class PullJob:
             self.total,
             "; ".join(errors) or None,
             frozenset(range(len(self.instruction.references)) if self.ended else ()).difference(self.errors),
-            "; ".join(self._left_out) or None,
+            "; ".join(self.left_out) or None,
         )
 
     @property
     def ended(self) -> bool:
         """Whether the instruction has finished or failed."""
         return self.state in ("finished", "failed")
-
-    @asynccontextmanager
-    async def reading(self, readable: Readable, size: int) -> AsyncIterator[None]:
-        """Track a download of `size` bytes within this block.
-
-        It counts as complete if the block ends without an error.
-        """
-        self._readings.add(readable)
-        try:
-            yield
-            self.done += size
-        finally:
-            self._readings.discard(readable)
-
-    def skip(self, size: int, reason: str) -> None:
-        """Skip a foreign layer of `size` bytes that is not available; the image is still useful without it."""
-        if self.total is not None:
-            self.total -= size
-        self._left_out.append(reason)
 
     def fail(self, positions: Iterable[int], error: Exception) -> None:
         """Record an error for these references."""
@@ -205,7 +187,9 @@ class Puller:
             async with asyncio.TaskGroup() as tasks:
                 for one in planned:
                     tasks.create_task(self._fetch(job, one, slots), name=f"pull {one.location}")
-            self._check_again(job, planned)
+            for one in planned:  # A cache that is too small for all blobs has evicted some for later ones.
+                for error in filter(None, map(self._shortfall, one.cached)):
+                    job.fail(one.positions, error)
         except asyncio.CancelledError:
             job.fail(positions, PeerdError("the node was stopped"))
             raise
@@ -222,20 +206,19 @@ class Puller:
         planned: dict[Location | ContentKey, _Download] = {}
         for position, text in enumerate(job.instruction.references):
             try:
-                for one in await self._plan_reference(job, text):
+                match parse_reference(text):
+                    case FileReference() as file:
+                        downloads = [await self._plan_file(job, file)]
+                    case ModelReference() as model:
+                        downloads = await self._plan_model(job, text, model)
+                    case image:
+                        downloads = await self._plan_image(job, image)
+                for one in downloads:
                     # Images share layers: download each digest only once.
                     planned.setdefault(one.key or one.location, one).positions.add(position)
             except (PeerdError, OSError) as error:
                 job.fail([position], error)
         return list(planned.values())
-
-    async def _plan_reference(self, job: PullJob, text: str) -> list[_Download]:
-        reference = parse_reference(text)
-        if isinstance(reference, FileReference):
-            return [await self._plan_file(job, reference)]
-        if isinstance(reference, ModelReference):
-            return await self._plan_model(job, text, reference)
-        return await self._plan_image(job, reference)
 
     async def file_id(self, file: FileReference) -> str:
         """Return the content ID of the current version of a file."""
@@ -302,8 +285,13 @@ class Puller:
             try:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
-                elif not job.instruction.from_members or not await self._fetch_from_nodes(job, planned):
-                    await self._fetch_from_anywhere(job, planned)
+                elif job.instruction.from_members and await self._fetch_from_nodes(job, planned):
+                    return
+                elif planned.model is None:
+                    await self._download(job, planned, await self._find(job, planned))
+                else:
+                    files, file = planned.model
+                    await files.read(file, partial(self._download, job, planned), job.authorization)
             except (PeerdError, OSError) as error:
                 log.warning("could not download %s: %s", planned.key or planned.location, error)
                 job.fail(planned.positions, error)
@@ -315,13 +303,6 @@ class Puller:
         if job.via is not Via.ANY and isinstance(planned.location, BlobInRegistry):
             return await self._access.find_copy(replace(planned.location, peers_only=job.via is Via.PEERS))
         return await self._access.find(planned.location)
-
-    async def _fetch_from_anywhere(self, job: PullJob, planned: _Download) -> None:
-        if planned.model is None:
-            await self._download(job, planned, await self._find(job, planned))
-        else:
-            files, file = planned.model
-            await files.read(file, partial(self._download, job, planned), job.authorization)
 
     async def _download(self, job: PullJob, planned: _Download, found: Found) -> None:
         await self._read_to_end(job, found)
@@ -341,7 +322,8 @@ class Puller:
                 return
         reason = skipped_layer(planned.location.digest, errors)
         log.warning("skipping the %s", reason)
-        job.skip(planned.size, reason)
+        job.total = job.total and job.total - planned.size
+        job.left_out.append(reason)
         job.parts.pop(str(planned.location.digest), None)
 
     async def _fetch_from_nodes(self, job: PullJob, planned: _Download) -> bool:
@@ -375,38 +357,33 @@ class Puller:
     async def _read_to_end(self, job: PullJob, found: Found) -> None:
         """Read a blob to the end, as background work; the reader downloads, verifies and caches it."""
         found, size = replace(found, content=replace(found.content, is_background=True)), found.content.size
-        async with (
-            self._access.reading(found, [ByteRange(0, size)] if size else []) as readable,
-            job.reading(readable, size),
-            aclosing(readable.slices(None)) as slices,
-        ):
-            if size:
-                async for _ in slices:
-                    pass
+        async with self._access.reading(found, [ByteRange(0, size)] if size else []) as readable:
+            job.readings.add(readable)
+            try:
+                async with aclosing(readable.slices(None)) as slices:
+                    if size:
+                        async for _ in slices:
+                            pass
+                job.done += size
+            finally:
+                job.readings.discard(readable)
 
     async def _check_cached(self, planned: _Download, found: Found) -> None:
         await self._access.at_rest(found)
-        self._check_whole(found.content)
+        if error := self._shortfall(found.content):
+            raise error
         planned.cached.append(found.content)
 
-    def _check_again(self, job: PullJob, planned: Sequence[_Download]) -> None:
-        """Find blobs that the cache has evicted for later ones, because it is too small for all of them."""
-        for one in planned:
-            for content in one.cached:
-                try:
-                    self._check_whole(content)
-                except NotCached as error:
-                    job.fail(one.positions, error)
-
-    def _check_whole(self, content: Content) -> None:
+    def _shortfall(self, content: Content) -> NotCached | None:
         verified = self._cache.get(ContentKey.of_digest(content.digest)) if content.digest else None
         entry = verified or self._cache.get(content.key)
         if entry is None or not entry.whole:
             held = entry.held_bytes if entry is not None else 0
-            raise NotCached(
+            return NotCached(
                 f"only {held} of {content.size} bytes stayed in the cache, which uses {self._cache.used_bytes} of"
                 f" {self._cache.limit}; raise --cache-size, or free space on its disk"
             )
+        return None
 
     async def _wait_until_announced(self, key: ContentKey) -> None:
         """Wait, for a limited time, until gossip announces a node that holds the key.

@@ -7,7 +7,7 @@ it again.
 
 import logging
 import os
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -36,7 +36,7 @@ Graph = Mapping[Digest, Collection[Digest]]
 
 
 class Purger:
-    """Purges content on this node."""
+    """Purges content on this node, and tells other nodes to do so."""
 
     def __init__(
         self, cache: ChunkCache, resolver: Resolver, *, threads: Threads, registry_hosts: Collection[str]
@@ -52,12 +52,14 @@ class Purger:
         roots: frozenset[Digest] = frozenset()
         parts: Collection[Digest] = ()
         match target:
-            case ContentKey():
-                found, name = list(self._entries_of(target)), None
+            case ContentKey():  # A digest also matches downloads that are not verified yet.
+                found = [one for one in self._cache if target.text in (one.meta.key.text, str(one.meta.digest))]
+                name = None
             case FileReference():
                 found, name = [entry async for entry in self._versions_of(target)], Name.of_url(target.url)
             case ImageReference():
-                roots = self._roots(target) | instruction.roots
+                named = (one.digest for one in self._remembered(target.name).values() if one.digest)
+                roots = instruction.roots.union([target.digest] if target.digest else named)
                 parts = needed_only_by(roots, await self._graph(), instruction.parts)
                 found = [entry for entry in self._cache if entry.meta.digest in parts]
                 name = target.name
@@ -70,12 +72,6 @@ class Purger:
         if found or names:
             log.info("purged %s: %d blobs, %d bytes", target, len(found), freed)
         return PurgeResult(freed, len(found), names, roots, frozenset(parts), any(map(self._cache.is_kept, found)))
-
-    def _entries_of(self, key: ContentKey) -> Iterator[Entry]:
-        """Find a key. A digest also matches downloads that are not verified yet."""
-        for entry in self._cache:
-            if entry.meta.key == key or (entry.meta.digest is not None and str(entry.meta.digest) == key.text):
-                yield entry
 
     async def _versions_of(self, file: FileReference) -> AsyncIterator[Entry]:
         """Find all versions of a URL.
@@ -93,43 +89,27 @@ class Purger:
             if is_version or (digest is not None and entry.meta.digest == digest):
                 yield entry
 
-    def _roots(self, image: ImageReference) -> frozenset[Digest]:
-        """Return the digests to which this node has resolved an image's name."""
-        if image.digest is not None:
-            return frozenset([image.digest])
-        return frozenset(known.digest for known in self._remembered(image.name).values() if known.digest is not None)
-
     def _remembered(self, name: Name | None) -> dict[Name, Resolution]:
         """What a name stands for, and what it stood for before upstream deleted it."""
         names = () if name is None else (name, Name.of_deleted(name))
         return {one: known for one in names if (known := self._resolver.remembered(one)) is not None}
 
     async def _graph(self) -> Graph:
-        return {
-            entry.meta.digest: await self._listed_by(entry)
-            for entry in self._cache
-            if entry.meta.digest is not None and entry.meta.kind == "manifest" and entry.whole
-        }
+        graph: dict[Digest, Collection[Digest]] = {}
+        for entry in self._cache:
+            if (digest := entry.meta.digest) is not None and entry.meta.kind == "manifest" and entry.whole:
+                try:
+                    file = entry.file()
+                    data = await self._threads.disk(os.pread, file.fileno(), entry.meta.size, 0)
+                    graph[digest] = listed_in(data, entry.meta.media_type or "")
+                except OSError as error:
+                    log.warning("cannot read manifest %s: %s; purging without its list of blobs", entry.meta.key, error)
+                    graph[digest] = ()
+        return graph
 
-    async def _listed_by(self, entry: Entry) -> frozenset[Digest]:
-        try:
-            file = entry.file()
-            data = await self._threads.disk(os.pread, file.fileno(), entry.meta.size, 0)
-        except OSError as error:
-            log.warning("cannot read manifest %s: %s; purging without its list of blobs", entry.meta.key, error)
-            return frozenset()
-        return listed_in(data, entry.meta.media_type or "")
-
-
-class Purges:
-    """Purges content on this node or on all nodes."""
-
-    def __init__(self, me: str, purger: Purger, others: OtherNodes) -> None:
-        self._me = me
-        self._purger = purger
-        self._others = others
-
-    async def purge(self, text: str, *, all_nodes: bool) -> tuple[dict[str, PurgeResult], dict[str, SourceError]]:
+    async def purge_nodes(
+        self, text: str, me: str, others: OtherNodes, *, all_nodes: bool
+    ) -> tuple[dict[str, PurgeResult], dict[str, SourceError]]:
         """Purge what `text` names. Returns the results of all nodes, this one first, and the errors of other nodes.
 
         Raises BadRequest.
@@ -137,13 +117,13 @@ class Purges:
         target = parse_target(text)
         # Do not send URL signatures that are not part of the cached name to other nodes.
         text_for_others = named_url(target.url) if isinstance(target, FileReference) else text
-        results = dict.fromkeys([self._me, *(self._others.live() if all_nodes else ())], PurgeResult())
+        results = dict.fromkeys([me, *(others.live() if all_nodes else ())], PurgeResult())
         errors: dict[str, SourceError] = {}
 
         async def purge_on(nodes: Collection[str], instruction: PurgeInstruction) -> None:
-            if self._me in nodes:
-                results[self._me] += await self._purger.purge(instruction)
-            answers, failed = await self._others.ask_all((one for one in nodes if one != self._me), PURGE, instruction)
+            if me in nodes:
+                results[me] += await self.purge(instruction)
+            answers, failed = await others.ask_all((one for one in nodes if one != me), PURGE, instruction)
             errors.update(failed)
             for node, answer in answers.items():
                 results[node] += answer

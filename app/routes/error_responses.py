@@ -79,35 +79,24 @@ def answer_error(request: Request, error: PeerdError) -> Response:
     """The response to a request that failed before its first byte. Also logs errors that an operator should see."""
     answer = _answer(request, error)
     if is_mirror(request):
-        is_worth_a_line = "WWW-Authenticate" not in answer.headers and not _is_ordinary(request, error)
+        # Nothing is wrong with this node or upstream: clients that do not log in at a mirror ask for private images.
+        is_refused = isinstance(error, UpstreamRefused) and error.status == 401
+        is_login = "WWW-Authenticate" in answer.headers or (is_refused and "authorization" not in request.headers)
+        is_worth_a_line = not is_login and not isinstance(error, ContentUnknown | BadRequest | RangeNotSatisfiable)
     else:
         is_worth_a_line = answer.status_code in (429, 500, 502, 503)
     if is_worth_a_line and not isinstance(error, UpstreamUntrusted):  # Logged once, not for each request.
+        # Only this part of the query is shown, because others may contain a signature.
+        registry = request.query_params.get("ns") if is_mirror(request) else None
         log.warning(
             "%s %s failed with status %d: %s",
             request.method,
-            _asked_for(request),
+            shown_path(request.scope["raw_path"]) + (f"?ns={registry}" if registry else ""),
             answer.status_code,
             error,
             extra={"status": answer.status_code, "correlationid": request.scope[CORRELATION_ID]},
         )
     return answer
-
-
-def _asked_for(request: Request) -> str:
-    """The target without its query, which may contain a signature.
-
-    For the mirror, the registry is added from the parsed query.
-    """
-    registry = request.query_params.get("ns") if is_mirror(request) else None
-    return shown_path(request.scope["raw_path"]) + (f"?ns={registry}" if registry else "")
-
-
-def _is_ordinary(request: Request, error: PeerdError) -> bool:
-    """Whether a request for the mirror fails although nothing is wrong with this node or upstream."""
-    # Clients that do not log in at a mirror ask for private images too.
-    is_private = isinstance(error, UpstreamRefused) and error.status == 401 and "authorization" not in request.headers
-    return isinstance(error, ContentUnknown | BadRequest | RangeNotSatisfiable) or is_private
 
 
 def _answer(request: Request, error: PeerdError) -> Response:

@@ -194,10 +194,9 @@ async def _list(
     registry, repository = _image(request, name, namespace)
     query = "&".join(_without_ns(request.scope["query_string"].decode("latin-1")))
     location = ListInRegistry(registry, repository, subject, query, authorization)
-    if not node.settings.pull_through:
-        error = Unobtainable("only the registry has lists, and this node does not ask it (--no-pull-through)")
-        return _list_failed(request, location, error)
     try:
+        if not node.settings.pull_through:
+            raise Unobtainable("only the registry has lists, and this node does not ask it (--no-pull-through)")
         async with _mirror_timeout(request):
             page = await node.access.list_page(location)
     except PeerdError as failure:

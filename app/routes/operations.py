@@ -123,10 +123,7 @@ async def get_status(request: Request) -> models.Status:
         members=models.MemberCounts(alive=by_state["alive"], failed=by_state["failed"], left=by_state["left"]),
         transfers=len(node.transfers),
         saved_upstream_bytes=sum(load.served.model_dump().values()) - load.received.upstream,
-        recent_errors=[
-            models.LoggedError(at=datetime.fromtimestamp(one.at, UTC), message=one.message, count=one.count)
-            for one in node.recent_errors.newest_first()
-        ],
+        recent_errors=node.recent_errors.newest_first(),
     )
 
 
@@ -296,7 +293,7 @@ async def get_preheat(request: Request, *, id_: str) -> models.Preheat | Respons
 async def purge_content(request: Request, *, key: str, all_nodes: bool) -> models.Purge | Response:
     """Remove content from the cache of this node, or of all nodes."""
     target = str(parse_target(key))
-    results, errors = await node_of(request).operations.purges.purge(key, all_nodes=all_nodes)
+    results, errors = await node_of(request).operations.purge(key, all_nodes=all_nodes)
     if not errors and not any(results.values()):
         where = "any node" if all_nodes else "this node"
         advice = None if all_nodes else "to remove it from all nodes, use all_nodes=true"

@@ -230,7 +230,7 @@ class World:
 
     async def purge(self, name: str, tag: str) -> None:
         if (process := self.machines[name].process) is not None:
-            await process.start(process.node.operations.purges.purge(f"{HOST}/{tag}", all_nodes=False))
+            await process.start(process.node.operations.purge(f"{HOST}/{tag}", all_nodes=False))
             self.keeping.destroyed(name)
 
     async def remove_images(self, name: str) -> None:

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from app.calls.nodes import OtherNodes
-from app.calls.notices import ReplacedNotifier
+from app.calls.notices import tell_replaced
 from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
@@ -22,9 +22,7 @@ async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.L
     client = PeerClient("node-0", None, threads)
     threads.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
-        notifier = ReplacedNotifier(
-            Gossip(nodes), lambda: Roster.of(nodes[0], nodes[1:]), OtherNodes(Gossip(nodes), client), tasks
-        )
-        await notifier.tell(Name("a" * 64), ContentKey("url:test"))
+        roster, others = Roster.of(nodes[0], nodes[1:]), OtherNodes(Gossip(nodes), client)
+        await tell_replaced(Gossip(nodes), lambda: roster, others, tasks, Name("a" * 64), ContentKey("url:test"))
         assert asyncio.get_running_loop().time() == 0
     assert "announce that url:test was replaced failed" in caplog.text

@@ -5,7 +5,10 @@ back in the same form.
 """
 
 import re
+from collections.abc import Callable
+from datetime import datetime
 from email.utils import parsedate_to_datetime
+from operator import eq, gt
 
 _TAG = re.compile(r'(?:W/)?"[^"]*"')
 
@@ -36,22 +39,12 @@ def if_modified_since_holds(header: str | None, last_modified: str | None) -> bo
 
     False: the client has this version; send a 304. Invalid times are ignored.
     """
-    return _is_later(last_modified, header) is not False
+    return _compare(gt, last_modified, header) is not False
 
 
 def if_unmodified_since_holds(header: str | None, last_modified: str | None) -> bool:
     """Evaluate `If-Unmodified-Since` (section 13.1.4), for requests without `If-Match`. Invalid times are ignored."""
-    return _is_later(last_modified, header) is not True
-
-
-def _is_later(time: str | None, than: str | None) -> bool | None:
-    """Whether one time is later than the other; None if one of them is missing or invalid."""
-    if time is None or than is None:
-        return None
-    try:
-        return parsedate_to_datetime(time) > parsedate_to_datetime(than)
-    except (TypeError, ValueError, OverflowError):
-        return None
+    return _compare(gt, last_modified, header) is not True
 
 
 def if_range_holds(header: str | None, etag: str | None, last_modified: str | None) -> bool:
@@ -61,12 +54,17 @@ def if_range_holds(header: str | None, etag: str | None, last_modified: str | No
     text = header.strip()
     if text.startswith(('"', "W/")) or (text and text == etag):
         return text == etag and not text.startswith("W/")
-    if last_modified is None:
-        return False
+    return _compare(eq, text, last_modified) is True
+
+
+def _compare(relation: Callable[[datetime, datetime], bool], time: str | None, other: str | None) -> bool | None:
+    """Whether two times have this relation; None if one of them is missing or invalid."""
+    if time is None or other is None:
+        return None
     try:
-        return parsedate_to_datetime(text) == parsedate_to_datetime(last_modified)
+        return relation(parsedate_to_datetime(time), parsedate_to_datetime(other))
     except (TypeError, ValueError, OverflowError):
-        return False
+        return None
 
 
 def _tags(header: str) -> list[str]:

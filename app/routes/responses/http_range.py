@@ -100,15 +100,10 @@ def resolve(requested: Sequence[RequestedRange] | None, size: int) -> list[ByteR
     found = [part for part in (one.resolve(size) for one in requested) if part is not None]
     if not found:
         raise RangeNotSatisfiable(size)
-    if _overlap(found):
+    # No byte is sent twice (section 14.2, on overlapping ranges).
+    if any(after.start < before.stop for before, after in itertools.pairwise(sorted(found))):
         return None
     return found
-
-
-def _overlap(ranges: Sequence[ByteRange]) -> bool:
-    """Whether any byte would be sent twice (section 14.2, on overlapping ranges)."""
-    in_order = sorted(ranges)
-    return any(after.start < before.stop for before, after in itertools.pairwise(in_order))
 
 
 class ByteRanges:
