@@ -47,7 +47,8 @@ class Credentials:
             raise PeerdError(f"{key} does not belong to {certificate}")
         if not isinstance(authority_key, ec.EllipticCurvePrivateKey):
             raise PeerdError(f"{key} is not an elliptic-curve key; create another CA with `peerd certs init`")
-        if not _may_sign(authority):
+        # Nodes accept what it signs unless it forbids that, as their own certificates do.
+        if any(isinstance(one.value, x509.BasicConstraints) and not one.value.ca for one in authority.extensions):
             raise PeerdError(f"{certificate} is not a CA's certificate; name the CA's files with --ca and --ca-key")
         return cls(authority, authority_key)
 
@@ -64,13 +65,7 @@ class Credentials:
 
 def new_authority(*, days: int, now: dt.datetime) -> Credentials:
     """Create a CA that is valid for this many days."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "peerd cluster CA")])
-    builder = (
-        _builder(name, name, key, now, now + dt.timedelta(days=days))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage(signs_certificates=True), critical=True)
-    )
+    builder, key = _unsigned("peerd cluster CA", None, now, now + dt.timedelta(days=days))
     return Credentials(builder.sign(key, hashes.SHA256()), key)
 
 
@@ -105,29 +100,13 @@ def issue(
         raise BadRequest(
             f"the CA's certificate expired on {end:%Y-%m-%d}; create a new CA with `peerd certs init --force`"
         )
-    key = ec.generate_private_key(ec.SECP256R1())
     # X.520 limits the common name to 64 characters; only the alternative names are checked.
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{node_name}.peerd"[:64])])
+    builder, key = _unsigned(f"{node_name}.peerd"[:64], authority.certificate.subject, now, end)
     names: list[x509.GeneralName] = [x509.DNSName(f"{node_name}.peerd"), *map(x509.IPAddress, addresses)]
-    ca_key = _key_identifier(authority)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    builder = (
-        _builder(subject, authority.certificate.subject, key, now, end)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage(signs_certificates=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(x509.SubjectAlternativeName(names), critical=False)
-        .add_extension(ca_key, critical=False)
-    )
+    for extension in (x509.ExtendedKeyUsage(usages), x509.SubjectAlternativeName(names), _key_identifier(authority)):
+        builder = builder.add_extension(extension, critical=False)
     return Credentials(builder.sign(authority.key, hashes.SHA256()), key)
-
-
-def _may_sign(certificate: x509.Certificate) -> bool:
-    """Whether nodes accept certificates that this one has signed. Those of nodes say that it may not."""
-    try:
-        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    except x509.ExtensionNotFound:
-        return True
 
 
 def _key_identifier(authority: Credentials) -> x509.AuthorityKeyIdentifier:
@@ -139,30 +118,16 @@ def _key_identifier(authority: Credentials) -> x509.AuthorityKeyIdentifier:
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(named.value)
 
 
-def _builder(
-    subject: x509.Name,
-    issuer: x509.Name,
-    key: ec.EllipticCurvePrivateKey,
-    now: dt.datetime,
-    end: dt.datetime,
-) -> x509.CertificateBuilder:
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _CLOCK_DIFFERENCE)
-        .not_valid_after(end)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-    )
-
-
-def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=not signs_certificates,
-        key_cert_sign=signs_certificates,
-        crl_sign=signs_certificates,
+def _unsigned(
+    name: str, issuer: x509.Name | None, now: dt.datetime, end: dt.datetime
+) -> tuple[x509.CertificateBuilder, ec.EllipticCurvePrivateKey]:
+    """A new key, and its certificate without a signature. Without an `issuer`, it is that of a CA."""
+    key, is_ca = ec.generate_private_key(ec.SECP256R1()), issuer is None
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    usage = x509.KeyUsage(
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,
@@ -170,6 +135,14 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
         encipher_only=False,
         decipher_only=False,
     )
+    serial, begin = x509.random_serial_number(), now - _CLOCK_DIFFERENCE
+    builder = (
+        x509.CertificateBuilder(subject if is_ca else issuer, subject, key.public_key(), serial, begin, end)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
+        .add_extension(usage, critical=True)
+    )
+    return builder, key
 
 
 def write_files(files: Mapping[Path, tuple[bytes, int]]) -> None:

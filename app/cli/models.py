@@ -62,7 +62,9 @@ def hub_authorization(environment: Mapping[str, str]) -> str | None:
         return None
     place = "HF_TOKEN" if environment.get("HF_TOKEN") else "HUGGING_FACE_HUB_TOKEN"
     if not (token := environment.get(place, "").strip()):
-        path = _token_path(environment)
+        home = environment.get("HF_HOME") or f"{environment.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+        text = Template(environment.get("HF_TOKEN_PATH") or f"{home}/token").safe_substitute(environment)
+        path = Path(os.path.expanduser(text))  # noqa: PTH111 -- raises no error
         try:
             place, token = str(path), path.read_text(errors="replace").strip()
         except (FileNotFoundError, NotADirectoryError):
@@ -76,12 +78,6 @@ def hub_authorization(environment: Mapping[str, str]) -> str | None:
     if token and not _TOKEN.fullmatch(token):
         raise BadRequest(f"the token in {place} has spaces or other invalid characters")
     return f"Bearer {token}" if token else None
-
-
-def _token_path(environment: Mapping[str, str]) -> Path:
-    home = environment.get("HF_HOME") or f"{environment.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
-    text = environment.get("HF_TOKEN_PATH") or f"{home}/token"
-    return Path(os.path.expanduser(Template(text).safe_substitute(environment)))  # noqa: PTH111 -- raises no error
 
 
 def pull_model(

@@ -68,7 +68,7 @@ def fetch(node: Node, item: Item, sink: BinaryIO | None, tally: Tally) -> Fetche
     while True:
         before = body.offset
         try:
-            body.request_rest()
+            fetched = body.request_rest()
         except (httpx.TransportError, OSError, _Interrupted) as error:
             failure: PeerdError = Unobtainable(
                 f"the download of {item.name} was interrupted after {body.offset} bytes, {_IDLE_ATTEMPTS_MAX} times in a row: {fault_text(error)}"
@@ -86,7 +86,6 @@ def fetch(node: Node, item: Item, sink: BinaryIO | None, tally: Tally) -> Fetche
                 body.restart()
             failure = error
         else:
-            fetched = body.verified()
             tally.ended(item.name, fetched.size, is_verified=item.digest is not None)
             return fetched
         idle_attempts = 0 if body.offset > before else idle_attempts + 1
@@ -110,28 +109,22 @@ class _Download:
         self._validator: str | None = None
         self._restarts = 0
         self._hash = hashlib.new(item.digest.algorithm if item.digest else "sha256")
-        self._headers = httpx.Headers()
 
-    def request_rest(self) -> None:
-        """Send one request from `offset` to the end. Raises httpx.TransportError, OSError and _Interrupted."""
+    def request_rest(self) -> Fetched:
+        """Request the bytes from `offset` on, and verify all. Raises httpx.TransportError, OSError and _Interrupted."""
         correlation_id = uuid.uuid4().hex
         with self._node.request("GET", self._item.target, headers=self._request_headers(correlation_id)) as response:
             self._check_start(response)
-            self._headers = response.headers
             self._tally.began(self._item.name, correlation_id, self._size, source_of(response.headers))
             for piece in _pieces(response):
                 self._write(piece)
                 self._tally.received(self._item.name, correlation_id, len(piece))
         if self._size is not None and self.offset < self._size:
             raise _Interrupted(f"the response ended {self._size - self.offset} bytes early")
-
-    def verified(self) -> Fetched:
-        """Return the complete download; raises DigestMismatch if its digest is wrong."""
-        algorithm = self._item.digest.algorithm if self._item.digest else "sha256"
-        digest = Digest(algorithm, self._hash.hexdigest())
+        digest = Digest(self._item.digest.algorithm if self._item.digest else "sha256", self._hash.hexdigest())
         if self._item.digest not in (None, digest):
             raise DigestMismatch(f"wrong digest of {self._item.name}: its {self.offset} bytes have {digest}")
-        return Fetched(self._item, self.offset, digest, self._headers)
+        return Fetched(self._item, self.offset, digest, response.headers)
 
     def _request_headers(self, correlation_id: str) -> dict[str, str]:
         headers = {CORRELATION_HEADER: correlation_id}

@@ -126,9 +126,14 @@ class Node:
     requests: RequestGroup = field(default_factory=RequestGroup, compare=False, repr=False)
 
     def __post_init__(self) -> None:
-        """Check the URL."""
-        if not _is_node_url(self.url):
-            raise BadRequest(f"invalid node URL {self.url!r}; expected, for example, http://127.0.0.1:5000")
+        """Check that the URL consists of scheme, host and optional port only."""
+        with suppress(ValueError, httpx.InvalidURL):
+            parts = urlsplit(self.url)
+            parts.port  # noqa: B018 - raises ValueError here instead of at the connection if it is not a number
+            httpx.URL(self.url)
+            if parts.scheme in {"http", "https"} and parts.hostname and not (parts.path.strip("/") or parts.query):
+                return
+        raise BadRequest(f"invalid node URL {self.url!r}; expected, for example, http://127.0.0.1:5000")
 
     @contextmanager
     def request(
@@ -148,7 +153,12 @@ class Node:
             Aborted: the group `requests` was aborted.
             httpx.TransportError: the connection failed while the caller read the body.
         """
-        with ExitStack() as stack:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if urlsplit(self.url).scheme == "https":  # Loading takes longer than most requests.
+            tls.load_default_certs()
+        # Neither a proxy from the environment, nor a login from the URL.
+        client = httpx.Client(verify=tls, timeout=self.silence_seconds, trust_env=False, auth=httpx.Auth())
+        with client, ExitStack() as stack:
 
             def trace(event: str, details: Mapping[str, Any]) -> None:
                 if event == "connection.connect_tcp.complete":
@@ -157,7 +167,6 @@ class Node:
                     stack.callback(details["return_value"].close)
                     stack.enter_context(self.requests.tracking(connected))
 
-            client = stack.enter_context(self._client())
             sent = _UNSENDABLE.sub(lambda match: quote(match[0]), target)
             fields = {"User-Agent": "peerd-cli", "Accept-Encoding": "identity", **(headers or {})}
             try:
@@ -177,13 +186,6 @@ class Node:
             if answer.status_code >= 400 and not any_status:
                 raise _refusal(answer, f"{method} {target.partition('?')[0]}")
             yield answer
-
-    def _client(self) -> httpx.Client:
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if urlsplit(self.url).scheme == "https":  # Loading takes longer than most requests.
-            tls.load_default_certs()
-        # Neither a proxy from the environment, nor a login from the URL.
-        return httpx.Client(verify=tls, timeout=self.silence_seconds, trust_env=False, auth=httpx.Auth())
 
     def _unreachable(self, method: str, error: httpx.TransportError) -> NodeUnreachable:
         if isinstance(_system_error(error), ConnectionRefusedError):
@@ -221,17 +223,6 @@ def _system_error(error: BaseException | None) -> OSError | None:
     return error
 
 
-def _is_node_url(url: str) -> bool:
-    """Whether the URL consists of scheme, host and optional port only."""
-    try:
-        parts = urlsplit(url)
-        parts.port  # noqa: B018 - raises ValueError here instead of at the connection if it is not a number
-        httpx.URL(url)
-    except (ValueError, httpx.InvalidURL):
-        return False
-    return parts.scheme in {"http", "https"} and bool(parts.hostname) and not (parts.path.strip("/") or parts.query)
-
-
 def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
     """Read the reason from an OCI error document (distribution-spec, Error Codes) or a problem document (RFC 9457)."""
     try:
@@ -239,14 +230,12 @@ def _refusal(answer: httpx.Response, what: str) -> NodeRefused:
     except ValueError:
         document = None
     reason = answer.headers.get("X-Error-Message", answer.reason_phrase)  # Model hubs send this header.
-    if isinstance(document, dict):
-        errors = document.get("errors")
-        if isinstance(errors, list) and errors and isinstance(errors[0], dict):
-            reason = f"{errors[0].get('code', reason)}: {errors[0].get('message', '')}"
-        elif "detail" in document or "title" in document:
-            reason = "; ".join(str(document[name]) for name in ("detail", "advice") if document.get(name)) or str(
-                document["title"]
-            )
+    match document:
+        case {"errors": [dict(first), *_]}:
+            reason = f"{first.get('code', reason)}: {first.get('message', '')}"
+        case {"detail": _} | {"title": _}:
+            texts = [str(document[name]) for name in ("detail", "advice") if document.get(name)]
+            reason = "; ".join(texts) or str(document["title"])
     return NodeRefused(
         f"{what} failed with {answer.status_code}: {reason}",
         status=answer.status_code,

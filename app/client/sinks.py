@@ -110,18 +110,13 @@ class OciLayout:
     def add(self, part: BlobDescriptor, reference: ImageReference) -> None:
         """List a complete image under its tag, as skopeo does. It replaces an image with the same tag."""
         entry = part.to_json()
-        if reference.tag:
-            entry["annotations"] = {_REF_NAME: reference.tag}
         index = self._path / "index.json"
         entries = json.loads(index.read_bytes()).get("manifests", []) if index.exists() else []
-        others = [other for other in entries if not _same(other, entry)]
+        if reference.tag:
+            entry["annotations"] = {_REF_NAME: reference.tag}
+            others = [other for other in entries if other.get("annotations", {}).get(_REF_NAME) != reference.tag]
+        else:
+            others = [other for other in entries if other["digest"] != entry["digest"]]
         document = {"schemaVersion": 2, "mediaType": INDEX_TYPES[0], "manifests": [*others, entry]}
         with sink_for(index) as file:
             file.write(json.dumps(document, indent=2).encode())
-
-
-def _same(one: dict[str, Any], other: dict[str, Any]) -> bool:
-    name = other.get("annotations", {}).get(_REF_NAME)
-    if name is None:
-        return bool(one["digest"] == other["digest"])
-    return bool(one.get("annotations", {}).get(_REF_NAME) == name)

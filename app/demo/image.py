@@ -62,29 +62,15 @@ def make_image(size: int, platform: Platform) -> Image:
         for number, share in enumerate(_LAYER_SHARES)
     ]
     diff_ids = [str(layer.digest) for layer in layers]  # digests of the uncompressed layers, which are the same here
-    config = Document.of_json(
-        _CONFIG_TYPE,
-        {
-            "architecture": platform.architecture,
-            "os": platform.os,
-            "config": {},
-            "rootfs": {"type": "layers", "diff_ids": diff_ids},
-        },
-    )
-    manifest = Document.of_json(
-        MANIFEST_TYPES[0],
-        {
-            "schemaVersion": 2,
-            "mediaType": MANIFEST_TYPES[0],
-            "config": config.part(),
-            "layers": [layer.part() for layer in layers],
-        },
-    )
-    index = Document.of_json(
-        INDEX_TYPES[0],
-        {"schemaVersion": 2, "mediaType": INDEX_TYPES[0], "manifests": [manifest.part(platform)]},
-    )
-    return Image(index, manifest, (config, *layers))
+    rootfs = {"type": "layers", "diff_ids": diff_ids}
+    fields = {"architecture": platform.architecture, "os": platform.os, "config": {}, "rootfs": rootfs}
+    config = Document.of_json(_CONFIG_TYPE, fields)
+    manifest = _manifest(MANIFEST_TYPES[0], config=config.part(), layers=[layer.part() for layer in layers])
+    return Image(_manifest(INDEX_TYPES[0], manifests=[manifest.part(platform)]), manifest, (config, *layers))
+
+
+def _manifest(media_type: str, **fields: object) -> Document:
+    return Document.of_json(media_type, {"schemaVersion": 2, "mediaType": media_type, **fields})
 
 
 def _tar(name: str, data: bytes) -> bytes:

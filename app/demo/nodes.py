@@ -4,15 +4,12 @@ If a node exits or does not become ready, the error contains the last lines of i
 """
 
 import os
-import signal
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -31,20 +28,39 @@ class NodeFailed(PeerdError):
     """A node of the demo failed."""
 
 
-@dataclass(frozen=True, slots=True)
 class RunningNode:
-    """A node with its process, addresses and log."""
+    """Starts `peerd serve` with these arguments, and has its process, addresses and log."""
 
-    name: str
-    process: subprocess.Popen[bytes]
-    http_address: str
-    gossip_address: str
-    log: Path
+    def __init__(self, name: str, arguments: list[str], http_address: str, gossip_address: str, log: Path) -> None:
+        self.name, self.http_address, self.gossip_address, self.log = name, http_address, gossip_address, log
+        self.client = Node(f"http://{http_address}")
+        # The nodes must not use peerd options or proxies from the environment of the demo.
+        env = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith("PEERD_") and not name.lower().endswith("_proxy")
+        }
+        command = [sys.executable, "-m", "app.demo.child", str(os.getpid()), "serve", *arguments]
+        # `-m` searches the working folder first, so the child finds this `app` even if another one is on PYTHONPATH.
+        packages = Path(__file__).parents[2]
+        with log.open("wb") as output:
+            self.process = subprocess.Popen(  # noqa: S603 - runs this program
+                command, cwd=packages, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, env=env
+            )
 
-    @property
-    def client(self) -> Node:
-        """A client for this node."""
-        return Node(f"http://{self.http_address}")
+    def is_ready(self) -> bool:
+        """Raises PeerdError until the node is ready."""
+        with self.client.request("GET", "/readyz"):
+            return True
+
+    def stop(self) -> None:
+        """End the process, and kill it if that takes too long."""
+        self.process.terminate()
+        try:
+            self.process.wait(_ENDED_WITHIN_SECONDS)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            self.process.wait()
 
     def failed(self, problem: str) -> NodeFailed:
         """Create an error that contains the end of the log."""
@@ -85,10 +101,10 @@ class Cluster(ExitStack):
         arguments = ["--insecure-peers", *(word for option in options.items() for word in option)]
         # One reachable node is enough to join; use two in case the first is busy.
         arguments += [word for other in self.nodes[:2] for word in ("--join", other.gossip_address)]
-        node = _start(name, arguments, http, gossip, self._directory / f"{name}.log")
-        self.callback(_end, node)
+        node = RunningNode(name, arguments, http, gossip, self._directory / f"{name}.log")
+        self.callback(node.stop)
         self.nodes.append(node)
-        self._wait_until(partial(_is_ready, node), _READY_WITHIN_SECONDS, f"{name} is not ready")
+        self._wait_until(node.is_ready, _READY_WITHIN_SECONDS, f"{name} is not ready")
         self._wait_until(
             self._is_connected, _READY_WITHIN_SECONDS, f"{name} and the other nodes do not find each other"
         )
@@ -120,37 +136,6 @@ class Cluster(ExitStack):
         views = [api.members(node.client).members for node in self.nodes]
         own = {member.name: member.keys for view in views for member in view if member.me}
         return all(own.get(member.name) == member.keys for view in views for member in view)
-
-
-def _start(name: str, arguments: list[str], http_address: str, gossip_address: str, log: Path) -> RunningNode:
-    # The nodes must not use peerd options or proxies from the environment of the demo.
-    environment = {
-        name: value
-        for name, value in os.environ.items()
-        if not name.startswith("PEERD_") and not name.lower().endswith("_proxy")
-    }
-    command = [sys.executable, "-m", "app.demo.child", str(os.getpid()), "serve", *arguments]
-    # `-m` searches the working folder first, so the child finds this `app` even if another one is on PYTHONPATH.
-    packages = Path(__file__).parents[2]
-    with log.open("wb") as output:
-        process = subprocess.Popen(  # noqa: S603 - runs this program
-            command, cwd=packages, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, env=environment
-        )
-    return RunningNode(name, process, http_address, gossip_address, log)
-
-
-def _end(node: RunningNode) -> None:
-    node.process.send_signal(signal.SIGTERM)
-    try:
-        node.process.wait(_ENDED_WITHIN_SECONDS)
-    except subprocess.TimeoutExpired:
-        node.process.kill()
-        node.process.wait()
-
-
-def _is_ready(node: RunningNode) -> bool:
-    with node.client.request("GET", "/readyz"):
-        return True
 
 
 def _free_ports(host: str, count: int) -> list[int]:

@@ -17,7 +17,7 @@ from typing import Final
 from app.client import api
 from app.client.pull import pull_image
 from app.client.tally import Tally
-from app.content.byte_range import ContentRange
+from app.content.byte_range import ByteRange, ContentRange
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from app.demo.image import Document, Image, make_image
@@ -96,19 +96,26 @@ def run_steps(cluster: Cluster, registry: Registry, image_size: int) -> Iterator
     registry.push(REPOSITORY, "v2", second)
     registry.push_blob(file)
 
+    def step(title: str, rows: list[Row], *blobs: Document) -> Step:
+        sent = (
+            SentBlob(str(one.digest)[:19], len(one.data), registry.requests_for(one), registry.bytes_sent_of(one))
+            for one in blobs
+        )
+        return Step(title, tuple(rows), tuple(sent))
+
     rows = []
     for node in cluster.nodes:
         rows.append(_measure(node, partial(_pull, "v1", first)))
         cluster.wait_until_synced()
-    yield Step("An image through each node in turn", tuple(rows), _sent(registry, first.blobs))
+    yield step("An image through each node in turn", rows, *first.blobs)
 
     with ThreadPoolExecutor(max_workers=len(cluster.nodes)) as threads:
         rows = list(threads.map(lambda node: _measure(node, partial(_pull, "v2", second)), cluster.nodes))
-    yield Step("A new image through all nodes at once", tuple(rows), _sent(registry, second.blobs))
+    yield step("A new image through all nodes at once", rows, *second.blobs)
 
     url = f"http://127.0.0.1:{registry.port}/v2/{REPOSITORY}/blobs/{file.digest}"
     rows = [_measure(node, partial(_read, file, url)) for node in cluster.nodes]
-    yield Step("Ranges of a file through each node, like overlaybd", tuple(rows), _sent(registry, (file,)))
+    yield step("Ranges of a file through each node, like overlaybd", rows, file)
 
 
 def problems_in(in_turn: Step) -> list[str]:
@@ -151,42 +158,17 @@ def _pull(tag: str, image: Image, node: RunningNode) -> tuple[int, str]:
 
 
 def _read(file: Document, url: str, node: RunningNode) -> tuple[int, str]:
-    """Read like overlaybd: no HEAD request, the size from `bytes=0-0`, then random ranges."""
+    """Read like overlaybd: no HEAD request, `bytes=0-0` for the size, then random ranges. Raises NodeFailed."""
     rng = random.SystemRandom()
-    total, size = 0, _read_range(node, file, url, 0, 1)
-    for _ in range(_RANGES_PER_NODE):
-        start = rng.randrange(size)
-        stop = min(size, start + rng.randint(1, _RANGE_BYTES_MAX))
-        _read_range(node, file, url, start, stop)
-        total += stop - start
-    return total + 1, f"{_RANGES_PER_NODE + 1} ranges"
-
-
-def _read_range(node: RunningNode, file: Document, url: str, start: int, stop: int) -> int:
-    """Read a range and return the file's size from the response; raises NodeFailed if the bytes are wrong."""
-    range_ = f"bytes={start}-{stop - 1}"
-    with node.client.request("GET", f"/blobs/{url}", headers={"Range": range_}) as answer:
-        data = answer.read()
-        sent = ContentRange.parse(answer.headers.get("Content-Range"))
-    if (
-        answer.status_code != 206
-        or not (sent and sent.span and sent.size)
-        or sent.span.start != start
-        or data != file.data[start:stop]
-    ):
-        raise NodeFailed(
-            f"{node.name} answered a request for {range_} with status {answer.status_code} and {len(data)} wrong bytes"
-        )
-    return sent.size
-
-
-def _sent(registry: Registry, documents: tuple[Document, ...]) -> tuple[SentBlob, ...]:
-    return tuple(
-        SentBlob(
-            str(document.digest)[:19],
-            len(document.data),
-            registry.requests_for(document),
-            registry.bytes_sent_of(document),
-        )
-        for document in documents
-    )
+    size = len(file.data)
+    starts = [rng.randrange(size) for _ in range(_RANGES_PER_NODE)]
+    spans = [ByteRange(0, 1), *(ByteRange(at, min(size, at + rng.randint(1, _RANGE_BYTES_MAX))) for at in starts)]
+    for span in spans:
+        range_ = f"bytes={span.start}-{span.stop - 1}"
+        with node.client.request("GET", f"/blobs/{url}", headers={"Range": range_}) as answer:
+            data, sent = answer.read(), ContentRange.parse(answer.headers.get("Content-Range"))
+        if (answer.status_code, sent, data) != (206, ContentRange(span, size), file.data[span.start : span.stop]):
+            raise NodeFailed(
+                f"{node.name} answered a request for {range_} with status {answer.status_code} and {len(data)} wrong bytes"
+            )
+    return sum(map(len, spans)), f"{len(spans)} ranges"

@@ -146,8 +146,13 @@ def observe_listeners(node: Node, files: TlsFiles | None) -> tuple[ListenerFacts
         for listener, address in (("peer", member.peer_address), ("gossip", member.gossip_address))
         if address
     ]
+    tls = None
+    if files is not None:
+        with suppress(OSError, ValueError):  # Unusable certificates have a separate finding.
+            tls = Certificates(files).client()
+            tls.set_alpn_protocols([_GOSSIP_ALPN])  # The peer listener ignores this.
     with ThreadPoolExecutor(16) as threads:
-        return tuple(threads.map(partial(_check_listener, _client_context(files)), listeners))
+        return tuple(threads.map(partial(_check_listener, tls), listeners))
 
 
 def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> ListenerFacts:
@@ -158,21 +163,6 @@ def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> List
             return replace(listener, tls_fault=found)
     except OSError as error:
         return replace(listener, error=fault_text(error))
-
-
-def _client_context(files: TlsFiles | None) -> ssl.SSLContext | None:
-    """The TLS context for connections to members; None without usable certificates.
-
-    Unusable certificates have a separate finding.
-    """
-    if files is None:
-        return None
-    try:
-        context = Certificates(files).client()
-    except (OSError, ValueError):
-        return None
-    context.set_alpn_protocols([_GOSSIP_ALPN])  # The peer listener ignores this.
-    return context
 
 
 def _tls_fault(connected: socket.socket, tls: ssl.SSLContext, member: str) -> str | None:

@@ -58,7 +58,9 @@ def load_settings(command_line: Mapping[str, object], environ: Mapping[str, str]
     try:
         return Settings.model_validate({name: one.value for name, one in given.items()})
     except ValidationError as error:
-        raise SettingsError("\n".join(_lines(error, given))) from None
+        # A default that was not computed is a consequence of another wrong option.
+        faults = (one for one in error.errors(include_url=False) if one["type"] != "default_factory_not_called")
+        raise SettingsError("\n".join(_line(fault, given) for fault in faults)) from None
 
 
 def load_http_addr(config: str | None, environ: Mapping[str, str]) -> Address:
@@ -216,15 +218,9 @@ def _not_text(key: str, path: Path) -> str:
     return f"key {key} in {path}: the value is neither text nor a list of texts; expected {expected}"
 
 
-def _lines(error: ValidationError, given: Mapping[str, RawValue]) -> Iterator[str]:
-    for detail in error.errors(include_url=False):
-        if not detail["loc"]:
-            yield str(detail["ctx"]["error"])
-        elif detail["type"] != "default_factory_not_called":  # a consequence of another wrong option
-            yield _line(detail, given)
-
-
 def _line(detail: ErrorDetails, given: Mapping[str, RawValue]) -> str:
+    if not detail["loc"]:
+        return str(detail["ctx"]["error"])
     name = str(detail["loc"][0])
     place = given[name].place if name in given else "found on this machine"
     # The fault continues a sentence that begins with the value.

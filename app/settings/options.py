@@ -468,11 +468,8 @@ def _conflicts(settings: Settings) -> Iterator[str]:
 
 def _listeners(settings: Settings) -> dict[str, Address]:
     """The addresses of this node's listeners, by option."""
-    listeners = {"--http-addr": settings.http_addr}
-    if settings.metrics_addr:
-        listeners["--metrics-addr"] = settings.metrics_addr
-    if settings.hub_addr:
-        listeners["--hub-addr"] = settings.hub_addr
+    own = {"--http-addr": settings.http_addr, "--metrics-addr": settings.metrics_addr, "--hub-addr": settings.hub_addr}
+    listeners = {option: address for option, address in own.items() if address}
     if not settings.alone:
         listeners |= {"--peer-addr": settings.peer_addr, "--gossip-addr": settings.gossip_addr}
         own_agent = settings.membership == "serf" and settings.serf_rpc_addr is None

@@ -215,19 +215,6 @@ def parse_registry_name(text: str) -> str:
     return docker_hub.NAME if name in docker_hub.IN_REFERENCES else name
 
 
-def _checked_url(url: str, about_credentials: str) -> str:
-    """The URL of an upstream, without a trailing slash; raises ValueError."""
-    parts = urlsplit(url)
-    if parts.scheme not in {"http", "https"} or not parts.hostname:
-        raise ValueError("has no http:// or https:// URL after the =")
-    if "@" in parts.netloc:
-        raise ValueError(f"has a user in its URL; {about_credentials}")
-    if parts.query or parts.fragment:
-        raise ValueError("has a query or a fragment in its URL")
-    _checked_host_port(parts.netloc)
-    return url.rstrip("/")
-
-
 @dataclass(frozen=True, slots=True)
 class RegistryLocation:
     """A registry's name, as in image references, and its URL without a trailing slash."""
@@ -235,43 +222,45 @@ class RegistryLocation:
     name: str
     url: str
 
+    _ABOUT_CREDENTIALS = "credentials belong in the file of --registry-auth"
+    _parse_name = staticmethod(parse_registry_name)
+
     @classmethod
     def parse(cls, text: str) -> Self:
         """`NAME=URL`; raises ValueError."""
         name, equals, url = text.strip().partition("=")
         if not equals:
             raise ValueError("has no =")
-        return cls(parse_registry_name(name), _checked_url(url, "credentials belong in the file of --registry-auth"))
+        name, parts = cls._parse_name(name), urlsplit(url)
+        if parts.scheme not in {"http", "https"} or not parts.hostname:
+            raise ValueError("has no http:// or https:// URL after the =")
+        if "@" in parts.netloc:
+            raise ValueError(f"has a user in its URL; {cls._ABOUT_CREDENTIALS}")
+        if parts.query or parts.fragment:
+            raise ValueError("has a query or a fragment in its URL")
+        _checked_host_port(parts.netloc)
+        return cls(name, url.rstrip("/"))
 
     def __str__(self) -> str:
         return f"{self.name}={self.url}"
 
 
-_HUB_NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?")
+_DNS_LABEL: Final = r"[a-z0-9]([a-z0-9-]*[a-z0-9])?"
 _RESERVED: Final = frozenset({"api", "blobs", "docs", "healthz", "metrics", "page", "readyz", "v2"})
 
 
-@dataclass(frozen=True, slots=True)
-class HubLocation:
-    """A model hub: its name, which is also its path on this node (`/NAME`), and its URL without a trailing slash."""
+class HubLocation(RegistryLocation):
+    """A model hub. Its name is also its path on this node (`/NAME`)."""
 
-    name: str
-    url: str
+    _ABOUT_CREDENTIALS = "clients send their own tokens"
 
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """`NAME=URL`; raises ValueError."""
-        name, equals, url = text.strip().partition("=")
-        if not equals:
-            raise ValueError("has no =")
-        if not _HUB_NAME.fullmatch(name):
+    @staticmethod
+    def _parse_name(text: str) -> str:
+        if not re.fullmatch(_DNS_LABEL, text):
             raise ValueError("has a name that is not made of lower-case letters, digits and inner dashes")
-        if name in _RESERVED:
-            raise ValueError(f"has a reserved name: this node itself uses /{name}")
-        return cls(name, _checked_url(url, "clients send their own tokens"))
-
-    def __str__(self) -> str:
-        return f"{self.name}={self.url}"
+        if text in _RESERVED:
+            raise ValueError(f"has a reserved name: this node itself uses /{text}")
+        return text
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,7 +331,6 @@ def _parse_label(text: str) -> str:
     return text
 
 
-_DNS_LABEL: Final = r"[a-z0-9]([a-z0-9-]*[a-z0-9])?"
 _DNS_SUBDOMAIN: Final = re.compile(rf"(?=.{{1,253}}$){_DNS_LABEL}(\.{_DNS_LABEL})*")
 
 

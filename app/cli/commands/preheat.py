@@ -1,13 +1,13 @@
 """`peerd preheat`: pre-pulls images and files onto nodes."""
 
 import time
-from collections.abc import Callable
+from contextlib import nullcontext
 
 import click
 import rich.progress
 from rich.console import Console
 
-from app.api.models import Preheat, PreheatNode
+from app.api.models import Preheat
 from app.cli.models import model_arguments, selection_options
 from app.cli.node_option import json_option, node_option
 from app.cli.options import ExampleCommand
@@ -62,39 +62,27 @@ def command(
     recognise(node)
     preheat = api.start_preheat(node, [full_text(one) for one in parsed], nodes, selection, authorization)
     console = Console(stderr=True)
-    result = _watch(node, preheat, console) if console.is_terminal and not as_json else wait_for(node, preheat)
+    with progress_bars(console, transient=True) if console.is_terminal and not as_json else nullcontext() as bar:
+        result = wait_for(node, preheat, bar)
     if as_json:
         click.echo(result.model_dump_json(indent=2))
     else:
         for one in [one for one in result.nodes if one.state != "failed"]:  # These follow, as errors.
-            console.print(_line(one), markup=False, highlight=False, soft_wrap=True)
+            skipped = f": skipped: {one.left_out}" if one.left_out else ""
+            line = f"{one.name}: {one.state}, {bytes_text(one.done_bytes)}{skipped}"
+            console.print(line, markup=False, highlight=False, soft_wrap=True)
     if failed := [one for one in result.nodes if one.state == "failed"]:
         raise Unobtainable("\n".join(f"{one.name} failed: {one.error}" for one in failed))
 
 
-def wait_for(node: Node, preheat: Preheat, show: Callable[[Preheat], None] = lambda _: None) -> Preheat:
-    """Wait until a preheat has ended, and return it. Calls `show` with each state."""
-    show(preheat)
-    while preheat.state == "running":
+def wait_for(node: Node, preheat: Preheat, bar: rich.progress.Progress | None = None) -> Preheat:
+    """Wait until a preheat has ended, and return it. `bar` shows the progress of each node."""
+    tasks = {one.name: bar.add_task(one.name, total=None) for one in preheat.nodes} if bar else {}
+    while True:
+        if bar:
+            for one in preheat.nodes:
+                bar.update(tasks[one.name], completed=one.done_bytes, total=one.total_bytes)
+        if preheat.state != "running":
+            return preheat
         time.sleep(_POLL_SECONDS)
         preheat = api.preheat(node, preheat.id)
-        show(preheat)
-    return preheat
-
-
-def _watch(node: Node, preheat: Preheat, console: Console) -> Preheat:
-    with progress_bars(console, transient=True) as bar:
-        tasks: dict[str, rich.progress.TaskID] = {}
-
-        def show(current: Preheat) -> None:
-            for one in current.nodes:
-                if one.name not in tasks:
-                    tasks[one.name] = bar.add_task(one.name, total=None)
-                bar.update(tasks[one.name], completed=one.done_bytes, total=one.total_bytes)
-
-        return wait_for(node, preheat, show)
-
-
-def _line(one: PreheatNode) -> str:
-    skipped = f": skipped: {one.left_out}" if one.left_out else ""
-    return f"{one.name}: {one.state}, {bytes_text(one.done_bytes)}{skipped}"

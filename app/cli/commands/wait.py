@@ -1,7 +1,7 @@
 """`peerd wait`: waits until kept or prepared content is ready on all nodes that should have it."""
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 import click
 import rich.progress
@@ -51,14 +51,7 @@ def command(*, references: tuple[str, ...], node: Node, timeout: float) -> None:
     with rich.progress.Progress(
         *columns, console=console, expand=True, transient=True, disable=not console.is_terminal
     ) as bar:
-        tasks = {name: bar.add_task(escape(name), total=None, nodes="") for name in names}
-
-        def show(name: str, found: GoalList) -> None:
-            total = sum((goal.size_bytes or 0) * goal.wanted_nodes for goal in found.goals)
-            done = sum(goal.done_bytes for goal in found.goals)
-            bar.update(tasks[name], completed=done, total=total or None, nodes=_nodes(found))
-
-        states = _poll(node, names, time.monotonic() + timeout, show)
+        states = _poll(node, names, time.monotonic() + timeout, bar)
     for name, found in states.items():
         if _is_ready(found):
             for line in _lines(name, found):
@@ -67,17 +60,19 @@ def command(*, references: tuple[str, ...], node: Node, timeout: float) -> None:
         raise Unobtainable("\n".join([f"not ready after {timeout:g} s", *lines]))
 
 
-def _poll(
-    node: Node, names: list[str], deadline: float, show: Callable[[str, GoalList], None]
-) -> Mapping[str, GoalList]:
+def _poll(node: Node, names: list[str], deadline: float, bar: rich.progress.Progress) -> Mapping[str, GoalList]:
     """Ask until all are ready or the deadline has passed, and return the last answers."""
+    tasks = {name: bar.add_task(escape(name), total=None, nodes="") for name in names}
     unready_at = time.monotonic()
     while True:
         states: dict[str, GoalList] = {}
         for name in names:
             if (found := api.goals(node, name)) is None:
                 raise NodeUnreachable(f"{node.url} runs an older version of peerd, which keeps and prepares nothing")
-            show(name, states.setdefault(name, found))
+            found = states.setdefault(name, found)
+            total = sum((goal.size_bytes or 0) * goal.wanted_nodes for goal in found.goals)
+            done = sum(goal.done_bytes for goal in found.goals)
+            bar.update(tasks[name], completed=done, total=total or None, nodes=_nodes(found))
         now, is_ready = time.monotonic(), all(map(_is_ready, states.values()))
         unready_at = unready_at if is_ready else now
         is_prepared = any(goal.reason == "prepared" for found in states.values() for goal in found.goals)
