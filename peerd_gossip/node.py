@@ -19,7 +19,7 @@ from peerd_gossip.member import Member, MemberId, MembershipEvent, MemberState, 
 from peerd_gossip.membership.interface import Membership
 from peerd_gossip.replication.messages import Greeting, Message
 from peerd_gossip.replication.messages import Roster as RosterMessage
-from peerd_gossip.replication.replicator import Departed, FilterLearned, FilterRefused, Replica
+from peerd_gossip.replication.replicator import Replica
 from peerd_gossip.replication.store import FilterStore
 from peerd_gossip.roster import Roster
 from peerd_gossip.transport.grpc_transport import GrpcTransport
@@ -290,19 +290,17 @@ class Gossip:
         for event in self._replica.events():
             member = self._roster.by_id(event.member)
             name = member.name if member else f"{event.member:016x}"
-            match event:
-                case Departed():
-                    if member is not None:
-                        self._report(member, MemberState.LEFT, final=True)
-                case FilterRefused(reason=reason):
-                    self._refused[reason] += 1
-                    log.warning(
-                        "ignoring the filter of %s (%s): it gets no requests until it sends a new filter",
-                        name,
-                        reason,
-                    )
-                case FilterLearned():
-                    log.debug("received the filter of %s", name)
+            if event.kind == "learned":
+                log.debug("received the filter of %s", name)
+            elif event.kind == "refused":
+                self._refused[event.reason] += 1
+                log.warning(
+                    "ignoring the filter of %s (%s): it gets no requests until it sends a new filter",
+                    name,
+                    event.reason,
+                )
+            elif member is not None:
+                self._report(member, MemberState.LEFT, final=True)
 
     def _report(self, member: Member, state: MemberState, *, final: bool = False) -> None:
         """Record a member's state, reported by membership or by the member itself."""

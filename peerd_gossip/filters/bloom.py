@@ -75,14 +75,9 @@ class Bloom:
         self.bits_set = int.from_bytes(self.bits, "little").bit_count()
 
     @classmethod
-    def empty(cls, size_log2: int) -> Bloom:
-        """Return a filter without keys."""
-        return cls(size_log2, bytearray(1 << (size_log2 - 3)))
-
-    @classmethod
     def of(cls, keys: Iterable[int], size_log2: int) -> Bloom:
         """Return the filter of these keys."""
-        bloom = cls.empty(size_log2)
+        bloom = cls(size_log2, bytearray(1 << (size_log2 - 3)))
         bloom.apply(keys, ())
         return bloom
 
@@ -110,11 +105,7 @@ class Bloom:
         return new
 
     @property
-    def fill(self) -> float:
-        """Share of bits that are set."""
-        return self.bits_set / (1 << self.size_log2)
-
-    @property
     def claims_everything(self) -> bool:
         """Whether the filter is too full to be useful, or has more bits set than its number of keys can explain."""
-        return self.fill > FILL_MAX or self.bits_set > PROBES * (self.keys + len(self.tombstones))
+        fill = self.bits_set / (1 << self.size_log2)
+        return fill > FILL_MAX or self.bits_set > PROBES * (self.keys + len(self.tombstones))

@@ -176,18 +176,11 @@ class RowTable:
         """Apply late bits; from now on lookups read these filters from the rows."""
         for row, bit in current.late:
             self._rows[row] |= bit
-        self._free.extend(_bits_of(current.cleared))
+        self._free.extend(slot for slot in range(current.cleared.bit_length()) if current.cleared >> slot & 1)
         for member in [member for member in self._fresh if self._slots[member] in current.slots]:
             del self._fresh[member]
             self._occupied |= 1 << self._slots[member]
         self._pass = None
-
-
-def _bits_of(word: int) -> Iterable[int]:
-    while word:
-        low = word & -word
-        yield low.bit_length() - 1
-        word ^= low
 
 
 def _transposed(columns: list[bytearray | None]) -> bytes:

@@ -28,6 +28,7 @@ from peerd_gossip.membership.serf_rpc import Coordinate, SerfMember
 log = logging.getLogger(__name__)
 
 
+END_S = 3.0  # how long an agent may run after a leave before it is killed
 COORDINATES_VALID_S = 0.02
 """Network coordinates stay valid for this time per member: an agent itself probes one member a second."""
 COORDINATES_TIMEOUT_S = 3.0
@@ -104,7 +105,8 @@ class SerfMembership:
                     await client.set_tags({}, delete=list(_TAGS))
                 else:
                     await client.leave()
-                    await agent.wait_for_exit()
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(agent.process.wait(), END_S)
         except (SerfError, SerfUnavailable, TimeoutError) as error:
             # When several members leave at once, the agent keeps informing others for seconds. Those that stay have
             # been informed by now.
@@ -194,7 +196,8 @@ class SerfMembership:
         while True:
             if agent.process.returncode is not None:
                 await asyncio.sleep(0.05)  # so that its last log lines are read
-                raise SerfUnavailable(f"the Serf agent ended during its start, {agent.exit_reason()}")
+                reason = f"exit status {agent.process.returncode}: {' | '.join(agent.last_lines) or 'no output'}"
+                raise SerfUnavailable(f"the Serf agent ended during its start, {reason}")
             try:
                 async with SerfClient.connected(agent.rpc_addr, auth_key=agent.auth_key, timeout_s=1.0):
                     return

@@ -31,7 +31,6 @@ log = logging.getLogger(__name__)
 TAG_BYTES_MAX = 512  # Serf's limit for the encoded tags
 SNAPSHOT = "serf.snapshot"
 
-END_S = 3.0  # how long an agent may run after a leave before it is killed
 LOG_LINES_KEPT = 20
 LOG_LINE_BYTES_MAX = 64 << 10
 
@@ -159,15 +158,6 @@ class Agent:
     auth_key: str
     process: asyncio.subprocess.Process
     last_lines: deque[str]
-
-    async def wait_for_exit(self) -> None:
-        """Wait up to END_S for an agent that has left the cluster to exit."""
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self.process.wait(), END_S)
-
-    def exit_reason(self) -> str:
-        """Return the exit status and the last log lines, for an error message."""
-        return f"exit status {self.process.returncode}: {' | '.join(self.last_lines) or 'no output'}"
 
 
 @asynccontextmanager

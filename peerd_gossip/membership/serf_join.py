@@ -5,7 +5,7 @@ import itertools
 import logging
 import random
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 
 from peerd_gossip.errors import SerfError
@@ -107,12 +107,8 @@ class JoinList:
                     self._unresolved.add(host)
                 continue
             self._unresolved.discard(host)
+            # The ports at which the agent of a node that is listed with `port` may listen.
+            ports = dict.fromkeys((self._own_port if port == self._previous_port else port, self._previous_port))
             for *_, address in answers:
-                found[tuple(join_address(str(address[0]), port_) for port_ in self._ports(port))] = None
+                found[tuple(join_address(str(address[0]), one) for one in ports if one is not None)] = None
         return list(found)
-
-    def _ports(self, port: int) -> Iterable[int]:
-        """Return the ports where the agent of a node listed with `port` may listen."""
-        if self._previous_port is None:
-            return (port,)
-        return dict.fromkeys((self._own_port if port == self._previous_port else port, self._previous_port))

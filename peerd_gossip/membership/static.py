@@ -153,21 +153,13 @@ class StaticMembership:
         due, gone = [], []
         for known in self._known.values():
             is_silent = now - max(known.answered, known.heard_at) > self._timing.failed_after_s
+            # One greeting per pair is enough, and almost none if they exchange messages anyway.
+            was_active = now - known.heard_at < self._timing.greet_s and now - known.answered < self._timing.trusted_s
             if not known.alive and known.claim is None and is_silent:
                 gone.append(known)
-            elif self._is_due(known, now):
+            elif not (known.alive and known.claim is None and was_active):
                 due.append(known)
         return due + self._rng.sample(gone, min(GONE_AT_ONCE, len(gone)))
-
-    def _is_due(self, known: _Known, now: float) -> bool:
-        """Skip the greeting if this member greeted us recently.
-
-        One greeting per pair is enough, and almost none if they exchange messages anyway.
-        """
-        was_active = now - known.heard_at < self._timing.greet_s
-        return not (
-            known.alive and known.claim is None and was_active and now - known.answered < self._timing.trusted_s
-        )
 
     async def _resolve(self) -> None:
         """Resolve the list periodically.

@@ -20,7 +20,7 @@ import random
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import assert_never
+from typing import Literal, NamedTuple, assert_never
 
 from cachetools import FIFOCache
 
@@ -44,29 +44,12 @@ from peerd_gossip.replication.store import Store
 from peerd_gossip.replication.versions import VersionVector
 
 
-@dataclass(frozen=True, slots=True)
-class FilterLearned:
-    """Received this member's whole filter."""
+class Event(NamedTuple):
+    """A member's whole filter was received, its filter was set aside for `reason`, or the member said farewell."""
 
+    kind: Literal["learned", "refused", "departed"]
     member: MemberId
-
-
-@dataclass(frozen=True, slots=True)
-class FilterRefused:
-    """Set this member's filter aside for `reason`."""
-
-    member: MemberId
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class Departed:
-    """This member said farewell."""
-
-    member: MemberId
-
-
-Event = FilterLearned | FilterRefused | Departed
+    reason: str = ""
 
 
 @dataclass(slots=True)
@@ -146,7 +129,9 @@ class Replica:
         if not gone and not joined:
             return
         for member in sorted(gone):
-            self._hide(member, now)
+            if (stamp := self._remove(member)) is not None:
+                self._store.hide(member)
+                self._hidden[member] = (stamp, now + self._limits.away_s)
         for member in sorted(joined):
             self._show(member)
         self._others = sorted(members)
@@ -163,13 +148,9 @@ class Replica:
 
     def forget(self, member: MemberId) -> None:
         """This incarnation will not return: delete everything about it and ignore later messages about it."""
-        self.versions.remove(member)
-        self._missing.discard(member)
-        self._ignored.discard(member)
-        self._wanted.pop(member, None)
+        self._remove(member)
         self._hidden.pop(member, None)
         self._store.forget(member)
-        self._rumours.forget(member)
         self._departed[member] = None
         place = self._live.pop(member, None)
         if place is None:
@@ -180,16 +161,14 @@ class Replica:
             self._live[last] = place
         self._partners.keep(self._live, self._others)
 
-    def _hide(self, member: MemberId, now: float) -> None:
-        stamp = self.versions.remove(member)
+    def _remove(self, member: MemberId) -> Stamp | None:
+        """Stop tracking a member. Returns the stamp of its filter, if the store has that."""
+        stamp, is_ignored = self.versions.remove(member), member in self._ignored
         self._missing.discard(member)
+        self._ignored.discard(member)
         self._wanted.pop(member, None)
         self._rumours.forget(member)
-        if stamp is None or member in self._ignored:
-            self._ignored.discard(member)
-            return
-        self._store.hide(member)
-        self._hidden[member] = (stamp, now + self._limits.away_s)
+        return None if is_ignored else stamp
 
     def _show(self, member: MemberId) -> None:
         kept = self._hidden.pop(member, None)
@@ -235,7 +214,7 @@ class Replica:
         if delta.farewell and stamp.member in self._live:
             self.forget(stamp.member)
             self._rumours.add(delta)
-            self._events.append(Departed(stamp.member))
+            self._events.append(Event("departed", stamp.member))
             return
         if not self._is_newer(stamp):
             return
@@ -281,7 +260,7 @@ class Replica:
             if member in refused:
                 self._ignore(member, refused[member])
             else:
-                self._events.append(FilterLearned(member))
+                self._events.append(Event("learned", member))
             if not catching_up:  # otherwise only this member lacked it
                 self._rumours.add_stamp(image.stamp)
             self._apply_early(image.stamp)
@@ -290,7 +269,7 @@ class Replica:
 
     def _ignore(self, member: MemberId, reason: str) -> None:
         self._ignored.add(member)
-        self._events.append(FilterRefused(member, reason))
+        self._events.append(Event("refused", member, reason))
 
     def _is_newer(self, stamp: Stamp) -> bool:
         """Whether this is newer than what we have, and about a live member."""

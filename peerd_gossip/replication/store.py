@@ -50,17 +50,17 @@ class FilterStore:
     def __init__(self, me: MemberId, index: Index) -> None:
         self._me = me
         self._index = index
-        self._mine = Bloom.empty(10)
+        self._mine = Bloom.of((), 10)
         self._hidden = FIFOCache[MemberId, Bloom](HIDDEN_MAX)
         self._log = FIFOCache[Stamp, Delta](LOG_KEYS_MAX, getsizeof=_weight)
 
     def learn(self, images: Sequence[FilterImage]) -> dict[MemberId, str]:
         """Keep this member's own filter, and put the others into the index."""
-        filters = [(image.stamp.member, _bloom(image)) for image in images]
-        for member, bloom in filters:
-            if member == self._me:
-                self._mine = bloom
-        return self._index.put((member, bloom) for member, bloom in filters if member != self._me)
+        filters = {
+            one.stamp.member: Bloom(one.size_log2, bytearray(one.bits), one.keys, set(one.tombstones)) for one in images
+        }
+        self._mine = filters.pop(self._me, self._mine)
+        return self._index.put(filters.items())
 
     def apply(self, delta: Delta) -> str | None:
         """Change the filter, and keep the delta for members that missed it."""
@@ -112,10 +112,6 @@ def image_of(stamp: Stamp, keys: Iterable[int], size_log2: int) -> FilterImage:
     """Return the filter of these keys for publication."""
     bloom = Bloom.of(keys, size_log2)
     return FilterImage(stamp, size_log2, bloom.keys, bytes(bloom.bits))
-
-
-def _bloom(image: FilterImage) -> Bloom:
-    return Bloom(image.size_log2, bytearray(image.bits), image.keys, set(image.tombstones))
 
 
 def _weight(delta: Delta) -> int:

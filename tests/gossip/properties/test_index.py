@@ -160,7 +160,7 @@ def test_overfull_filter_is_set_aside() -> None:
 
 def test_memory_is_limited() -> None:
     index = Index(bytes_max=1 << 20)
-    refused = index.put((MemberId(i), Bloom.empty(20)) for i in range(100))
+    refused = index.put((MemberId(i), Bloom.of((), 20)) for i in range(100))
     assert set(refused.values()) == {"index_full"}
     assert 0 < len(index) < 10
     assert index.bytes_used <= 1 << 20

@@ -24,7 +24,7 @@ from peerd_gossip.replication.messages import (
     Versions,
     Want,
 )
-from peerd_gossip.replication.replicator import Departed, FilterLearned, FilterRefused, Replica
+from peerd_gossip.replication.replicator import Event, Replica
 from peerd_gossip.replication.store import FilterStore, image_of
 
 ME, A, B, C = (MemberId(i) for i in (1, 2, 3, 4))
@@ -64,7 +64,7 @@ def test_announced_filter_is_requested_and_indexed() -> None:
     assert node.receive(A, Rumours(haves=(Stamp(A, 1, 0),))) == [(A, Want((Stamp(A, 0, 0),)))]
     node.receive(A, Answer(filters=(filter_of(A, KEY),)))
     assert node.index.holders(KEY) == [A]
-    assert node.replica.events() == [FilterLearned(A)]
+    assert node.replica.events() == [Event("learned", A)]
 
 
 def test_filter_is_requested_from_another_member_only_after_a_time_out() -> None:
@@ -253,7 +253,7 @@ def test_farewell_is_final_and_forwarded() -> None:
     node.output(after=1), node.output(after=1)
     farewell = Delta(Stamp(A, 1, 1), farewell=True)
     assert node.receive(A, Rumours(deltas=(farewell,))) == [(B, Rumours(deltas=(farewell,)))]
-    assert Departed(A) in node.replica.events()
+    assert Event("departed", A) in node.replica.events()
     assert node.index.holders(KEY) == []
     node.replica.members_changed({A, B}, now=node.now)  # a membership engine that has not noticed yet
     node.receive(B, Answer(filters=(filter_of(A, KEY),)))
@@ -289,7 +289,7 @@ def test_overfull_filter_is_ignored_until_a_new_one_arrives() -> None:
     node = Node(A, B)
     liar = FilterImage(Stamp(A, 1, 0), 10, 10**6, b"\xff" * 128)
     node.receive(A, Answer(filters=(liar,)))
-    assert node.replica.events() == [FilterRefused(A, "claims_everything")]
+    assert node.replica.events() == [Event("refused", A, "claims_everything")]
     assert node.index.holders(KEY) == []
     node.output(after=1), node.output(after=1)
     assert node.receive(B, Rumours(haves=(Stamp(A, 1, 0),))) == [], "it is not requested again"
