@@ -214,9 +214,9 @@ class Flights:
         """Whether the entry has a run."""
         return entry in self._runs
 
-    def is_streamed(self, entry: Entry) -> bool:
-        """Whether the entry is being received from an upstream that cannot send ranges."""
-        return any(run.is_stream for run in self._runs.get(entry, ()))
+    def streams(self, entry: Entry) -> list[Run]:
+        """The runs that receive the entry from an upstream that cannot send ranges."""
+        return [run for run in self._runs.get(entry, ()) if run.is_stream]
 
     def progress(self, entry: Entry) -> int:
         """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.
@@ -360,18 +360,6 @@ class Flights:
         is_wanted = run.want.is_paced or any(one.index <= run.next < one.stop for one in self.cursors.of(run.entry))
         if run.is_ahead and not is_wanted:  # No client would let it go on.
             run.end()
-
-    def may_stream(self, run: Run) -> bool:
-        """See `Chunks`."""
-        streams = [other for other in self._runs[run.entry] if other.is_stream and other is not run]
-        for stream in streams:
-            if stream.next <= run.first < stream.stop:
-                stream.urge(run.wanted, awaited=run.want.awaited)
-                return False
-        for stream in streams:
-            if stream.is_ahead:
-                stream.end()
-        return True
 
     # Fills
 

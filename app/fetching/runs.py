@@ -50,8 +50,8 @@ class Chunks(Protocol):
     def has_room(self, entry: Entry) -> bool:
         """Whether chunks of this entry may be fetched beyond the leads of its clients."""
 
-    def may_stream(self, run: "Run") -> bool:
-        """Whether a run may become a stream: not if another stream will reach its first chunk."""
+    def streams(self, entry: Entry) -> list["Run"]:
+        """The entry's runs that are streams."""
 
     def give_back(self, entry: Entry) -> None:
         """End the fills that no run will complete."""
@@ -169,12 +169,21 @@ class Run(Fetch):
                     raise
             else:
                 return
-        if self.fill.has_ended:
-            return
-        if not self.chunks.may_stream(self):
-            raise FetchDeferred(f"a stream will reach chunk {self.first}")
+        if not self.fill.has_ended:
+            self._become_stream()
+            await self._receive_span(offer, ByteRange(0, self.entry.meta.size))
+
+    def _become_stream(self) -> None:
+        """Replace the paused streams. If one will reach the first chunk, urge it instead, and raise FetchDeferred."""
+        streams = [other for other in self.chunks.streams(self.entry) if other is not self]
+        for stream in streams:
+            if stream.next <= self.first < stream.stop:
+                stream.urge(self.wanted, awaited=self.want.awaited)
+                raise FetchDeferred(f"a stream will reach chunk {self.first}")
+        for stream in streams:
+            if stream.is_ahead:
+                stream.end()
         self.is_stream, self.stop, self.want.is_paced = True, self.entry.meta.chunks, True
-        await self._receive_span(offer, ByteRange(0, self.entry.meta.size))
 
     async def _receive_ranges(self, offer: Offer, parts: list[Slice]) -> None:
         """Fetch the first chunk except for the `parts` of it that are here, and as many more as the offer sends."""

@@ -56,7 +56,7 @@ class Reading:
     @property
     def is_streamed(self) -> bool:
         """Whether the bytes come from an upstream that can only send them from the beginning."""
-        return self._reader.flights.is_streamed(self.entry)
+        return bool(self._reader.flights.streams(self.entry))
 
     def progress(self) -> int:
         """A number that grows whenever any of this content is received, for this or another client."""
