@@ -19,7 +19,6 @@ from app.fetching.limit import (
     Limit,
     Limits,
     OwnSchedule,
-    Schedule,
     Scheduler,
 )
 from tests.content.core import CHUNK, Behaviour, FakeSource, ignores_ranges, pattern, running_core
@@ -82,10 +81,11 @@ async def test_waiting_counts_as_progress() -> None:
     assert sum(waited) == pytest.approx(5, abs=0.25)
 
 
-def test_refused_prefetching_comes_back_one_after_another() -> None:
-    schedule = Schedule()
-    schedule.book(60, 0, is_urgent=True)
-    refusals = [schedule.book(1, 0, is_urgent=False) for _ in range(7)]
+@in_virtual_time
+async def test_refused_prefetching_comes_back_one_after_another() -> None:
+    schedule = OwnSchedule()
+    await schedule.book(60, is_urgent=True)
+    refusals = [await schedule.book(1, is_urgent=False) for _ in range(7)]
     assert refusals == [Booking(min(wait, RETRY_SECONDS_MAX), is_granted=False) for wait in range(1, 8)]
 
 
