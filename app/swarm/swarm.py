@@ -77,7 +77,6 @@ class Swarm:
             view,
             chunk,
             view.hash_of(chunk),
-            self._rng,
             awaited=lambda: want.awaited,
             upstream_allowed=content.location is not None,
             is_thorough=want.block is None,

@@ -80,7 +80,6 @@ class Node:
         self._choices = choices
         self._cluster = cluster
         self._events = cluster.events
-        self._rng = rng
         self._flights: dict[tuple[str, int], Flight] = {}
         self._is_checking = False
         self._process = Process(processors)
@@ -193,7 +192,6 @@ class Node:
             _ClusterView(self, self._cluster, name),
             chunk,
             self._cluster.hash_of(name, _piece_of(holding, chunk).start),
-            self._rng,
             awaited=lambda: flight.want.awaited,
             others=lambda: self._others(holding),
             is_occupied=self.ranking.is_occupied,

@@ -1,6 +1,5 @@
 """A node's view of the cluster, set by the test, and a selector of sources that uses it."""
 
-import random
 from dataclasses import dataclass, field
 
 from app.swarm.policy.home import Roster, chunk_hash
@@ -52,4 +51,4 @@ def seen_from(me: Member, nodes: list[Member]) -> Roster:
 
 
 def selector(view: FakeView, *, awaited: bool = True, upstream: bool = True) -> SourceSelector:
-    return SourceSelector(view, CHUNK, HASH, random.Random(1), lambda: awaited, upstream_allowed=upstream)
+    return SourceSelector(view, CHUNK, HASH, lambda: awaited, upstream_allowed=upstream)

@@ -25,16 +25,12 @@ the next node. In a crowd, only a waiting client justifies that for a node that 
 overloaded, and there are other chunks to prefetch.
 """
 
-import random
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
 from app.swarm.policy.home import Roster
-
-ALTERNATES_DEPTH_MAX = 3
-"""How many alternates are asked in each round of the steps. Each may be busy too, and name others."""
 
 LEFT_MAX = 2
 """How many slow nodes are left for another. If the next is slow too, this node's own link is probably the cause."""
@@ -174,19 +170,21 @@ class ClusterView(Protocol):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Stage:
-    """A part of a round in which up to `asked_max` holders are asked, those of other zones only if `across`."""
+    """A part of a round in which up to `asked_max` holders are asked."""
 
     asked_max: int
-    across: bool
 
 
-_NEAR = _Stage(3, across=False)
+_ALTERNATES = _Stage(3)
+"""Nodes that a busy one has named. Each may be busy too, and name others."""
+
+_NEAR = _Stage(3)
 """Nodes of this zone with the chunk, before its home."""
 
-_FAR = _Stage(2, across=True)
+_FAR = _Stage(2)
 """Nodes with the chunk, if this node may use other zones."""
 
-_LAST = _Stage(4, across=True)
+_LAST = _Stage(4)
 """Nodes that may still have the chunk, before upstream."""
 
 
@@ -213,7 +211,6 @@ class SourceSelector:
     view: ClusterView
     chunk: int
     chunk_hash: int
-    rng: random.Random
     awaited: Callable[[], bool]
     upstream_allowed: bool = True
     is_thorough: bool = True
@@ -240,7 +237,6 @@ class SourceSelector:
     _asked: dict[str, Role] = field(default_factory=dict)
     _stages: list[_Stage] = field(default_factory=list)
     _alternates: list[str] = field(default_factory=list)
-    _followed: int = 0
     _is_held: bool = False
     _is_coming: bool = False
     _pause: float = 0.0
@@ -377,7 +373,6 @@ class SourceSelector:
         self._asked.clear()
         self._stages.clear()
         self._alternates = []
-        self._followed = 0
         self._is_held = self._is_coming = False
 
     def _next_member(self) -> Ask | None:
@@ -385,17 +380,17 @@ class SourceSelector:
         turn = self._turn()
         home = turn.member if turn is not None and turn.role is Role.HOME else None
         across = turn is None or turn.across
-        if (step := self._next_alternate(home, across=across)) is not None:
+        if self._alternates and (step := self._ask_best(lambda _: self._alternates, _ALTERNATES, home, across=across)):
             return step
         for stage in (_NEAR, _FAR) if across else (_NEAR,):
             for find in (view.known_holders, self._holders_in_cell if turn and turn.is_in_cell else view.whole_holders):
-                if (step := self._next_holder(find, stage, home)) is not None:
+                if step := self._ask_best(find, stage, home, across=stage is _FAR):
                     return step
         if turn is not None:
             return None if turn.member in self._asked else self._ask(turn.member, turn.role)
         if not self.is_thorough:
             return None
-        return self._next_holder(self._former_homes, _LAST) or self._next_holder(view.near_holders, _LAST)
+        return self._ask_best(self._former_homes, _LAST) or self._ask_best(view.near_holders, _LAST)
 
     def _turn(self) -> "_Turn | None":
         """Return the node that must be asked before upstream, or None if it is this node's turn.
@@ -437,31 +432,19 @@ class SourceSelector:
         order = roster.members.order(self.chunk_hash, zone=None)
         return [member.name for member in order if member != roster.me][:1]
 
-    def _next_alternate(self, home: str | None, *, across: bool) -> Ask | None:
-        if not self._alternates or self._followed >= ALTERNATES_DEPTH_MAX:
-            return None
-        for member in self.view.in_order(filter(self._may_ask, self._alternates), across=across):
-            self._followed += 1
-            return self._ask_holder(member, home)
-        return None
-
-    def _next_holder(self, find: Callable[[int], Iterable[str]], stage: _Stage, home: str | None = None) -> Ask | None:
+    def _ask_best(
+        self, find: Callable[[int], Iterable[str]], stage: _Stage, home: str | None = None, *, across: bool = True
+    ) -> Ask | None:
+        """Ask the home in its role as home even if it reported to have the chunk, because it may have lost it."""
         if self._stages.count(stage) >= stage.asked_max:
             return None
-        members = filter(self._may_ask, find(self.chunk))
-        for member in self.view.in_order(members, across=stage.across):
+        members = (member for member in find(self.chunk) if member not in self._asked and member not in self._failed)
+        for member in self.view.in_order(members, across=across):
             self._stages.append(stage)
-            return self._ask_holder(member, home)
+            return self._ask(member, Role.HOME if member == home else Role.HOLDER)
         return None
-
-    def _ask_holder(self, member: str, home: str | None) -> Ask:
-        """Ask the home in its role as home even if it reported to have the chunk, because it may have lost it."""
-        return self._ask(member, Role.HOME if member == home else Role.HOLDER)
 
     def _ask(self, member: str, role: Role) -> Ask:
         self._asked[member] = role
         pause, self._pause = self._pause, 0.0
         return Ask(member, role, pause)
-
-    def _may_ask(self, member: str) -> bool:
-        return member not in self._asked and member not in self._failed
