@@ -21,7 +21,7 @@ from app.fetching.scattered import CHUNKS_WITHOUT_PARTS
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client import ChunkRequest, PeerOffer, Peers
-from app.swarm.policy import Ask, HeldBy, Leases, Postpone, ReplyKind, Role, Roster, SourceSelector, chunk_hash
+from app.swarm.policy import Ask, Leases, Postpone, ReplyKind, Role, Roster, SourceSelector, chunk_hash
 from app.swarm.policy.ranking import FIRST_SHARE
 from peerd_gossip import Member, MemberState, key_hash
 
@@ -205,7 +205,7 @@ class Swarm:
         """Take a place among the nodes that ask this one, their home, for a block. None: this node has the lease."""
         me, failing = self._peers.gossip.me.name, self._peers.ranking.failing()
         answer = self._leases.ask_for_block(content, chunk_start, start, me, without=failing)
-        return answer.lease_holder if isinstance(answer, HeldBy) else None
+        return next(iter(answer.alternates), None)
 
     def roster(self) -> Roster:
         """Return the live nodes; updated at most a few times a second."""

@@ -6,7 +6,7 @@ from functools import partial
 
 from app.server.for_peers import TAKE_SECONDS
 from app.swarm.policy.admission import SENDING_AT_ONCE, Admission
-from app.swarm.policy.leases import Granted, HeldBy, Leases
+from app.swarm.policy.leases import GRANTED, Leases
 from app.swarm.policy.source_selection import ReplyKind, Role
 from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
@@ -82,7 +82,7 @@ class Listener:
 
     def grants(self, content: str, chunk: int, asker: Member) -> bool:
         """Return whether this node, as its home, grants the lease for a further chunk of a run."""
-        return self._leases.ask(content, chunk, asker.name, same_zone=asker.zone == self._member.zone) == Granted()
+        return self._leases.ask(content, chunk, asker.name, same_zone=asker.zone == self._member.zone) == GRANTED
 
     def lease_holder(self, content: str, chunk: int) -> str | None:
         """Return the node to which this one granted the lease for a chunk."""
@@ -111,11 +111,8 @@ class Listener:
             return
         name, chunk, asker = request.flight.holding.content.name, request.flight.chunk, request.asker.member
         same_zone = asker.zone == self._member.zone
-        match self._leases.ask(name, chunk, asker.name, same_zone=same_zone, without=request.without):
-            case HeldBy(lease_holder):
-                self._answer(request, ReplyKind.TAKEN, [lease_holder], bits)
-            case Granted(ahead):
-                self._answer(request, ReplyKind.LEASE, [ahead] if ahead else [], bits)
+        lease = self._leases.ask(name, chunk, asker.name, same_zone=same_zone, without=request.without)
+        self._answer(request, lease.answer, lease.alternates, bits)
 
     def _answer(
         self,

@@ -1,39 +1,40 @@
 """Tests of `leases`: the first asker gets the lease for a chunk, and all others are referred to it."""
 
-from app.swarm.policy.leases import LEASES_MAX, Granted, HeldBy, Leases
+from app.swarm.policy import Reply, ReplyKind
+from app.swarm.policy.leases import GRANTED, LEASES_MAX, Leases, held_by
 
 
 def test_the_first_asker_gets_the_lease_and_others_are_referred_to_it() -> None:
     leases = Leases()
-    assert leases.ask("c", 0, "a", same_zone=True) == Granted()
-    assert leases.ask("c", 0, "b", same_zone=True) == HeldBy("a")
-    assert leases.ask("c", 0, "a", same_zone=True) == Granted()
-    assert leases.ask("c", 1 << 20, "b", same_zone=True) == Granted(), "each chunk has its own lease"
-    assert leases.ask("other", 0, "b", same_zone=True) == Granted()
+    assert leases.ask("c", 0, "a", same_zone=True) == GRANTED
+    assert leases.ask("c", 0, "b", same_zone=True) == held_by("a")
+    assert leases.ask("c", 0, "a", same_zone=True) == GRANTED
+    assert leases.ask("c", 1 << 20, "b", same_zone=True) == GRANTED, "each chunk has its own lease"
+    assert leases.ask("other", 0, "b", same_zone=True) == GRANTED
 
 
 def test_an_asker_that_reports_a_failed_lease_holder_gets_the_lease() -> None:
     leases = Leases()
     leases.ask("c", 0, "a", same_zone=True)
-    assert leases.ask("c", 0, "b", same_zone=True, without=["a"]) == Granted()
-    assert leases.ask("c", 0, "d", same_zone=True) == HeldBy("b")
+    assert leases.ask("c", 0, "b", same_zone=True, without=["a"]) == GRANTED
+    assert leases.ask("c", 0, "d", same_zone=True) == held_by("b")
     assert leases.lease_holder("c", 0) == "b"
 
 
 def test_the_home_over_all_zones_grants_two_leases() -> None:
     leases = Leases()
-    assert leases.ask("c", 0, "far", same_zone=False) == Granted()
-    assert leases.ask("c", 0, "near", same_zone=True) == Granted(ahead="far"), (
+    assert leases.ask("c", 0, "far", same_zone=False) == GRANTED
+    assert leases.ask("c", 0, "near", same_zone=True) == Reply(ReplyKind.LEASE, ["far"]), (
         "it fetches from the one that asks upstream"
     )
-    assert leases.ask("c", 0, "near-2", same_zone=True) == HeldBy("near")
-    assert leases.ask("c", 0, "far-2", same_zone=False) == HeldBy("far")
+    assert leases.ask("c", 0, "near-2", same_zone=True) == held_by("near")
+    assert leases.ask("c", 0, "far-2", same_zone=False) == held_by("far")
 
 
 def test_other_zones_are_referred_to_a_lease_holder_of_the_homes_zone() -> None:
     leases = Leases()
-    assert leases.ask("c", 0, "near", same_zone=True) == Granted()
-    assert leases.ask("c", 0, "far", same_zone=False) == HeldBy("near")
+    assert leases.ask("c", 0, "near", same_zone=True) == GRANTED
+    assert leases.ask("c", 0, "far", same_zone=False) == held_by("near")
 
 
 def test_the_oldest_leases_are_evicted() -> None:
@@ -47,9 +48,9 @@ def test_the_oldest_leases_are_evicted() -> None:
 def test_nodes_that_need_the_same_block_form_a_tree() -> None:
     leases = Leases()
     parents = [leases.ask_for_block("c", 0, 4096, asker) for asker in "abcdefgd"]
-    assert parents == [Granted(), *map(HeldBy, "aabbccb")]
-    assert leases.ask_for_block("c", 0, 4096, "d", without=["b"]) == HeldBy("a")
-    assert leases.ask_for_block("c", 0, 4096, "d", without=["a", "b"]) == Granted(), "never a node that may wait for it"
-    assert leases.ask_for_block("c", 0, 0, "g") == Granted(), "each block has its own"
-    assert leases.ask("c", 0, "x", same_zone=True) == Granted(), "and so has the chunk"
-    assert leases.ask_for_block("c", 0, 8192, "a") == HeldBy("x")
+    assert parents == [GRANTED, *map(held_by, "aabbccb")]
+    assert leases.ask_for_block("c", 0, 4096, "d", without=["b"]) == held_by("a")
+    assert leases.ask_for_block("c", 0, 4096, "d", without=["a", "b"]) == GRANTED, "never a node that may wait for it"
+    assert leases.ask_for_block("c", 0, 0, "g") == GRANTED, "each block has its own"
+    assert leases.ask("c", 0, "x", same_zone=True) == GRANTED, "and so has the chunk"
+    assert leases.ask_for_block("c", 0, 8192, "a") == held_by("x")

@@ -4,7 +4,7 @@ from app.swarm.policy.admission import Admission
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Roster, chunk_hash
-from app.swarm.policy.leases import Granted, HeldBy, Leases
+from app.swarm.policy.leases import Leases
 from app.swarm.policy.ranking import Ranking
 from app.swarm.policy.source_selection import Ask, Postpone, Reply, ReplyKind, Role, SourceSelector
 
@@ -13,8 +13,6 @@ __all__ = [
     "Ask",
     "Bitfields",
     "Delays",
-    "Granted",
-    "HeldBy",
     "Leases",
     "Postpone",
     "Ranking",

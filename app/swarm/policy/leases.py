@@ -18,25 +18,18 @@ from dataclasses import dataclass
 
 from cachetools import FIFOCache
 
+from app.swarm.policy.source_selection import Reply, ReplyKind
+
 LEASES_MAX = 16_384
 BLOCKS_MAX, ASKERS_MAX = 1024, 4096
 
-
-@dataclass(frozen=True, slots=True)
-class Granted:
-    """The asker gets the lease.
-
-    If `ahead` is set, that node has the lease for all zones and must be asked before upstream.
-    """
-
-    ahead: str | None = None
+GRANTED = Reply(ReplyKind.LEASE)
+"""The asker gets the lease, and no node of another zone must be asked before upstream."""
 
 
-@dataclass(frozen=True, slots=True)
-class HeldBy:
-    """Another node has the lease."""
-
-    lease_holder: str
+def held_by(lease_holder: str) -> Reply:
+    """The reply if another node has the lease."""
+    return Reply(ReplyKind.TAKEN, [lease_holder])
 
 
 @dataclass(slots=True)
@@ -52,9 +45,7 @@ class Leases:
         self._leases: FIFOCache[tuple[str, int], _Lease] = FIFOCache(LEASES_MAX)
         self._trees: FIFOCache[tuple[str, int], list[str]] = FIFOCache(BLOCKS_MAX)
 
-    def ask(
-        self, content: str, start: int, asker: str, *, same_zone: bool, without: Collection[str] = ()
-    ) -> Granted | HeldBy:
+    def ask(self, content: str, start: int, asker: str, *, same_zone: bool, without: Collection[str] = ()) -> Reply:
         """Grant the lease to `asker`, unless another node has it.
 
         `same_zone` says whether the asker is in this node's zone. Nodes in `without` have failed, and lose their lease
@@ -63,24 +54,28 @@ class Leases:
         lease = self._leases[content, start] = self._leases.get((content, start)) or _Lease()  # It is now the newest.
         excluded = {None, asker, *without}
         if lease.of_zone not in excluded and (same_zone or lease.of_all in excluded):
-            return HeldBy(str(lease.of_zone))
+            return held_by(str(lease.of_zone))
         if same_zone:
             lease.of_zone = asker
         if lease.of_all not in excluded:
-            return Granted(lease.of_all) if same_zone else HeldBy(str(lease.of_all))
+            return (
+                Reply(ReplyKind.LEASE, [lease.of_all] if lease.of_all else ())
+                if same_zone
+                else held_by(str(lease.of_all))
+            )
         lease.of_all = asker
-        return Granted()
+        return GRANTED
 
     def ask_for_block(
         self, content: str, chunk_start: int, start: int, asker: str, *, without: Collection[str] = ()
-    ) -> Granted | HeldBy:
+    ) -> Reply:
         """Like `ask`, for the block at `start` of the chunk at `chunk_start`.
 
         Failed ancestors in the tree are skipped.
         """
         lease_holder = self.lease_holder(content, chunk_start)
         if lease_holder is not None and lease_holder != asker and lease_holder not in without:
-            return HeldBy(lease_holder)
+            return held_by(lease_holder)
         tree = self._trees.setdefault((content, start), [])
         if asker not in tree and len(tree) < ASKERS_MAX:
             tree.append(asker)
@@ -88,8 +83,8 @@ class Leases:
         while place:
             place = (place - 1) // 2
             if tree[place] not in without:
-                return HeldBy(tree[place])
-        return Granted()
+                return held_by(tree[place])
+        return GRANTED
 
     def lease_holder(self, content: str, start: int) -> str | None:
         """Return the lease holder, preferably the one in this node's zone."""

@@ -34,7 +34,8 @@ from app.observability.metrics import Metrics
 from app.server.messages import send_slice
 from app.swarm import protocol
 from app.swarm.guides import GuideRoutes, check_anew
-from app.swarm.policy import Admission, Bitfields, Granted, HeldBy, Leases
+from app.swarm.policy import Admission, Bitfields, Leases, Reply, ReplyKind
+from app.swarm.policy.leases import GRANTED, held_by
 from app.swarm.routes import route
 
 log = logging.getLogger(__name__)
@@ -241,10 +242,10 @@ class PeerListener:
         ask = partial(self._leases.ask, asker=asked.asker, same_zone=self._zone_of(asked.asker) == self._zone)
         lease = ask(name, start, without=failed)
         answer, size = self._refer(lease, entry, start), self._cache.chunk_size
-        if lease == Granted() and request.until is not None:
+        if lease == GRANTED and request.until is not None:
             position, until = start + size, min(request.until, start + LEASES_MAX * size)
             while position < until and not self._is_here(entry, position, self._flights.is_coming):
-                if ask(name, position, without=failed) != Granted():
+                if ask(name, position, without=failed) != GRANTED:
                     break
                 position += size
             answer.headers[protocol.RUN_HEADER] = str(position)
@@ -263,16 +264,14 @@ class PeerListener:
         """Even if this node has the block, it sends it only to its own children in the tree, and to the root."""
         ask = partial(self._leases.ask_for_block, name, chunk_start, asked.span.start, asked.asker)
         lease = ask(without=failed)
-        if isinstance(lease, Granted) or lease.lease_holder == self._me:
+        if lease in (GRANTED, held_by(self._me)):
             if (answer := await self._answer_if_here(asked, entry)) is not None:
                 return answer
             lease = ask(without=failed | {self._me})
         return self._refer(lease, entry, asked.span.start)
 
-    def _refer(self, lease: Granted | HeldBy, entry: Entry | None, start: int) -> Response:
-        if isinstance(lease, HeldBy):
-            return self._decline(423, entry, start, [lease.lease_holder])
-        return self._decline(409, entry, start, [lease.ahead] if lease.ahead else [])
+    def _refer(self, lease: Reply, entry: Entry | None, start: int) -> Response:
+        return self._decline(409 if lease.answer is ReplyKind.LEASE else 423, entry, start, lease.alternates)
 
     async def _answer_from_cache(self, asked: _Asked, entry: Entry) -> "Response | _ChunkAnswer":
         """Send a chunk that should be here, and those after it that end at `asked.until` or before.
