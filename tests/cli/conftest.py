@@ -1,12 +1,11 @@
 """Test doubles that speak HTTP: a node with scripted responses, and the demo's registry as a stand-in for a node."""
 
 import os
-import socket
-import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +13,9 @@ from app.cli import main
 from app.client.node import Node
 from app.demo.image import Image, Platform, make_image
 from app.demo.registry import Registry, serving
+from tests.support.http_server import Handler, Server
+from tests.support.registry import Registry as DockerRegistry
+from tests.support.registry import running_registry
 
 ScriptedResponse = tuple[int, dict[str, str], bytes]
 """Status, headers and body of a response. The double sends them unchanged, then closes the connection, even if the body
@@ -30,62 +32,44 @@ IDENTITY = encoded((200, {"X-MS-Peerd-Node": "node-a", "Content-Length": "2"}, b
 """A node's response to `GET /v2/`, by which commands recognise it. The doubles do not record these requests."""
 
 
-class ScriptedNode:
+class _NodeHandler(Handler):
+    """Identifies itself as a node, and lets the server's owner answer all other requests."""
+
+    def respond(self) -> None:
+        if self.path == "/v2/":
+            self.send_and_close(IDENTITY)
+        else:
+            self.server.owner.respond(self)
+
+    def send_and_close(self, response: bytes) -> None:
+        self.wfile.write(response)
+        self.close_connection = True
+
+
+class ScriptedNode(Server):
     """A server that sends scripted responses, one per connection, and records the requests."""
 
     def __init__(self, script: list[ScriptedResponse]) -> None:
         self.requests: list[tuple[str, dict[str, str]]] = []
         self._script = script
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self._url = "http://{}:{}".format(*self._listener.getsockname())
-        self._thread = threading.Thread(target=self._serve, daemon=True)
-        self._thread.start()
+        super().__init__(("127.0.0.1", 0), _NodeHandler, self)
 
     @property
     def node(self) -> Node:
-        return Node(self._url)
+        return Node(self.url)
 
-    def close(self) -> None:
-        with suppress(OSError):  # Already closed if the script has ended.
-            self._listener.shutdown(socket.SHUT_RDWR)
-        self._thread.join()
-        self._listener.close()
-
-    def _serve(self) -> None:
-        script = list(self._script)
-        while script:
-            try:
-                connection, _ = self._listener.accept()
-            except OSError:
-                return
-            with connection:
-                head = b""
-                while b"\r\n\r\n" not in head:
-                    head += connection.recv(65536)
-                request, *lines = head.decode().split("\r\n\r\n")[0].split("\r\n")
-                if request.startswith("GET /v2/ "):
-                    connection.sendall(IDENTITY)
-                    continue
-                self.requests.append((request, dict(line.split(": ", 1) for line in lines)))
-                connection.sendall(encoded(script.pop(0)))
-        self._listener.close()
+    def respond(self, handler: _NodeHandler) -> None:
+        self.requests.append((handler.requestline, dict(handler.headers)))
+        handler.send_and_close(encoded(self._script.pop(0)) if self._script else b"")
 
 
 @pytest.fixture
 def scripted_node() -> Iterator[Callable[..., ScriptedNode]]:
-    nodes: list[ScriptedNode] = []
-
-    def start(*script: ScriptedResponse) -> ScriptedNode:
-        nodes.append(ScriptedNode(list(script)))
-        return nodes[-1]
-
-    yield start
-    for node in nodes:
-        node.close()
+    with ExitStack() as stack:
+        yield lambda *script: stack.enter_context(closing(ScriptedNode(list(script))))
 
 
-@dataclass
-class ApiNode:
+class ApiNode(Server):
     """A stand-in for a node's /api/v1. Records the requests.
 
     Attributes:
@@ -93,62 +77,39 @@ class ApiNode:
         requests: request line and body of each request.
     """
 
-    url: str
-    documents: dict[str, list[tuple[int, str]]] = field(default_factory=dict)
-    requests: list[tuple[str, str]] = field(default_factory=list)
+    def __init__(self) -> None:
+        self.documents: dict[str, list[tuple[int, str]]] = {}
+        self.requests: list[tuple[str, str]] = []
+        super().__init__(("127.0.0.1", 0), _NodeHandler, self)
 
     def answers(self, request: str, *texts: str, status: int = 200) -> None:
         """Answer a request with these texts in turn; the last one repeats."""
         self.documents[request] = [(status, text) for text in texts]
 
+    def respond(self, handler: _NodeHandler) -> None:
+        request = f"{handler.command} {handler.path}"
+        self.requests.append((request, handler.rfile.read(int(handler.headers.get("Content-Length", 0))).decode()))
+        not_found = 404, '{"title": "Not Found", "status": 404, "detail": "no such thing"}'
+        responses = self.documents.get(request, [not_found])
+        status, text = responses.pop(0) if len(responses) > 1 else responses[0]
+        handler.send(status, text.encode(), {})
+
 
 @pytest.fixture
 def api_node() -> Iterator[ApiNode]:
-    class Handler(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
+    with closing(ApiNode()) as node:
+        yield node
 
-        def answer(self) -> None:
-            request = f"{self.command} {self.path}"
-            if self.path == "/v2/":
-                self.wfile.write(IDENTITY)
-                self.close_connection = True
-                return
-            body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
-            node.requests.append((request, body))
-            responses = node.documents.get(
-                request, [(404, '{"title": "Not Found", "status": 404, "detail": "no such thing"}')]
-            )
-            status, text = responses.pop(0) if len(responses) > 1 else responses[0]
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(text.encode())))
-            self.end_headers()
-            self.wfile.write(text.encode())
 
-        def do_GET(self) -> None:
-            self.answer()
-
-        def do_POST(self) -> None:
-            self.answer()
-
-        def do_DELETE(self) -> None:
-            self.answer()
-
-        def log_message(self, *args: object) -> None:
-            pass
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    node = ApiNode(f"http://127.0.0.1:{server.server_address[1]}")
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-    thread.start()
-    yield node
-    server.shutdown()
-    thread.join()
-    server.server_close()
+@pytest.fixture(scope="module")
+def docker_registry(new_folder: Callable[[], Path]) -> Iterator[DockerRegistry]:
+    with running_registry(new_folder()) as registry:
+        yield registry
 
 
 @pytest.fixture
-def registry(monkeypatch: pytest.MonkeyPatch) -> Iterator[Registry]:
-    """The demo's registry with a node's identity header, so that commands accept its /v2 as a node's."""
+def registry(image: Image, monkeypatch: pytest.MonkeyPatch) -> Iterator[Registry]:
+    """The demo's registry with `image` as app:v1. It has a node's identity header, so commands accept it as a node."""
 
     def end_headers(handler: BaseHTTPRequestHandler) -> None:
         handler.send_header("X-MS-Peerd-Node", "node-a")
@@ -156,6 +117,7 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> Iterator[Registry]:
 
     monkeypatch.setattr("app.demo.registry._Handler.end_headers", end_headers, raising=False)
     registry = Registry()
+    registry.push("app", "v1", image)
     with serving(registry):
         yield registry
 
@@ -173,9 +135,17 @@ class Result:
     stdout: str
     stderr: str
 
+    def error(self, exit_code: int) -> str:
+        """The error message of a command that must have failed with this code."""
+        assert self.exit_code == exit_code, self.stderr
+        return self.stderr
+
+
+Peerd = Callable[..., Result]
+
 
 @pytest.fixture
-def peerd(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., Result]:
+def peerd(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Peerd:
     """Runs the command line without options from the environment."""
     for variable in [name for name in os.environ if name.startswith("PEERD_")]:
         monkeypatch.delenv(variable)

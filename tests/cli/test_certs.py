@@ -7,9 +7,7 @@ import socket
 import ssl
 import subprocess
 import threading
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cryptography import x509
@@ -18,9 +16,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from app.cli.authority import Credentials, issue, new_authority, trusted_certificates
 from app.doctor.pem import read_certificates, read_key
+from tests.cli.conftest import Peerd
 from tests.support.needs import installed
-
-Peerd = Callable[..., Any]
 
 
 @pytest.fixture
@@ -67,23 +64,21 @@ def handshake(server: ssl.SSLContext, client: ssl.SSLContext, expected: str) -> 
     return str(dict(certificate["subjectAltName"])["DNS"])
 
 
+def connect(server_certs: Path, client_certs: Path, expected: str) -> str:
+    """A handshake between node-a as the server and node-b as the client."""
+    server = context(ssl.Purpose.CLIENT_AUTH, server_certs, "node-a")
+    return handshake(server, context(ssl.Purpose.SERVER_AUTH, client_certs, "node-b"), expected)
+
+
 def test_nodes_of_one_ca_accept_each_other(certs: Path) -> None:
-    server, client = (
-        context(ssl.Purpose.CLIENT_AUTH, certs, "node-a"),
-        context(ssl.Purpose.SERVER_AUTH, certs, "node-b"),
-    )
     for expected in ("node-a.peerd", "127.0.0.1", "fd00::7"):
-        assert handshake(server, client, expected) == "node-b.peerd"
+        assert connect(certs, certs, expected) == "node-b.peerd"
 
 
 @pytest.mark.parametrize("expected", ["node-b.peerd", "node-a", "127.0.0.2"])
 def test_wrong_node_name_is_refused(expected: str, certs: Path) -> None:
-    server, client = (
-        context(ssl.Purpose.CLIENT_AUTH, certs, "node-a"),
-        context(ssl.Purpose.SERVER_AUTH, certs, "node-b"),
-    )
     with pytest.raises(ssl.SSLCertVerificationError):
-        handshake(server, client, expected)
+        connect(certs, certs, expected)
 
 
 def test_node_of_another_ca_is_refused(certs: Path, peerd: Peerd, tmp_path: Path) -> None:
@@ -91,11 +86,7 @@ def test_node_of_another_ca_is_refused(certs: Path, peerd: Peerd, tmp_path: Path
     peerd("certs", "init", "--out", str(other))
     peerd("certs", "issue", "--name", "node-a", "--ip", "127.0.0.1", "--out", str(other))
     with pytest.raises(ssl.SSLError):
-        handshake(
-            context(ssl.Purpose.CLIENT_AUTH, other, "node-a"),
-            context(ssl.Purpose.SERVER_AUTH, certs, "node-b"),
-            "node-a.peerd",
-        )
+        connect(other, certs, "node-a.peerd")
 
 
 def test_only_the_owner_can_read_keys(certs: Path) -> None:
@@ -108,9 +99,8 @@ def test_only_the_owner_can_read_keys(certs: Path) -> None:
 
 def test_node_certificate_cannot_issue_certificates(certs: Path, peerd: Peerd, tmp_path: Path) -> None:
     ca = ("--ca", str(certs / "node-a.crt"), "--ca-key", str(certs / "node-a.key"))
-    result = peerd("certs", "issue", "--name", "node-c", *ca, "--out", str(tmp_path / "other"))
-    assert result.exit_code == 1
-    assert "node-a.crt is not a CA's certificate" in result.stderr
+    error = peerd("certs", "issue", "--name", "node-c", *ca, "--out", str(tmp_path / "other")).error(1)
+    assert "node-a.crt is not a CA's certificate" in error
 
     certificate, key = read_certificates(certs / "node-a.crt")[0], read_key(certs / "node-a.key")
     assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -147,16 +137,12 @@ def test_error_names_the_unusable_file_of_the_ca(
     (certs / "rsa.key").write_bytes(rsa_key.private_bytes(*pkcs8, serialization.NoEncryption()))
 
     ca = ("--ca", str(certs / authority), "--ca-key", str(certs / key))
-    result = peerd("certs", "issue", "--name", "node-c", *ca, "--out", str(certs))
-    assert result.exit_code == 1
-    assert fault in result.stderr
+    assert fault in peerd("certs", "issue", "--name", "node-c", *ca, "--out", str(certs)).error(1)
 
 
 def test_existing_ca_is_replaced_only_with_force(certs: Path, peerd: Peerd) -> None:
     before = (certs / "ca.crt").read_bytes()
-    refused = peerd("certs", "init", "--out", str(certs))
-    assert refused.exit_code == 2
-    assert "--force" in refused.stderr
+    assert "--force" in peerd("certs", "init", "--out", str(certs)).error(2)
     assert (certs / "ca.crt").read_bytes() == before
     assert peerd("certs", "init", "--force", "--out", str(certs)).exit_code == 0
     assert (certs / "ca.crt").read_bytes() != before
@@ -169,18 +155,14 @@ def test_issue_accepts_a_ca_in_another_folder(certs: Path, peerd: Peerd, tmp_pat
 
 
 def test_missing_ca_error_names_the_command(peerd: Peerd, tmp_path: Path) -> None:
-    result = peerd("certs", "issue", "--name", "node-a", "--out", str(tmp_path))
-    assert result.exit_code == 1
-    assert "peerd certs init" in result.stderr
+    assert "peerd certs init" in peerd("certs", "issue", "--name", "node-a", "--out", str(tmp_path)).error(1)
 
 
 @pytest.mark.parametrize(
     "words", [("--name", "a b"), ("--name", "a", "--ip", "10.0.0."), ("--name", "a", "--days", "0")]
 )
 def test_error_names_the_invalid_value(words: tuple[str, ...], peerd: Peerd, tmp_path: Path) -> None:
-    result = peerd("certs", "issue", *words, "--out", str(tmp_path))
-    assert result.exit_code == 2
-    assert repr(words[-1]).strip("'") in result.stderr
+    assert repr(words[-1]).strip("'") in peerd("certs", "issue", *words, "--out", str(tmp_path)).error(2)
 
 
 def test_certificate_expires_no_later_than_its_ca() -> None:
@@ -235,18 +217,12 @@ def test_ca_with_another_kind_of_key_identifier_is_accepted(peerd: Peerd, tmp_pa
     )
     for name in ("node-a", "node-b"):
         peerd("certs", "issue", "--name", name, "--out", str(tmp_path))
-    server, client = (
-        context(ssl.Purpose.CLIENT_AUTH, tmp_path, "node-a"),
-        context(ssl.Purpose.SERVER_AUTH, tmp_path, "node-b"),
-    )
-    assert handshake(server, client, "node-a.peerd") == "node-b.peerd"
+    assert connect(tmp_path, tmp_path, "node-a.peerd") == "node-b.peerd"
 
 
 @pytest.mark.parametrize("words", [("init",), ("issue", "--name", "node-c")], ids=lambda words: words[0])
 def test_too_many_days_are_refused(words: tuple[str, ...], certs: Path, peerd: Peerd) -> None:
-    result = peerd("certs", *words, "--out", str(certs), "--days", "9999999")
-    assert result.exit_code == 2
-    assert "--days" in result.stderr
+    assert "--days" in peerd("certs", *words, "--out", str(certs), "--days", "9999999").error(2)
 
 
 def test_full_disk_keeps_the_old_certificate_and_key(certs: Path, peerd: Peerd) -> None:

@@ -5,9 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
-import urllib.error
-import urllib.request
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,18 +16,16 @@ from app.content.manifest_document import Platform
 from app.demo.image import Image, make_image
 from app.demo.registry import Registry
 from app.demo.steps import Row, SentBlob, Step, problems_in
+from tests.support.waiting import becomes_true
+from tests.support.wire import Wire
 
 MIB = 2**20
 
 
-def get(registry: Registry, path: str, **headers: str) -> tuple[int, dict[str, str], bytes]:
-    request = urllib.request.Request(f"http://127.0.0.1:{registry.port}{path}", headers=headers)
-    try:
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return answer.status, dict(answer.headers), answer.read()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, dict(error.headers), error.read()
+def get(registry: Registry, path: str, method: str = "GET", **headers: str) -> tuple[int, dict[str, str], bytes]:
+    with Wire("127.0.0.1", registry.port) as wire:
+        reply = wire.ask(path, method=method, headers=headers)
+    return reply.status, dict(reply.headers), bytes(reply.body)
 
 
 def test_image_manifests_name_its_blobs(image: Image) -> None:
@@ -51,39 +46,32 @@ def test_images_share_no_layers() -> None:
 
 class TestRegistry:
     def test_counts_the_bytes_of_ranges(self, registry: Registry, image: Image) -> None:
-        registry.push("app", "v1", image)
         blob = image.blobs[1]
         status, headers, body = get(registry, f"/v2/app/blobs/{blob.digest}", Range="bytes=10-19")
         assert (status, body) == (206, blob.data[10:20])
-        assert headers["Content-Range"] == f"bytes 10-19/{len(blob.data)}"
+        assert headers["content-range"] == f"bytes 10-19/{len(blob.data)}"
         assert get(registry, f"/v2/app/blobs/{blob.digest}", Range="bytes=20-")[2] == blob.data[20:]
         assert (registry.requests_for(blob), registry.bytes_sent_of(blob)) == (2, len(blob.data) - 10)
 
     def test_does_not_count_head_requests(self, registry: Registry, image: Image) -> None:
-        registry.push("app", "v1", image)
         blob = image.blobs[1]
-        request = urllib.request.Request(f"http://127.0.0.1:{registry.port}/v2/app/blobs/{blob.digest}", method="HEAD")
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            assert int(answer.headers["Content-Length"]) == len(blob.data)
+        assert int(get(registry, f"/v2/app/blobs/{blob.digest}", "HEAD")[1]["content-length"]) == len(blob.data)
         assert registry.bytes_sent_of(blob) == 0
 
     def test_serves_manifests_by_tag_and_digest(self, registry: Registry, image: Image) -> None:
-        registry.push("app", "v1", image)
         by_tag = get(registry, "/v2/app/manifests/v1?ns=demo.example")
         by_digest = get(registry, f"/v2/app/manifests/{image.index.digest}")
         assert by_tag[2] == by_digest[2] == image.index.data
-        assert by_tag[1]["Docker-Content-Digest"] == str(image.index.digest)
+        assert by_tag[1]["docker-content-digest"] == str(image.index.digest)
 
     @pytest.mark.parametrize("path", ["/v2/app/manifests/v2", "/v2/app/blobs/sha256:0", "/", "/v2/../../etc/passwd"])
-    def test_unknown_paths_are_404(self, path: str, registry: Registry, image: Image) -> None:
-        registry.push("app", "v1", image)
+    def test_unknown_paths_are_404(self, path: str, registry: Registry) -> None:
         assert get(registry, path)[0] == 404
 
     def test_range_past_the_end_is_416(self, registry: Registry, image: Image) -> None:
-        registry.push("app", "v1", image)
         blob = image.blobs[0]
         status, headers, _ = get(registry, f"/v2/app/blobs/{blob.digest}", Range=f"bytes={len(blob.data)}-")
-        assert (status, headers["Content-Range"]) == (416, f"bytes */{len(blob.data)}")
+        assert (status, headers["content-range"]) == (416, f"bytes */{len(blob.data)}")
 
 
 def row(node: str, *, peer: int, upstream: int) -> Row:
@@ -137,14 +125,6 @@ def children(pid: int) -> list[int]:
     return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
-def wait_until_running(demo: subprocess.Popen[bytes], log: Path) -> None:
-    deadline = time.monotonic() + 90
-    while "Stop:" not in log.read_text():
-        assert demo.poll() is None, log.read_text()
-        assert time.monotonic() < deadline, log.read_text()
-        time.sleep(0.1)
-
-
 @pytest.mark.slow
 def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
     demo = start(log=tmp_path / "log")
@@ -161,14 +141,12 @@ def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None
     log = tmp_path / "log"
     demo = start("--nodes", "2", "--keep", log=log)
     try:
-        wait_until_running(demo, log)
+        assert becomes_true(lambda: "Stop:" in log.read_text() or demo.poll() is not None, 90), log.read_text()
+        assert demo.poll() is None, log.read_text()
         nodes = children(demo.pid)
         assert len(nodes) == 2
         assert [str(path) in log.read_text() for path in tmp_path.glob("*/node-*.log")] == [True, True]
     finally:
         demo.send_signal(number)
     assert demo.wait(60) == (-number if number == signal.SIGKILL else 0)
-    deadline = time.monotonic() + 30
-    while any(Path(f"/proc/{pid}").exists() for pid in nodes):
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    assert becomes_true(lambda: not any(Path(f"/proc/{pid}").exists() for pid in nodes))

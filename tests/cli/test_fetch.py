@@ -12,6 +12,7 @@ from app.client.sinks import MemorySink, WriteFailed
 from app.client.tally import Tally
 from app.content.digest import Digest
 from app.errors import BadRequest, ContentChanged, DigestMismatch, Unobtainable
+from tests.cli.conftest import ScriptedResponse
 
 DATA = bytes(range(256)) * 16
 DIGEST = Digest("sha256", hashlib.sha256(DATA).hexdigest())
@@ -19,8 +20,6 @@ ITEM = Item("the blob", "/v2/app/blobs/x?ns=example.local", DIGEST, len(DATA))
 FILE = Item("the file", "/blobs/http://example.local/file")
 
 DAY, NEXT_DAY = "Thu, 01 Jan 2026 00:00:00 GMT", "Fri, 02 Jan 2026 00:00:00 GMT"
-
-ScriptedResponse = tuple[int, dict[str, str], bytes]
 
 
 def whole(data: bytes = DATA, *, cut: int | None = None, etag: str = '"1"') -> ScriptedResponse:
@@ -48,16 +47,9 @@ def problem(status: int, detail: str, **headers: str) -> ScriptedResponse:
     return status, {"Content-Length": str(len(body)), **headers}, body
 
 
-class Pauses(list[float]):
-    """Replaces sleeping, and records the durations."""
-
-    def __call__(self, seconds: float) -> None:
-        self.append(seconds)
-
-
-def download(node: Node, item: Item = ITEM, *, pauses: Pauses | None = None) -> tuple[bytes, Fetched, Tally]:
+def download(node: Node, item: Item = ITEM, *, pauses: list[float] | None = None) -> tuple[bytes, Fetched, Tally]:
     sink, tally = MemorySink(2**20), Tally()
-    node.requests.pause = Pauses() if pauses is None else pauses
+    node.requests.pause = ([] if pauses is None else pauses).append
     fetched = fetch(node, item, sink, tally)
     return sink.getvalue(), fetched, tally
 
@@ -108,15 +100,25 @@ def test_file_without_strong_validator_restarts(version: dict[str, str], scripte
     assert not {"Range", "If-Range"} & scripted.requests[1][1].keys()
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [({"ETag": '"1"'}, {"ETag": '"2"'}), ({"Last-Modified": DAY}, {"Last-Modified": NEXT_DAY})],
-    ids=["ETag", "Last-Modified"],
-)
-def test_rest_of_another_version_is_discarded(old: dict[str, str], new: dict[str, str], scripted_node) -> None:
-    """`If-Range` should prevent this, but some proxies ignore that header."""
-    scripted = scripted_node(whole_of(old, DATA[::-1], cut=1000), rest(1000, **new), whole_of(new))
-    assert download(scripted.node, FILE)[0] == DATA
+CUT, CHUNKED = whole(cut=1000), {"Transfer-Encoding": "chunked"}
+CHUNKS = b"".join(b"400\r\n" + DATA[start : start + 1024] + b"\r\n" for start in range(0, len(DATA), 1024))
+OLD, NEW = {"Last-Modified": DAY}, {"Last-Modified": NEXT_DAY}
+RECOVERIES = {
+    # `If-Range` should prevent these two, but some proxies ignore that header.
+    "rest with another ETag": (FILE, [whole(DATA[::-1], cut=1000), rest(1000, ETag='"2"'), whole(etag='"2"')]),
+    "rest with another Last-Modified": (FILE, [whole_of(OLD, DATA[::-1], cut=1000), rest(1000, **NEW), whole_of(NEW)]),
+    "range with another start": (ITEM, [CUT, rest(1000, content_range="bytes 999-4095/4096"), rest(1000)]),
+    "range with another size": (ITEM, [CUT, rest(1000, content_range="bytes 1000-4096/4097"), rest(1000)]),
+    "malformed range": (ITEM, [CUT, rest(1000, content_range="parrots"), rest(1000)]),
+    "slow progress": (ITEM, [whole(cut=1), *(rest(start, cut=1) for start in range(1, 12)), rest(12)]),
+    "no length": (FILE, [(200, CHUNKED, CHUNKS + b"0\r\n\r\n")]),
+    "aborted without length": (FILE, [(200, CHUNKED, b"1000\r\n" + DATA[:1000]), whole()]),
+}
+
+
+@pytest.mark.parametrize(("item", "script"), RECOVERIES.values(), ids=RECOVERIES)
+def test_data_is_correct_in_the_end(item: Item, script: list[ScriptedResponse], scripted_node) -> None:
+    assert download(scripted_node(*script).node, item)[0] == DATA
 
 
 @pytest.mark.parametrize("item", [ITEM, FILE], ids=["layer", "file"])
@@ -134,12 +136,27 @@ def test_file_that_became_shorter_restarts(scripted_node) -> None:
     assert [headers.get("Range") for _, headers in scripted.requests] == [None, "bytes=1000-", None]
 
 
-def test_repeated_416_fails(scripted_node) -> None:
-    scripted = scripted_node(
-        *(response for _ in range(9) for response in (whole(cut=1000), problem(416, "no such bytes")))
-    )
-    with pytest.raises(ContentChanged, match="started 3 times"):
+OCI = b'{"errors":[{"code":"BLOB_UNKNOWN","message":"no such blob","detail":null}]}'
+FAILURES = {
+    "repeated 416": ([CUT, problem(416, "no such bytes")] * 9, ContentChanged, "started 3 times", 6),
+    "wrong digest": ([whole(DATA[::-1])], DigestMismatch, "the blob", 1),
+    "unexpected size": ([whole(DATA[:10])], ContentChanged, "has 10 bytes", 1),
+    "OCI message": ([(404, {"Content-Length": str(len(OCI))}, OCI)], NodeRefused, "BLOB_UNKNOWN: no such blob", 1),
+    "no document": ([(500, {"Content-Length": "5"}, b"<html")], NodeRefused, "failed with 500: Reason", 1),
+    "unreachable upstream at the start": ([problem(502, "unreachable"), whole()], NodeRefused, "unreachable", 1),
+    "lasting 404 after the first byte": ([CUT, *[problem(404, "gone")] * 9], NodeRefused, "failed with 404: gone", 6),
+} | {
+    f"{code} is not retried": ([CUT, problem(code, "no"), rest(1000)], NodeRefused, f"failed with {code}: no", 2)
+    for code in (400, 401, 403, 500)
+}
+
+
+@pytest.mark.parametrize(("script", "error", "message", "requests"), FAILURES.values(), ids=FAILURES)
+def test_error_names_the_cause(script: list, error: type, message: str, requests: int, scripted_node) -> None:
+    scripted = scripted_node(*script)
+    with pytest.raises(error, match=message):
         download(scripted.node)
+    assert len(scripted.requests) == requests
 
 
 def test_changed_content_restarts(scripted_node) -> None:
@@ -157,53 +174,13 @@ def test_constantly_changing_content_fails(scripted_node) -> None:
     assert len(scripted.requests) == 4
 
 
-@pytest.mark.parametrize(
-    "content_range",
-    [
-        pytest.param(f"bytes 999-{len(DATA) - 1}/{len(DATA)}", id="another start"),
-        pytest.param(f"bytes 1000-{len(DATA)}/{len(DATA) + 1}", id="another size"),
-        pytest.param("parrots", id="malformed"),
-    ],
-)
-def test_wrong_content_range_is_discarded(content_range: str, scripted_node) -> None:
-    scripted = scripted_node(whole(cut=1000), rest(1000, content_range=content_range), rest(1000))
-    assert download(scripted.node)[0] == DATA
-
-
-def test_wrong_digest_fails(scripted_node) -> None:
-    with pytest.raises(DigestMismatch, match="the blob"):
-        download(scripted_node(whole(DATA[::-1])).node)
-
-
-def test_unexpected_size_fails_before_the_first_byte(scripted_node) -> None:
-    with pytest.raises(ContentChanged, match="has 10 bytes"):
-        download(scripted_node(whole(DATA[:10])).node)
-
-
 def test_repeatedly_empty_responses_fail(scripted_node) -> None:
-    pauses = Pauses()
+    pauses: list[float] = []
     scripted = scripted_node(whole(cut=1000), *(rest(1000, cut=0) for _ in range(9)))
     with pytest.raises(Unobtainable, match="after 1000 bytes"):
         download(scripted.node, pauses=pauses)
     assert len(scripted.requests) == 6
     assert pauses == sorted(pauses)
-
-
-def test_slow_progress_is_enough_to_continue(scripted_node) -> None:
-    scripted = scripted_node(whole(cut=1), *(rest(start, cut=1) for start in range(1, 12)), rest(12))
-    assert download(scripted.node)[0] == DATA
-
-
-def test_response_without_length_is_accepted(scripted_node) -> None:
-    chunked = b"".join(b"400\r\n" + DATA[start : start + 1024] + b"\r\n" for start in range(0, len(DATA), 1024))
-    scripted = scripted_node((200, {"Transfer-Encoding": "chunked"}, chunked + b"0\r\n\r\n"))
-    assert download(scripted.node, FILE)[0] == DATA
-
-
-def test_aborted_response_without_length_is_incomplete(scripted_node) -> None:
-    broken = (200, {"Transfer-Encoding": "chunked"}, b"1000\r\n" + DATA[:1000])
-    scripted = scripted_node(broken, whole())
-    assert download(scripted.node, FILE)[0] == DATA
 
 
 def test_empty_file_is_downloaded(scripted_node) -> None:
@@ -217,25 +194,11 @@ class TestRefusals:
             download(scripted_node(problem(404, "not there")).node)
         assert caught.value.status == 404
 
-    def test_error_contains_the_oci_message(self, scripted_node) -> None:
-        body = b'{"errors":[{"code":"BLOB_UNKNOWN","message":"no such blob","detail":null}]}'
-        with pytest.raises(NodeRefused, match="BLOB_UNKNOWN: no such blob"):
-            download(scripted_node((404, {"Content-Length": str(len(body))}, body)).node)
-
-    def test_error_without_a_document_has_the_status(self, scripted_node) -> None:
-        with pytest.raises(NodeRefused, match="failed with 500: Reason"):
-            download(scripted_node((500, {"Content-Length": "5"}, b"<html")).node)
-
     def test_retry_after_is_respected(self, scripted_node) -> None:
-        pauses = Pauses()
+        pauses: list[float] = []
         scripted = scripted_node(problem(503, "busy", **{"Retry-After": "7"}), whole())
         assert download(scripted.node, pauses=pauses)[0] == DATA
         assert pauses == [7]
-
-    def test_unreachable_upstream_fails_at_the_start(self, scripted_node) -> None:
-        scripted = scripted_node(problem(502, "unreachable"), whole())
-        with pytest.raises(NodeRefused, match="unreachable"):
-            download(scripted.node)
 
     @pytest.mark.parametrize("status", [404, 429, 502, 503, 504])
     def test_temporary_error_is_retried_after_the_first_byte(self, status: int, scripted_node) -> None:
@@ -243,19 +206,6 @@ class TestRefusals:
         scripted = scripted_node(whole(cut=1000), problem(status, "not now"), rest(1000))
         assert download(scripted.node)[0] == DATA
         assert scripted.requests[2][1]["Range"] == "bytes=1000-"
-
-    def test_permanent_error_fails_after_the_first_byte(self, scripted_node) -> None:
-        scripted = scripted_node(whole(cut=1000), *(problem(404, "gone") for _ in range(9)))
-        with pytest.raises(NodeRefused, match="failed with 404: gone"):
-            download(scripted.node)
-        assert len(scripted.requests) == 6
-
-    @pytest.mark.parametrize("status", [400, 401, 403, 500])
-    def test_other_errors_fail_at_once(self, status: int, scripted_node) -> None:
-        scripted = scripted_node(whole(cut=1000), problem(status, "no"), rest(1000))
-        with pytest.raises(NodeRefused, match=f"failed with {status}: no"):
-            download(scripted.node)
-        assert len(scripted.requests) == 2
 
 
 def test_unreachable_node_error_gives_advice() -> None:

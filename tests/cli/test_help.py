@@ -1,8 +1,7 @@
 """Help, usage errors and completion of the command line."""
 
 import re
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 import click
 import pytest
@@ -10,8 +9,7 @@ import pytest
 from app.cli import main
 from app.cli.options import ExampleCommand
 from app.settings import Settings
-
-Peerd = Callable[..., Any]
+from tests.cli.conftest import Peerd
 
 
 def commands(group: click.Group, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], click.Command]]:
@@ -50,9 +48,7 @@ def test_options_in_examples_exist(path: tuple[str, ...]) -> None:
     "words", [("pull",), ("pull", "--frobnicate", "x"), ("frobnicate",), ("certs", "issue", "--out", "x")]
 )
 def test_unknown_argument_exits_with_2(words: tuple[str, ...], peerd: Peerd) -> None:
-    result = peerd(*words)
-    assert result.exit_code == 2
-    assert "Error: " in result.stderr
+    assert "Error: " in peerd(*words).error(2)
 
 
 def test_unknown_command_lists_the_known_ones(peerd: Peerd) -> None:
@@ -67,9 +63,7 @@ def test_serve_help_lists_all_options_with_defaults(peerd: Peerd) -> None:
 
 
 def test_serve_with_an_invalid_value_exits_with_2(peerd: Peerd) -> None:
-    result = peerd("serve", "--cache-size", "10 parrots")
-    assert result.exit_code == 2
-    assert "--cache-size: '10 parrots' (on the command line)" in result.stderr
+    assert "--cache-size: '10 parrots' (on the command line)" in peerd("serve", "--cache-size", "10 parrots").error(2)
 
 
 def test_version_is_printed(peerd: Peerd) -> None:

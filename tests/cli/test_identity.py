@@ -1,20 +1,18 @@
 """Commands and `peerd doctor` recognise a node, and identify other programs at its address."""
 
 import json
-import socket
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.cli.conftest import encoded
+from tests.cli.conftest import Peerd, encoded
+from tests.support.http_server import Handler, Server
 from tests.support.nodes import running_alone
-from tests.support.registry import Registry, running_registry
+from tests.support.registry import Registry
 
-Peerd = Callable[..., Any]
 COMMANDS = [("pull", "example.local/app:v1"), ("preheat", "example.local/app:v1"), ("purge", "alpine"), ("status",)]
 
 OTHER_SERVERS: dict[str, tuple[bytes, str]] = {
@@ -48,45 +46,28 @@ def other_server(response: bytes) -> Iterator[tuple[str, list[bytes]]]:
     """A server that always sends the same bytes. Yields its address and the request lines that it receives."""
     request_lines: list[bytes] = []
 
-    def serve() -> None:
-        while True:
-            try:
-                connection, _ = listener.accept()
-            except OSError:
-                return
-            with connection:
-                request_lines.append(connection.recv(65536).partition(b"\r\n")[0])
-                connection.sendall(response)
+    class Other(Handler):
+        def handle(self) -> None:
+            request_lines.append(self.connection.recv(65536).partition(b"\r\n")[0])
+            self.connection.sendall(response)
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=serve)
-        thread.start()
-        yield f"127.0.0.1:{listener.getsockname()[1]}", request_lines
-        listener.shutdown(socket.SHUT_RDWR)
-        thread.join()
-
-
-@pytest.fixture(scope="module")
-def docker_registry(new_folder: Callable[[], Path]) -> Iterator[Registry]:
-    with running_registry(new_folder()) as registry:
-        yield registry
+    with closing(Server(("127.0.0.1", 0), Other, None)) as server:
+        yield f"127.0.0.1:{server.server_port}", request_lines
 
 
 @pytest.mark.parametrize("words", COMMANDS, ids=lambda words: words[0])
 def test_commands_refuse_a_registry_as_node(words: tuple[str, ...], docker_registry: Registry, peerd: Peerd) -> None:
-    result = peerd(*words, "--node", docker_registry.url)
-    assert result.exit_code == 1
-    assert f"{docker_registry.netloc} is not peerd: it answers like a registry; " in result.stderr
-    assert "--node" in result.stderr
+    error = peerd(*words, "--node", docker_registry.url).error(1)
+    assert f"{docker_registry.netloc} is not peerd: it answers like a registry; " in error
+    assert "--node" in error
 
 
 @pytest.mark.parametrize(("response", "description"), OTHER_SERVERS.values(), ids=OTHER_SERVERS.keys())
 def test_other_server_is_identified_with_one_request(response: bytes, description: str, peerd: Peerd) -> None:
     with other_server(response) as (address, request_lines):
-        result = peerd("purge", "alpine", "--node", f"http://{address}")
-    assert result.exit_code == 1
-    assert f"{address} is not peerd: " in result.stderr
-    assert description in result.stderr
+        error = peerd("purge", "alpine", "--node", f"http://{address}").error(1)
+    assert f"{address} is not peerd: " in error
+    assert description in error
     assert request_lines == [b"GET /v2/ HTTP/1.1"]
 
 
@@ -94,10 +75,9 @@ def test_other_server_is_identified_with_one_request(response: bytes, descriptio
 def test_error_about_the_wrong_listener_names_the_right_one(scheme: str, peerd: Peerd) -> None:
     """The listener for other nodes closes connections without TLS, and the one for clients does not speak TLS."""
     with other_server(b"" if scheme == "http" else b"HTTP/1.1 400 Bad Request\r\n\r\n") as (address, _):
-        result = peerd("status", "--node", f"{scheme}://{address}")
-    assert result.exit_code == 1
-    assert result.stderr.endswith("; set --node or PEERD_NODE to http:// and the node's --http-addr\n")
-    assert "RemoteDisconnected(" not in result.stderr
+        error = peerd("status", "--node", f"{scheme}://{address}").error(1)
+    assert error.endswith("; set --node or PEERD_NODE to http:// and the node's --http-addr\n")
+    assert "RemoteDisconnected(" not in error
 
 
 def findings(peerd: Peerd, folder: Path, address: str) -> dict[str, dict[str, Any]]:

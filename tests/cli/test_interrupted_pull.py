@@ -5,19 +5,17 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from app.demo.image import Image
+from tests.cli.conftest import Peerd
 from tests.support import made
 from tests.support.origin import Origin, always, file
 from tests.support.program import Program
 from tests.upstream.conversation import Asked, Script, Wire, response
 
-Peerd = Callable[..., Any]
 FILE = made.content("a file", 1 << 20)
 URL = "http://example.local/file"
 PEERD = Path(sys.executable).with_name("peerd")

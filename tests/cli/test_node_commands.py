@@ -1,15 +1,14 @@
 """The commands `status`, `purge` and `preheat`, with a node that responds with the examples of the API description."""
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import app.api
+from tests.cli.conftest import Peerd
 
-Peerd = Callable[..., Any]
 API = json.loads((Path(app.api.__file__).parent / "openapi.json").read_text())
 PREHEAT = {
     "id": "p1",
@@ -119,9 +118,7 @@ def test_purge_of_a_model_says_what_to_do_instead(node: Any, peerd: Peerd) -> No
 
 def test_unexpected_response_suggests_another_version(api_node: Any, peerd: Peerd) -> None:
     api_node.answers("GET /api/v1/status", '{"hello": "world"}')
-    result = peerd("status", "--node", api_node.url)
-    assert result.exit_code == 1
-    assert "another version of peerd" in result.stderr
+    assert "another version of peerd" in peerd("status", "--node", api_node.url).error(1)
 
 
 def purge_response(**changes: Any) -> str:
@@ -158,9 +155,7 @@ def test_purge_sends_one_request(words: tuple[str, ...], request_line: str, api_
 
 
 def test_purge_of_unknown_content_exits_with_1(api_node: Any, peerd: Peerd) -> None:
-    result = peerd("purge", "--node", api_node.url, DIGEST)
-    assert result.exit_code == 1
-    assert "no such thing" in result.stderr
+    assert "no such thing" in peerd("purge", "--node", api_node.url, DIGEST).error(1)
 
 
 def test_purge_of_several_continues_after_one_that_is_not_cached(api_node: Any, peerd: Peerd) -> None:
@@ -197,9 +192,7 @@ def test_purge_shows_which_nodes_had_the_content(api_node: Any, peerd: Peerd) ->
 def test_purge_with_an_unreachable_node_exits_with_1(api_node: Any, peerd: Peerd) -> None:
     unreachable_node = {"name": "node-b", "forgotten_bytes": 0, "forgotten_contents": 0, "error": "did not answer"}
     api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=[unreachable_node]))
-    result = peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST)
-    assert result.exit_code == 1
-    assert "node-b" in result.stderr
+    assert "node-b" in peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST).error(1)
 
 
 def test_preheat_waits_for_all_nodes(api_node: Any, peerd: Peerd) -> None:
@@ -222,16 +215,12 @@ def test_preheat_waits_for_all_nodes(api_node: Any, peerd: Peerd) -> None:
 def test_failed_preheat_exits_with_1_and_the_reason(api_node: Any, peerd: Peerd) -> None:
     failed = [PREHEAT["nodes"][0] | {"state": "failed", "error": "disk is full"}]
     api_node.answers("POST /api/v1/preheat", json.dumps(PREHEAT | {"state": "failed", "nodes": failed}), status=202)
-    result = peerd("preheat", "--node", api_node.url, "app:v1")
-    assert result.exit_code == 1
-    assert result.stderr == "peerd preheat: node-a failed: disk is full\n"
+    assert peerd("preheat", "--node", api_node.url, "app:v1").error(1) == "peerd preheat: node-a failed: disk is full\n"
 
 
 @pytest.mark.parametrize("nodes", ["0", "-1", "some", "1.5"])
 def test_preheat_with_an_invalid_node_count_exits_with_2(nodes: str, peerd: Peerd) -> None:
-    result = peerd("preheat", f"--nodes={nodes}", "app:v1")
-    assert result.exit_code == 2
-    assert repr(nodes) in result.stderr
+    assert repr(nodes) in peerd("preheat", f"--nodes={nodes}", "app:v1").error(2)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"], ids=["one address", "all addresses"])

@@ -1,5 +1,7 @@
 """Formats of option values: sizes, durations, addresses, registries."""
 
+from collections.abc import Callable
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -37,12 +39,6 @@ def test_size_is_parsed(text: str, size: int) -> None:
     assert parse_size(text) == size
 
 
-@pytest.mark.parametrize("text", ["", "MiB", "-1", "64MIB", "1Gb", "64 parrots", "1e6", "0x10"])
-def test_invalid_size_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is not a size"):
-        parse_size(text)
-
-
 @given(st.integers(min_value=0, max_value=2**60))
 def test_displayed_size_can_be_parsed(size: int) -> None:
     assert parse_size(format_size(size)) == size
@@ -51,12 +47,6 @@ def test_displayed_size_can_be_parsed(size: int) -> None:
 @pytest.mark.parametrize(("text", "size"), [("20%", 2000), ("2.5 %", 250), ("1KiB", 1024), ("0", 0), ("0%", 0)])
 def test_reserve_is_a_share_or_a_size(text: str, size: int) -> None:
     assert Reserve.parse(text).bytes_of(10_000) == size
-
-
-@pytest.mark.parametrize("text", ["100%", "-1%", "%", "20", "0.2", "much"])
-def test_invalid_or_ambiguous_reserve_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"is not|has neither"):
-        Reserve.parse(text)
 
 
 @pytest.mark.parametrize("key", ["not-ready", "example.com/Not_ready.1"])
@@ -88,12 +78,6 @@ def test_duration_is_parsed(text: str, seconds: float) -> None:
     assert parse_duration(text) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "s", "-1s", "5 minutes", "1m30", "30s!"])
-def test_invalid_duration_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is not a duration"):
-        parse_duration(text)
-
-
 @pytest.mark.parametrize(
     ("text", "address", "loopback"),
     [
@@ -111,14 +95,6 @@ def test_address_is_parsed(text: str, address: Address, loopback: bool) -> None:
     assert address.is_loopback is loopback
 
 
-@pytest.mark.parametrize(
-    "text", ["5000", ":5000", "127.0.0.1", "::1:5000", "[::1]", "[a]:1", "1.2.3.999:1", "a:70000", "a b:1", ""]
-)
-def test_invalid_address_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"has |is not "):
-        Address.parse(text)
-
-
 def test_join_target_without_port_gets_the_default() -> None:
     assert JoinTarget.parse("peerd.example").at(7946) == Address("peerd.example", 7946)
     assert JoinTarget.parse("[fd00::7]:5002").at(7946) == Address("fd00::7", 5002)
@@ -128,14 +104,6 @@ def test_registry_option_is_parsed() -> None:
     assert RegistryLocation.parse("Example.local:5000=http://[::1]:5500/") == RegistryLocation(
         "example.local:5000", "http://[::1]:5500"
     )
-
-
-@pytest.mark.parametrize(
-    "text", ["example.local", "=http://a", "a=b", "a=ftp://b", "a=http://user:secret@b", "a=http://b?c", "a=http://b:x"]
-)
-def test_invalid_registry_option_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"has |is not "):
-        RegistryLocation.parse(text)
 
 
 @pytest.mark.parametrize(
@@ -156,21 +124,34 @@ def test_mirrored_registry_uses_https_by_default(text: str, registry: MirroredRe
     assert MirroredRegistry.parse(text) == registry
 
 
-@pytest.mark.parametrize(
-    "text", ["", "..", "../etc", "ghcr.io/org", "host:", "[]", "::1", "[fe80::1%/../x]:5000", "user@host"]
-)
-def test_invalid_mirrored_registry_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"has |is not "):
-        MirroredRegistry.parse(text)
-
-
 def test_url_is_not_a_host_pattern() -> None:
     assert parse_host_pattern("*.Example.local:9000") == "*.example.local:9000"
     with pytest.raises(ValueError, match="is not a pattern"):
         parse_host_pattern("http://example.local/x")
 
 
-@pytest.mark.parametrize("name", ["", "-a", "a b", "a/b", "ä", "a" * 101])
-def test_invalid_node_name_is_refused(name: str) -> None:
-    with pytest.raises(ValueError, match="is not a valid node name"):
-        parse_node_name(name)
+INVALID = {
+    parse_size: ("is not a size", ["", "MiB", "-1", "64MIB", "1Gb", "64 parrots", "1e6", "0x10"]),
+    Reserve.parse: (r"is not|has neither", ["100%", "-1%", "%", "20", "0.2", "much"]),
+    parse_duration: ("is not a duration", ["", "s", "-1s", "5 minutes", "1m30", "30s!"]),
+    Address.parse: (
+        r"has |is not ",
+        ["5000", ":5000", "127.0.0.1", "::1:5000", "[::1]", "[a]:1", "1.2.3.999:1", "a:70000", "a b:1", ""],
+    ),
+    RegistryLocation.parse: (
+        r"has |is not ",
+        ["example.local", "=http://a", "a=b", "a=ftp://b", "a=http://user:secret@b", "a=http://b?c", "a=http://b:x"],
+    ),
+    MirroredRegistry.parse: (
+        r"has |is not ",
+        ["", "..", "../etc", "ghcr.io/org", "host:", "[]", "::1", "[fe80::1%/../x]:5000", "user@host"],
+    ),
+    parse_node_name: ("is not a valid node name", ["", "-a", "a b", "a/b", "ä", "a" * 101]),
+}
+"""For each parser: its error, and texts that it refuses."""
+
+
+@pytest.mark.parametrize(("parse", "text"), [(parse, text) for parse, (_, texts) in INVALID.items() for text in texts])
+def test_invalid_value_is_refused(parse: Callable[[str], object], text: str) -> None:
+    with pytest.raises(ValueError, match=INVALID[parse][0]):
+        parse(text)

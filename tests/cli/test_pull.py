@@ -3,15 +3,10 @@
 import json
 import os
 import resource
-import socket
 import subprocess
 import sys
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -19,10 +14,11 @@ from app.client.sinks import WriteFailed, sink_for
 from app.content.manifest_document import Platform
 from app.demo.image import Document, Image, make_image
 from app.demo.registry import Registry
-from tests.support.needs import installed
+from tests.cli.conftest import Peerd
+from tests.support.commands import skopeo
 from tests.support.nodes import running_alone
+from tests.support.registry import Registry as DockerRegistry
 
-Peerd = Callable[..., Any]
 AMD64 = ("--platform", "linux/amd64")
 
 
@@ -30,12 +26,13 @@ def node_option(registry: Registry) -> tuple[str, str]:
     return "--node", f"http://127.0.0.1:{registry.port}"
 
 
-def skopeo(*words: str) -> str:
-    return subprocess.run(["skopeo", *words], check=True, capture_output=True, text=True).stdout
+@pytest.fixture
+def node_url(scripted_node) -> str:
+    """A node that sends a file of five bytes."""
+    return scripted_node((200, {"Content-Length": "5"}, b"bytes")).url
 
 
 def test_json_output_lists_all_parts_of_an_image(peerd: Peerd, registry: Registry, image: Image) -> None:
-    registry.push("app", "v1", image)
     result = peerd("pull", *node_option(registry), *AMD64, "--json", "example.local/app:v1")
     assert result.exit_code == 0, result.stderr
     (pulled,) = json.loads(result.stdout)["pulled"]
@@ -44,26 +41,19 @@ def test_json_output_lists_all_parts_of_an_image(peerd: Peerd, registry: Registr
     assert pulled["size_bytes"] == image.size
     assert {part["digest"] for part in pulled["parts"]} == {str(one.digest) for one in (image.manifest, *image.blobs)}
     assert sum(pulled["bytes_by_source"].values()) == image.size
+    assert [registry.requests_for(blob) for blob in image.blobs] == [1] * len(image.blobs), "each is downloaded once"
 
 
 def test_output_without_a_terminal_has_one_line_per_blob(peerd: Peerd, registry: Registry, image: Image) -> None:
-    registry.push("app", "v1", image)
     lines = peerd("pull", *node_option(registry), *AMD64, "example.local/app:v1").stderr.splitlines()
     assert len(lines) == len(image.blobs) + 3
     assert sum(line.endswith(", verified") for line in lines) == len(image.blobs) + 1
-
-
-def test_each_blob_is_downloaded_once(peerd: Peerd, registry: Registry, image: Image) -> None:
-    registry.push("app", "v1", image)
-    assert peerd("pull", *node_option(registry), *AMD64, "example.local/app:v1").exit_code == 0
-    assert [registry.requests_for(blob) for blob in image.blobs] == [1] * len(image.blobs)
 
 
 @pytest.mark.parametrize("platforms", [AMD64, ("--all-platforms",)], ids=["one platform", "all platforms"])
 def test_skopeo_reads_the_oci_layout(
     platforms: tuple[str, ...], peerd: Peerd, registry: Registry, image: Image, tmp_path: Path
 ) -> None:
-    registry.push("app", "v1", image)
     layout = tmp_path / "layout"
     result = peerd("pull", *node_option(registry), *platforms, "--oci-layout", str(layout), "example.local/app:v1")
     assert result.exit_code == 0, result.stderr
@@ -75,7 +65,6 @@ def test_skopeo_reads_the_oci_layout(
 
 def test_existing_layout_is_updated(peerd: Peerd, registry: Registry, image: Image, tmp_path: Path) -> None:
     other = make_image(4096, Platform("linux", "amd64"))
-    registry.push("app", "v1", image)
     registry.push("app", "v2", other)
     layout = tmp_path / "layout"
     pull = ("pull", *node_option(registry), *AMD64, "--oci-layout", str(layout))
@@ -90,9 +79,8 @@ def test_existing_layout_is_updated(peerd: Peerd, registry: Registry, image: Ima
 
 def test_folder_with_other_files_is_refused_as_layout(peerd: Peerd, registry: Registry, tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("years of work")
-    result = peerd("pull", *node_option(registry), "--oci-layout", str(tmp_path), "example.local/app:v1")
-    assert result.exit_code == 1
-    assert "is not an OCI layout" in result.stderr
+    error = peerd("pull", *node_option(registry), "--oci-layout", str(tmp_path), "example.local/app:v1").error(1)
+    assert "is not an OCI layout" in error
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.txt"]
 
 
@@ -100,36 +88,31 @@ def test_wrong_digest_exits_with_1_and_leaves_no_file(
     peerd: Peerd, registry: Registry, image: Image, tmp_path: Path
 ) -> None:
     good = image.blobs[1]
-    registry.push("app", "v1", image)
     registry.push_blob(Document(good.media_type, good.data[::-1], good.digest))
-    result = peerd("pull", *node_option(registry), *AMD64, "--oci-layout", str(tmp_path / "l"), "example.local/app:v1")
-    assert result.exit_code == 1
-    assert str(good.digest) in result.stderr
+    error = peerd(
+        "pull", *node_option(registry), *AMD64, "--oci-layout", str(tmp_path / "l"), "example.local/app:v1"
+    ).error(1)
+    assert str(good.digest) in error
     assert not (tmp_path / "l" / "index.json").exists()
     assert not (tmp_path / "l" / "blobs" / "sha256" / good.digest.hex).exists()
     assert not list((tmp_path / "l").rglob("*.partial"))
 
 
-def test_unknown_image_error_has_the_nodes_message(peerd: Peerd, registry: Registry, image: Image) -> None:
-    registry.push("app", "v1", image)
-    result = peerd("pull", *node_option(registry), "example.local/ap:v1")
-    assert result.exit_code == 1
-    assert result.stderr == (
+def test_unknown_image_error_has_the_nodes_message(peerd: Peerd, registry: Registry) -> None:
+    assert peerd("pull", *node_option(registry), "example.local/ap:v1").error(1) == (
         "peerd pull: example.local/ap:v1 is not available: MANIFEST_UNKNOWN: not found in the demo registry\n"
     )
 
 
 def test_image_for_another_platform_is_refused(peerd: Peerd, registry: Registry, image: Image) -> None:
     """This also holds for an image without an index, whose only platform is in its configuration."""
-    registry.push("app", "v1", image)
     manifest = str(image.manifest.digest)
     for version in (":v1", f"@{manifest}"):
         reference = f"example.local/app{version}"
         assert peerd("pull", *node_option(registry), *AMD64, reference).exit_code == 0
-        result = peerd("pull", *node_option(registry), "--platform", "linux/arm64", reference)
-        assert result.exit_code == 1
-        assert "linux/arm64" in result.stderr
-        assert "linux/amd64" in result.stderr
+        error = peerd("pull", *node_option(registry), "--platform", "linux/arm64", reference).error(1)
+        assert "linux/arm64" in error
+        assert "linux/amd64" in error
 
 
 def test_json_output_contains_the_error(peerd: Peerd, registry: Registry) -> None:
@@ -163,15 +146,11 @@ def test_json_output_contains_the_error(peerd: Peerd, registry: Registry) -> Non
     ],
 )
 def test_invalid_arguments_exit_with_2(words: tuple[str, ...], message: str, peerd: Peerd, tmp_path: Path) -> None:
-    result = peerd("pull", *words)
-    assert result.exit_code == 2
-    assert message in result.stderr
+    assert message in peerd("pull", *words).error(2)
 
 
 def test_unreachable_node_exits_with_1_and_advice(peerd: Peerd) -> None:
-    result = peerd("pull", "--node", "http://127.0.0.1:9", "alpine")
-    assert result.exit_code == 1
-    assert "peerd serve" in result.stderr
+    assert "peerd serve" in peerd("pull", "--node", "http://127.0.0.1:9", "alpine").error(1)
 
 
 def test_interrupted_file_download_is_completed(scripted_node, peerd: Peerd, tmp_path: Path) -> None:
@@ -210,57 +189,48 @@ def pipe(tmp_path: Path) -> Iterator[tuple[Path, int]]:
     os.close(read_end)
 
 
-def test_output_to_a_pipe_does_not_replace_it(scripted_node, peerd: Peerd, pipe: tuple[Path, int]) -> None:
+def test_output_to_a_pipe_does_not_replace_it(peerd: Peerd, pipe: tuple[Path, int], node_url: str) -> None:
     """The same holds for devices: `--output /dev/null` must not replace the device by a file."""
     path, read_end = pipe
-    scripted = scripted_node((200, {"Content-Length": "5"}, b"bytes"))
-    result = peerd("pull", "--node", scripted.node.url, "--output", str(path), URL)
+    result = peerd("pull", "--node", node_url, "--output", str(path), URL)
     assert result.exit_code == 0, result.stderr
     assert path.is_fifo()
     assert os.read(read_end, 10) == b"bytes"
 
 
-def test_output_to_standard_output_can_be_appended(scripted_node, tmp_path: Path) -> None:
+def test_output_to_standard_output_can_be_appended(tmp_path: Path, node_url: str) -> None:
     """With the shell's `>>`, the existing content of the file stays."""
-    scripted = scripted_node((200, {"Content-Length": "5"}, b"bytes"))
     (tmp_path / "file").write_bytes(b"older ")
-    command = [Path(sys.executable).with_name("peerd"), "pull", "--node", scripted.node.url, "--output", "-", URL]
+    command = [Path(sys.executable).with_name("peerd"), "pull", "--node", node_url, "--output", "-", URL]
     with (tmp_path / "file").open("ab") as appended:
         result = subprocess.run(command, stdout=appended, stderr=subprocess.PIPE, cwd=tmp_path, timeout=60, check=False)
     assert result.returncode == 0, result.stderr
     assert [(path.name, path.read_bytes()) for path in tmp_path.iterdir()] == [("file", b"older bytes")]
 
 
-def test_closed_standard_output_is_an_error(scripted_node) -> None:
+def test_closed_standard_output_is_an_error(node_url: str) -> None:
     """The next file or connection would otherwise get its descriptor number, and with it the output."""
-    scripted = scripted_node((200, {"Content-Length": "5"}, b"bytes"))
-    command = [Path(sys.executable).with_name("peerd"), "pull", "--node", scripted.node.url, "--output", "-", URL]
+    command = [Path(sys.executable).with_name("peerd"), "pull", "--node", node_url, "--output", "-", URL]
     result = subprocess.run(
         ["sh", "-c", 'exec "$@" >&-', "sh", *command], stderr=subprocess.PIPE, text=True, timeout=60, check=False
     )
     assert (result.returncode, result.stderr) == (1, "peerd pull: standard output is closed\n")
 
 
-def test_output_can_be_a_file_named_dash(scripted_node, peerd: Peerd, tmp_path: Path, monkeypatch) -> None:
+def test_output_can_be_a_file_named_dash(peerd: Peerd, tmp_path: Path, monkeypatch, node_url: str) -> None:
     monkeypatch.chdir(tmp_path)
-    scripted = scripted_node((200, {"Content-Length": "5"}, b"bytes"))
-    assert peerd("pull", "--node", scripted.node.url, "--output", "./-", URL).exit_code == 0
+    assert peerd("pull", "--node", node_url, "--output", "./-", URL).exit_code == 0
     assert (tmp_path / "-").read_bytes() == b"bytes"
 
 
-def test_empty_output_name_is_an_error(scripted_node, peerd: Peerd) -> None:
+def test_empty_output_name_is_an_error(peerd: Peerd, node_url: str) -> None:
     """A shell passes an empty name if a variable is unset."""
-    scripted = scripted_node((200, {"Content-Length": "5"}, b"bytes"))
-    result = peerd("pull", "--node", scripted.node.url, "--output", "", URL)
-    assert result.exit_code == 1
-    assert "Is a directory" in result.stderr
+    assert "Is a directory" in peerd("pull", "--node", node_url, "--output", "", URL).error(1)
 
 
-def test_output_in_a_missing_folder_is_an_error(scripted_node, peerd: Peerd, tmp_path: Path) -> None:
-    scripted = scripted_node((200, {"Content-Length": "5"}, b"bytes"))
-    result = peerd("pull", "--node", scripted.node.url, "--output", str(tmp_path / "absent" / "file"), URL)
-    assert result.exit_code == 1
-    assert f"cannot create a file in {tmp_path / 'absent'}: No such file or directory" in result.stderr
+def test_output_in_a_missing_folder_is_an_error(peerd: Peerd, tmp_path: Path, node_url: str) -> None:
+    error = peerd("pull", "--node", node_url, "--output", str(tmp_path / "absent" / "file"), URL).error(1)
+    assert f"cannot create a file in {tmp_path / 'absent'}: No such file or directory" in error
 
 
 def test_changed_content_is_not_appended_to_a_pipe(scripted_node, peerd: Peerd, pipe: tuple[Path, int]) -> None:
@@ -268,9 +238,8 @@ def test_changed_content_is_not_appended_to_a_pipe(scripted_node, peerd: Peerd, 
     scripted = scripted_node(
         (200, {"Content-Length": "6", "ETag": '"1"'}, b"old"), (200, {"Content-Length": "6", "ETag": '"2"'}, b"newnew")
     )
-    result = peerd("pull", "--node", scripted.node.url, "--output", str(path), URL)
-    assert result.exit_code == 1
-    assert "changed during the download" in result.stderr
+    error = peerd("pull", "--node", scripted.node.url, "--output", str(path), URL).error(1)
+    assert "changed during the download" in error
     assert os.read(read_end, 10) == b"old"
 
 
@@ -286,46 +255,10 @@ def test_full_disk_on_close_leaves_no_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.fixture(scope="module")
-def docker_registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """An empty registry (distribution)."""
-    folder = tmp_path_factory.mktemp("registry")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
-    config = {
-        "version": 0.1,
-        "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
-        "http": {"addr": address},
-    }
-    (folder / "config.yml").write_text(json.dumps(config))
-    program = installed("docker-registry", "docker-registry")
-    with (folder / "log").open("wb") as log:
-        process = subprocess.Popen([program, "serve", str(folder / "config.yml")], stdout=log, stderr=log)
-    try:
-        deadline = time.monotonic() + 30
-        while not is_reachable(f"http://{address}/v2/"):
-            assert process.poll() is None, (folder / "log").read_text()
-            assert time.monotonic() < deadline, (folder / "log").read_text()
-            time.sleep(0.05)
-        yield address
-    finally:
-        process.terminate()
-        process.wait(10)
-
-
-def is_reachable(url: str) -> bool:
-    try:
-        with urllib.request.urlopen(url, timeout=1):
-            return True
-    except urllib.error.URLError:
-        return False
-
-
 def test_image_from_a_real_registry_is_unchanged(
-    peerd: Peerd, registry: Registry, image: Image, docker_registry: str, tmp_path: Path
+    peerd: Peerd, registry: Registry, image: Image, docker_registry: DockerRegistry, tmp_path: Path
 ) -> None:
-    registry.push("app", "v1", image)
-    pushed = f"docker://{docker_registry}/app:v1"
+    pushed = f"docker://{docker_registry.netloc}/app:v1"
     skopeo(
         "copy",
         "--all",
@@ -336,7 +269,7 @@ def test_image_from_a_real_registry_is_unchanged(
         pushed,
     )
     layout = tmp_path / "layout"
-    with running_alone(tmp_path, "--registry", f"example.local=http://{docker_registry}") as node:
+    with running_alone(tmp_path, "--registry", f"example.local=http://{docker_registry.netloc}") as node:
         words = ("pull", "--node", f"http://{node.netloc}", "--all-platforms", "--oci-layout", str(layout), "--json")
         result = peerd(*words, "example.local/app:v1")
     assert result.exit_code == 0, result.stderr

@@ -1,17 +1,14 @@
 """`peerd selftest`: whether nodes share a test file, and the errors if they do not."""
 
 import socket
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from app.cli.commands import selftest
+from tests.cli.conftest import Peerd
 from tests.conftest import Cluster
 from tests.support.ports import free_port
-
-Peerd = Callable[..., Any]
 
 
 @pytest.fixture
@@ -47,21 +44,16 @@ def test_containerd_that_does_not_use_the_node_is_reported(
 def test_single_node_cannot_share(peerd: Peerd, cluster: Cluster, option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(selftest, "_PEERS_SECONDS_MAX", 0.0)
     (node,) = cluster(1, "--registry", option)
-    run = peerd("selftest", "--node", f"http://{node.netloc}", "--registry", option)
-    assert run.exit_code == 1
-    assert "add another one" in run.stderr
+    assert "add another one" in peerd("selftest", "--node", f"http://{node.netloc}", "--registry", option).error(1)
 
 
 def test_error_names_the_cause_if_no_node_gets_the_file(peerd: Peerd, cluster: Cluster, option: str) -> None:
     """There is nothing to remove afterwards, which must not hide the cause."""
     nodes = cluster(2)
     with socket.create_server(("127.0.0.1", int(option.rpartition(":")[2]))):
-        run = peerd("selftest", "--node", f"http://{nodes[0].netloc}", "--registry", option)
-    assert run.exit_code == 1
-    assert "Address already in use; free the port" in run.stderr
+        error = peerd("selftest", "--node", f"http://{nodes[0].netloc}", "--registry", option).error(1)
+    assert "Address already in use; free the port" in error
 
 
 def test_missing_option_is_named(peerd: Peerd) -> None:
-    run = peerd("selftest")
-    assert run.exit_code == 2
-    assert "--registry selftest.test=http://127.0.0.1:5007" in run.stderr
+    assert "--registry selftest.test=http://127.0.0.1:5007" in peerd("selftest").error(2)

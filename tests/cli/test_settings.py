@@ -24,16 +24,19 @@ def error_of(command_line: dict[str, object], environ: dict[str, str] | None = N
     return str(caught.value)
 
 
-def test_command_line_precedes_environment_and_file(tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+@pytest.fixture
+def config(tmp_path: Path) -> Path:
+    return tmp_path / "peerd.yaml"
+
+
+def test_command_line_precedes_environment_and_file(config: Path) -> None:
     config.write_text("tag-ttl: 1s\nconsent-ttl: 1s\ndrain-timeout: 1s\nmirror_timeout: 9\n")
     environ = {"PEERD_TAG_TTL": "2s", "PEERD_CONSENT_TTL": "2s", "PEERD_CONFIG": str(config)}
     settings = load_settings({"tag_ttl": "3s"}, environ)
     assert (settings.tag_ttl, settings.consent_ttl, settings.drain_timeout, settings.mirror_timeout) == (3, 2, 1, 9)
 
 
-def test_all_notations_of_lists_are_equal(tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_all_notations_of_lists_are_equal(config: Path) -> None:
     expected = (JoinTarget("a", 1), JoinTarget("b", None))
     insecure: dict[str, object] = {**LOOPBACK, "insecure_peers": True}
     assert load_settings({**insecure, "join": ("a:1", "b")}, {}).join == expected
@@ -43,23 +46,20 @@ def test_all_notations_of_lists_are_equal(tmp_path: Path) -> None:
         assert load_settings({**insecure, "config": config}, {}).join == expected
 
 
-def test_flag_can_be_turned_off(tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_flag_can_be_turned_off(config: Path) -> None:
     config.write_text("prefetch: no\npull-through: on\n")
     settings = load_settings({"config": config, "pull_through": False}, {"PEERD_PREFETCH": "true"})
     assert settings.prefetch
     assert not settings.pull_through
 
 
-def test_empty_values_are_ignored(tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_empty_values_are_ignored(config: Path) -> None:
     config.write_text("zone:\ncache-size: ~\nupload-limit: null\n")
     settings = load_settings({"config": config, "join": (), "tag_ttl": None}, {"PEERD_ZONE": "", "PEERD_CONFIG": ""})
     assert (settings.zone, settings.cache_size, settings.upload_limit) == (None, 10 * 2**30, None)
 
 
-def test_yaml_booleans_and_numbers_can_be_names(tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_yaml_booleans_and_numbers_can_be_names(config: Path) -> None:
     config.write_text("zone: no\nnode-name: 0017\n")
     settings = load_settings({"config": config}, {})
     assert (settings.zone, settings.node_name) == ("no", "0017")
@@ -88,11 +88,8 @@ def test_yaml_booleans_and_numbers_can_be_names(tmp_path: Path) -> None:
         ("tls_ca", "/nowhere/ca.crt", "file that exists"),
     ],
 )
-def test_invalid_value_error_has_source_and_expected_format(
-    name: str, value: str, expected: str, tmp_path: Path
-) -> None:
+def test_invalid_value_error_has_source_and_expected_format(name: str, value: str, expected: str, config: Path) -> None:
     option, variable = "--" + name.replace("_", "-"), f"PEERD_{name.upper()}"
-    config = tmp_path / "peerd.yaml"
     config.write_text(f"{option[2:]}: '{value}'\n")
     places: list[tuple[str, dict[str, object], dict[str, str]]] = [
         ("on the command line", {name: value}, {}),
@@ -112,9 +109,8 @@ def test_error_about_a_list_with_commas_names_the_separator(name: str, text: str
     assert error_of({name: (text,)}).endswith("; repeat the option for several")
 
 
-def test_tilde_is_the_home_folder(tmp_path: Path, pem: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tilde_is_the_home_folder(tmp_path: Path, pem: str, monkeypatch: pytest.MonkeyPatch, config: Path) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    config = tmp_path / "peerd.yaml"
     config.write_text("cache-dir: ~/cache\nupstream-ca: ~/some.pem\n")
     settings = load_settings({"config": config}, {"PEERD_CONTAINERD_SOCKET": "~/c.sock"})
     assert (settings.cache_dir, settings.containerd_socket) == (tmp_path / "cache", tmp_path / "c.sock")
@@ -122,8 +118,7 @@ def test_tilde_is_the_home_folder(tmp_path: Path, pem: str, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize(("key", "lines"), [("tag-ttl", ["3"]), ("tag_ttl", ["3"]), ("consent-ttl", [])])
-def test_repeated_key_is_reported(key: str, lines: list[str], tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_repeated_key_is_reported(key: str, lines: list[str], caplog: pytest.LogCaptureFixture, config: Path) -> None:
     config.write_text(f"tag-ttl: 1s\nzone: a\n{key}: 2s\n")
     load_settings({"config": config}, {})
     assert re.findall(r"line (\d+) repeats it", caplog.text) == lines
@@ -155,8 +150,7 @@ def test_one_line_per_invalid_value() -> None:
     assert sorted(line.partition(":")[0] for line in message) == ["--cache-size", "--peer-addr", "--tag-ttl"]
 
 
-def test_unknown_key_suggests_the_nearest_option(tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_unknown_key_suggests_the_nearest_option(config: Path) -> None:
     config.write_text("cache-sise: 10GiB\nxyzzy: 1\n")
     near, unknown = error_of({"config": config}).splitlines()
     assert "cache-sise" in near
@@ -165,8 +159,7 @@ def test_unknown_key_suggests_the_nearest_option(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["registry: {a.example: http://b}", "registry:\n- a.example: http://b"])
-def test_colon_instead_of_equals_sign(text: str, tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_colon_instead_of_equals_sign(text: str, config: Path) -> None:
     config.write_text(text)
     fault = f"key registry in {config}: the value is neither text nor a list of texts; expected NAME=URL, e.g. "
     assert error_of({"config": config}).startswith(fault)
@@ -189,16 +182,14 @@ def test_misspelt_variables_are_reported() -> None:
 
 
 @pytest.mark.parametrize("text", ["- a\n- b\n", "just words", "a: [", "a: 'b"])
-def test_unreadable_file_is_named(text: str, tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_unreadable_file_is_named(text: str, tmp_path: Path, config: Path) -> None:
     config.write_text(text)
     assert str(config) in error_of({"config": config})
     assert "cannot be read" in error_of({"config": tmp_path / "absent.yaml"})
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_file_with_a_byte_order_mark_is_read(encoding: str, tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_file_with_a_byte_order_mark_is_read(encoding: str, config: Path) -> None:
     config.write_text("# Größe\r\ncache-size: 20GiB\r\n", encoding=encoding, newline="")
     assert load_settings({"config": config}, {}).cache_size == 20 * 2**30
 
@@ -216,8 +207,7 @@ def test_file_with_a_byte_order_mark_is_read(encoding: str, tmp_path: Path) -> N
         pytest.param(b"[" * 10_000, "nested too deeply", id="deep nesting"),
     ],
 )
-def test_unreadable_file_error_is_one_line_with_the_cause(content: bytes, fault: str, tmp_path: Path) -> None:
-    config = tmp_path / "peerd.yaml"
+def test_unreadable_file_error_is_one_line_with_the_cause(content: bytes, fault: str, config: Path) -> None:
     config.write_bytes(content)
     message = error_of({"config": config})
     assert message.startswith(f"--config {config}: cannot be read: ")
@@ -262,13 +252,6 @@ class TestTrust:
     def test_node_without_tls_files_is_alone(self) -> None:
         assert load_settings({}, {}).alone
 
-    def test_node_that_is_alone_cannot_join(self) -> None:
-        assert error_of({"join": ("node-b:7946",)}).startswith("--join node-b:7946 needs peers")
-
-
-def test_dns_membership_requires_a_name() -> None:
-    assert "--join NAME" in error_of({**LOOPBACK, "membership": "dns", "insecure_peers": True})
-
 
 def test_serf_agent_token_requires_its_address() -> None:
     token: dict[str, object] = {"serf_rpc_auth_file": __file__}
@@ -289,16 +272,18 @@ def test_filters_that_other_nodes_would_ignore_are_avoided(text: str, rate: floa
     assert load_settings({"filter_fp_rate": text}, {}).filter_fp_rate == rate
 
 
-def test_two_listeners_on_one_address_are_refused() -> None:
-    assert "--http-addr and --metrics-addr are both" in error_of({"metrics_addr": "127.0.0.1:5000"})
-
-
-def test_registry_named_twice_is_refused() -> None:
-    assert "example.local twice" in error_of({"registry": ("example.local=http://a", "example.local=http://b")})
-
-
-def test_cache_smaller_than_a_chunk_is_refused() -> None:
-    assert error_of({"cache_size": "512KiB"}).startswith("--cache-size 512KiB is smaller than one chunk")
+@pytest.mark.parametrize(
+    ("options", "pattern"),
+    [
+        ({"join": ("node-b:7946",)}, "^--join node-b:7946 needs peers"),
+        ({**LOOPBACK, "membership": "dns", "insecure_peers": True}, "--join NAME"),
+        ({"metrics_addr": "127.0.0.1:5000"}, "--http-addr and --metrics-addr are both"),
+        ({"registry": ("example.local=http://a", "example.local=http://b")}, r"example\.local twice"),
+        ({"cache_size": "512KiB"}, "^--cache-size 512KiB is smaller than one chunk"),
+    ],
+)
+def test_conflicting_options_are_refused(options: dict[str, object], pattern: str) -> None:
+    assert re.search(pattern, error_of(options))
 
 
 def test_advertised_host_is_one_address() -> None:
