@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import pytest
 
+from tests.gossip.nodes import Authority
 from tests.support.tables import Figures
 
 TOLERANCE = 10
@@ -32,3 +34,13 @@ def until(figures: Figures) -> Callable[..., Awaitable[None]]:
             figures("Seconds until members know", {"what": label, "seconds": f"{seconds:.2f}", "goal": within_s})
 
     return poll
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path / "ca")
+
+
+@pytest.fixture
+def other_authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path / "other")

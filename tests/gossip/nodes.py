@@ -8,11 +8,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+import pytest
 
+from app.cli.authority import issue, new_authority
 from peerd_gossip import (
     Gossip,
     GossipConfig,
@@ -36,51 +34,25 @@ QUICK = StaticTiming(greet_s=0.1, answer_s=0.5, failed_after_s=1.0)
 
 
 class Authority:
-    """A cluster CA, stored in a directory."""
+    """A cluster CA as from `peerd certs`, stored in a directory. Its certificates were issued 400 days ago."""
 
     def __init__(self, folder: Path) -> None:
-        folder.mkdir()
         self._folder = folder
-        self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "peerd test CA")])
-        self._cert = self._sign(self._name, self._key.public_key(), [], ca=True)
-        (folder / "ca.pem").write_bytes(self._cert.public_bytes(serialization.Encoding.PEM))
+        self._issued_at = dt.datetime.now(dt.UTC) - dt.timedelta(days=400)
+        self._ca = new_authority(days=1000, now=self._issued_at)
+        self._ca.write(folder / "ca.pem", folder / "ca.key")
 
-    def issue(self, name: str, host: str) -> TlsFiles:
-        key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        names = [x509.DNSName(f"{name}.peerd"), x509.IPAddress(ipaddress.ip_address(host))]
-        cert = self._sign(subject, key.public_key(), names, ca=False)
+    def issue(self, name: str, host: str, *, days: int = 900) -> TlsFiles:
         files = TlsFiles(self._folder / "ca.pem", self._folder / f"{name}.pem", self._folder / f"{name}.key")
-        files.cert.write_bytes(cert.public_bytes(serialization.Encoding.PEM))
-        files.key.write_bytes(
-            key.private_bytes(
-                serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-            )
-        )
+        issue(self._ca, name, [ipaddress.ip_address(host)], days=days, now=self._issued_at).write(files.cert, files.key)
         return files
 
-    def _sign(
-        self, subject: x509.Name, key: ec.EllipticCurvePublicKey, names: list[x509.GeneralName], *, ca: bool
-    ) -> x509.Certificate:
-        now = dt.datetime.now(dt.UTC)
-        builder = (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(key)
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now - dt.timedelta(hours=1))
-            .not_valid_after(now + dt.timedelta(hours=1))
-            .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-        )
-        if names:
-            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-        return builder.sign(self._key, hashes.SHA256())
+    def node(self, name: str, host: str, *join: str) -> AbstractAsyncContextManager[Gossip]:
+        return node(name, host, self.issue(name, host), *join)
 
 
 def node(name: str, host: str, tls: TlsFiles | None, *join: str) -> AbstractAsyncContextManager[Gossip]:
-    me = Member(name, next(INCARNATIONS), f"{host}:5001", f"{host}:0")
+    me = Member(name, next(INCARNATIONS), f"{host}:5001", f"{host}:0", zone="z1", version="test")
     return Gossip.running(GossipConfig(me=me, bind=f"{host}:0", tls=tls), StaticMembership(join, timing=QUICK))
 
 
@@ -106,10 +78,10 @@ class RecordingHandler:
 
 @contextlib.asynccontextmanager
 async def running_transport(
-    host: str, name: str, incarnation: int = 1
+    host: str, name: str, incarnation: int = 1, *, tls: TlsFiles | None = None
 ) -> AsyncIterator[tuple[GrpcTransport, RecordingHandler, Member]]:
     handler = RecordingHandler()
-    transport = GrpcTransport(handler, None)
+    transport = GrpcTransport(handler, tls)
     bound: list[Member] = []
 
     def named(port: int) -> Member:
@@ -118,3 +90,10 @@ async def running_transport(
 
     async with transport.running(f"{host}:0", named):
         yield transport, handler, bound[0]
+
+
+async def refused(starting: AbstractAsyncContextManager[object], error: type[Exception], match: str) -> None:
+    """Check that a node or a client fails to start."""
+    with pytest.raises(error, match=match):
+        async with starting:
+            pass

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import grpc
 import grpc.aio
@@ -31,31 +33,13 @@ from peerd_gossip.replication.messages import (
 )
 from peerd_gossip.replication.store import image_of
 from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
+from tests.gossip.mutations import mutated
 from tests.gossip.nodes import Until
 
 pytestmark = pytest.mark.slow
 
 MUTANTS = 10_000
 KEYS = [key_hash(str(i)) for i in range(50)]
-
-
-def mutated(data: bytes, rng: random.Random) -> bytes:
-    """Apply one to four random changes: flip a bit, delete, duplicate or insert bytes, or truncate."""
-    out = bytearray(data)
-    for _ in range(rng.randint(1, 4)):
-        place = rng.randrange(len(out) + 1)
-        match rng.randrange(5):
-            case 0 if out:
-                out[place % len(out)] ^= 1 << rng.randrange(8)
-            case 1:
-                del out[place : place + rng.randint(1, 8)]
-            case 2:
-                out[place:place] = out[place : place + rng.randint(1, 64)]
-            case 3:
-                out[place:place] = rng.randbytes(rng.randint(1, 8))
-            case _:
-                del out[place:]
-    return bytes(out)
 
 
 def frames(mallory: Member, receiver: Member) -> dict[str, Frame]:
@@ -98,17 +82,22 @@ async def send_all(channel: grpc.aio.Channel, hello: bytes, sent: list[bytes]) -
             await call.done_writing()
 
 
+@asynccontextmanager
+async def connected(membership: StaticMembership) -> AsyncIterator[tuple[Gossip, grpc.aio.Channel]]:
+    config = GossipConfig(Member("receiver", 1, "127.0.0.1:5001", "127.0.0.1:0"), "127.0.0.1:0")
+    async with Gossip.running(config, membership) as node, grpc.aio.insecure_channel(node.me.gossip_addr) as channel:
+        yield node, channel
+
+
 @pytest.mark.parametrize("kind", ["hello", "rumours", "digest", "versions", "want", "answer"])
 async def test_corrupt_frames_are_refused_or_harmless(kind: str, until: Until) -> None:
     timing = StaticTiming(greet_s=0.1)
-    me = Member("receiver", 1, "127.0.0.1:5001", "127.0.0.1:0")
     async with (
-        Gossip.running(GossipConfig(me, "127.0.0.1:0"), StaticMembership([], timing=timing)) as receiver,
+        connected(StaticMembership([], timing=timing)) as (receiver, channel),
         Gossip.running(
             GossipConfig(Member("mallory", 1, "127.0.0.2:5001", "127.0.0.2:0"), "127.0.0.2:0"),
             StaticMembership([receiver.me.gossip_addr], timing=timing),
         ) as mallory,
-        grpc.aio.insecure_channel(receiver.me.gossip_addr) as channel,
     ):
         await until(lambda: receiver.statistics().exchanged_with == {"mallory"})
         rng = random.Random(kind)
@@ -134,11 +123,7 @@ class PassiveMembership(StaticMembership):
 
 
 async def test_corrupt_greetings_are_refused_and_later_ones_answered() -> None:
-    config = GossipConfig(Member("receiver", 1, "127.0.0.1:5001", "127.0.0.1:0"), "127.0.0.1:0")
-    async with (
-        Gossip.running(config, PassiveMembership([])) as receiver,
-        grpc.aio.insecure_channel(receiver.me.gossip_addr) as channel,
-    ):
+    async with connected(PassiveMembership([])) as (receiver, channel):
         rng = random.Random(1)
         greeting = encode_greeting(Greeting(Member("caller", 1, "127.0.0.9:1", "127.0.0.9:2")))
         greet = channel.unary_unary(GREET)
@@ -159,11 +144,7 @@ async def test_corrupt_greetings_are_refused_and_later_ones_answered() -> None:
     ],
 )
 async def test_stream_without_hello_is_refused(first: bytes) -> None:
-    config = GossipConfig(Member("receiver", 1, "127.0.0.1:5001", "127.0.0.1:0"), "127.0.0.1:0")
-    async with (
-        Gossip.running(config, StaticMembership([])) as receiver,
-        grpc.aio.insecure_channel(receiver.me.gossip_addr) as channel,
-    ):
+    async with connected(StaticMembership([])) as (receiver, channel):
         call = channel.stream_stream(EXCHANGE)()
         await call.write(first)
         assert await call.code() == grpc.StatusCode.INVALID_ARGUMENT

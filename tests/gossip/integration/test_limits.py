@@ -6,7 +6,6 @@ import asyncio
 import resource
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, suppress
-from pathlib import Path
 
 import grpc
 import grpc.aio
@@ -23,11 +22,6 @@ pytestmark = pytest.mark.slow
 
 HOST = "127.0.0.1"
 SECONDS_MAX = 60
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "ca")
 
 
 @pytest.fixture

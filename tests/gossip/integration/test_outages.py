@@ -17,60 +17,54 @@ from tests.support.ports import free_port
 class TestOutages:
     """Outages on its own, with a clock that the test advances."""
 
-    def fail(self, outages: Outages, clock: Clock, address: str, *, seconds: float = WARN_AFTER_S) -> None:
+    def setup_method(self) -> None:
+        self.clock = Clock()
+        self.outages = Outages(clock=self.clock)
+
+    def fail(self, address: str, *, seconds: float = WARN_AFTER_S) -> None:
         """Fail once a second."""
         for _ in range(round(seconds) + 1):
-            outages.failed(address, "no route to host", name="node-b")
-            clock.now += 1
+            self.outages.failed(address, "no route to host", name="node-b")
+            self.clock.now += 1
 
     def test_one_warning_after_a_minute_and_one_line_after_recovery(self, caplog: pytest.LogCaptureFixture) -> None:
         caplog.set_level("INFO")
-        clock = Clock()
-        outages = Outages(clock=clock)
-        self.fail(outages, clock, "10.0.0.2:5002", seconds=WARN_AFTER_S - 1)
+        self.fail("10.0.0.2:5002", seconds=WARN_AFTER_S - 1)
         assert not caplog.messages
-        self.fail(outages, clock, "10.0.0.2:5002", seconds=1000)
+        self.fail("10.0.0.2:5002", seconds=1000)
         assert caplog.messages == ["node-b at 10.0.0.2:5002 has been unreachable for 60 s: no route to host"]
-        outages.answered("10.0.0.2:5002")
-        outages.answered("10.0.0.2:5002")
+        self.outages.answered("10.0.0.2:5002")
+        self.outages.answered("10.0.0.2:5002")
         assert caplog.messages[1:] == ["10.0.0.2:5002 is reachable again after 1061 s"]
 
     def test_no_warning_for_restarts_and_rare_failures(self, caplog: pytest.LogCaptureFixture) -> None:
-        clock = Clock()
-        outages = Outages(clock=clock)
         for _ in range(5):
-            self.fail(outages, clock, "10.0.0.2:5002", seconds=30)
-            outages.answered("10.0.0.2:5002")
+            self.fail("10.0.0.2:5002", seconds=30)
+            self.outages.answered("10.0.0.2:5002")
         for _ in range(5):
-            outages.failed("10.0.0.2:5002", "refused")
-            clock.now += PAUSE_S_MAX + 1
+            self.outages.failed("10.0.0.2:5002", "refused")
+            self.clock.now += PAUSE_S_MAX + 1
         assert not caplog.messages
 
     def test_no_warning_for_a_node_that_left_until_its_address_answers(self, caplog: pytest.LogCaptureFixture) -> None:
-        clock = Clock()
-        outages = Outages(clock=clock)
-        outages.suppress("10.0.0.2:5002")
-        self.fail(outages, clock, "10.0.0.2:5002", seconds=1000)
+        self.outages.suppress("10.0.0.2:5002")
+        self.fail("10.0.0.2:5002", seconds=1000)
         assert not caplog.messages
-        outages.answered("10.0.0.2:5002")
-        self.fail(outages, clock, "10.0.0.2:5002")
+        self.outages.answered("10.0.0.2:5002")
+        self.fail("10.0.0.2:5002")
         assert len(caplog.messages) == 1
 
     def test_each_outage_of_a_node_is_logged(self, caplog: pytest.LogCaptureFixture) -> None:
-        clock = Clock()
-        outages = Outages(clock=clock)
         for _ in range(2 * WARNINGS_MAX):
-            self.fail(outages, clock, "10.0.0.2:5002")
-            outages.answered("10.0.0.2:5002")
+            self.fail("10.0.0.2:5002")
+            self.outages.answered("10.0.0.2:5002")
         assert sum("has been unreachable" in message for message in caplog.messages) == 2 * WARNINGS_MAX
 
     def test_number_of_warnings_is_limited(self, caplog: pytest.LogCaptureFixture) -> None:
-        clock = Clock()
-        outages = Outages(clock=clock)
         for now in (0, WARN_AFTER_S):
-            clock.now = now
+            self.clock.now = now
             for number in range(OUTAGES_MAX + 10):
-                outages.failed(f"10.0.{number >> 8}.{number & 255}:5002", "timed out")
+                self.outages.failed(f"10.0.{number >> 8}.{number & 255}:5002", "timed out")
         assert len(caplog.messages) == WARNINGS_MAX
         assert caplog.messages[-1].endswith("; further warnings of this kind are suppressed for now")
 

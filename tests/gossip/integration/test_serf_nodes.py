@@ -34,7 +34,7 @@ from peerd_gossip import (
 )
 from peerd_gossip.membership.serf_agent import SerfTiming
 from peerd_gossip.membership.serf_client import SerfClient
-from tests.gossip.nodes import Until
+from tests.gossip.nodes import Until, alive, refused
 from tests.support.needs import installed
 from tests.support.nodes import running_alone
 
@@ -68,10 +68,6 @@ def node(host: str, *join: str, name: str, **options: object) -> AbstractAsyncCo
     return Gossip.running(GossipConfig(me, f"{host}:0"), SerfMembership(config(host, *join, **options)))
 
 
-def alive(gossip: Gossip) -> set[str]:
-    return {member.name for member, state in gossip.members() if state is MemberState.ALIVE}
-
-
 def agents_at(host: str) -> list[int]:
     """Process ids of the Serf agents bound to this address."""
     out = subprocess.run(["ss", "-Hltnp", f"src {host}:7946"], capture_output=True, text=True, check=True).stdout
@@ -96,9 +92,8 @@ async def test_nodes_find_each_other_from_one_join_address(hosts: Iterator[str],
 
 
 async def test_leaving_node_is_removed_within_two_seconds(hosts: Iterator[str], until: Until) -> None:
-    async with AsyncExitStack() as stack:
-        seed = next(hosts)
-        a = await stack.enter_async_context(node(seed, name="a"))
+    seed = next(hosts)
+    async with node(seed, name="a") as a:
         async with node(next(hosts), seed, name="b") as b:
             b.advertise([BLOB])
             await until(lambda: a.holders(BLOB) == [b.me])
@@ -109,10 +104,8 @@ async def test_leaving_node_is_removed_within_two_seconds(hosts: Iterator[str], 
 
 
 async def test_killed_agent_is_restarted_and_members_are_kept_meanwhile(hosts: Iterator[str], until: Until) -> None:
-    async with AsyncExitStack() as stack:
-        seed = next(hosts)
-        a = await stack.enter_async_context(node(seed, name="a"))
-        b = await stack.enter_async_context(node(next(hosts), seed, name="b"))
+    seed = next(hosts)
+    async with node(seed, name="a") as a, node(next(hosts), seed, name="b") as b:
         b.advertise([BLOB])
         await until(lambda: a.holders(BLOB) == [b.me])
         [pid] = agents_at(seed)
@@ -178,9 +171,8 @@ async def process(name: str, host: str, *join: str, state: str = "") -> AsyncIte
 
 
 async def test_killed_node_fails_with_its_agent_and_can_restart(hosts: Iterator[str], until: Until) -> None:
-    async with AsyncExitStack() as stack:
-        seed, host, new_host = next(hosts), next(hosts), next(hosts)
-        a = await stack.enter_async_context(node(seed, name="a"))
+    seed, host, new_host = next(hosts), next(hosts), next(hosts)
+    async with node(seed, name="a") as a:
         for place in (host, new_host):
             async with process("b", place, seed) as child:
                 # The second time the node has another address, and the others have not noticed its failure yet.
@@ -199,10 +191,8 @@ def peers(gossip: Gossip) -> list[tuple[str, str]]:
 
 
 async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str], until: Until) -> None:
-    async with AsyncExitStack() as stack:
-        seed, host = next(hosts), next(hosts)
-        a = await stack.enter_async_context(node(seed, name="a"))
-        previous = await stack.enter_async_context(process("b", next(hosts), seed))
+    seed, host = next(hosts), next(hosts)
+    async with node(seed, name="a") as a, process("b", next(hosts), seed) as previous:
         await until(lambda: "b" in alive(a))
         async with process("b", host, seed):
             await until(lambda: peers(a) == [("b", f"{host}:5001")])
@@ -225,9 +215,8 @@ async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str], until: 
 async def test_restarted_node_without_join_finds_its_cluster_from_saved_state(
     hosts: Iterator[str], until: Until, tmp_path: Path
 ) -> None:
-    async with AsyncExitStack() as stack:
-        seed, host = next(hosts), next(hosts)
-        a = await stack.enter_async_context(node(seed, name="a"))
+    seed, host = next(hosts), next(hosts)
+    async with node(seed, name="a") as a:
         async with process("b", host, seed, state=str(tmp_path)) as child:
             await until(lambda: a.holders(BLOB))
             assert child.stdin is not None
@@ -242,31 +231,21 @@ async def test_restarted_node_without_join_finds_its_cluster_from_saved_state(
 async def test_existing_agent_is_used_and_keeps_running(hosts: Iterator[str], until: Until, tmp_path: Path) -> None:
     seed, host = next(hosts), next(hosts)
     rpc = f"{host}:17373"
-    async with AsyncExitStack() as stack:
-        a = await stack.enter_async_context(node(seed, name="a"))
-        key = tmp_path / "key"
-        key.write_text(KEY + "\n")
-        agent = await asyncio.create_subprocess_exec(
-            "serf", "agent", "-node", "operators-name", "-bind", f"{host}:7946", "-rpc-addr", rpc, "-encrypt",
-            read_key(key), "-tag", "role=other", "-retry-join", f"{seed}:7946",
-            stdout=asyncio.subprocess.DEVNULL,
-        )  # fmt: skip
-        try:
-            await until(lambda: agents_at(host))
-            async with node(host, name="b", rpc_addr=rpc) as b:
-                b.advertise([BLOB])
-                await until(lambda: a.holders(BLOB) == [b.me])
-                await b.leave()
-                await until(lambda: not a.holders(BLOB), within_s=2, label="a node that leaves is removed")
-            async with SerfClient.connected(rpc) as client:
-                [mine] = [m for m in await client.members() if m.name == "operators-name"]
-            assert (mine.status, mine.tags) == ("alive", {"role": "other"})
-            async with node(host, name="b", rpc_addr=rpc) as b:
-                b.advertise([BLOB])
-                await until(lambda: a.holders(BLOB) == [b.me])
-        finally:
-            agent.kill()
-            await agent.wait()
+    (tmp_path / "key").write_text(KEY + "\n")
+    assert read_key(tmp_path / "key") == KEY
+    agent = operators_agent(tmp_path, host, until, retry_join=[f"{seed}:7946"], tags={"role": "other"})
+    async with node(seed, name="a") as a, agent:
+        async with node(host, name="b", rpc_addr=rpc) as b:
+            b.advertise([BLOB])
+            await until(lambda: a.holders(BLOB) == [b.me])
+            await b.leave()
+            await until(lambda: not a.holders(BLOB), within_s=2, label="a node that leaves is removed")
+        async with SerfClient.connected(rpc) as client:
+            [mine] = [m for m in await client.members() if m.name == "operators-name"]
+        assert (mine.status, mine.tags) == ("alive", {"role": "other"})
+        async with node(host, name="b", rpc_addr=rpc) as b:
+            b.advertise([BLOB])
+            await until(lambda: a.holders(BLOB) == [b.me])
 
 
 @contextlib.asynccontextmanager
@@ -278,7 +257,7 @@ async def operators_agent(folder: Path, host: str, until: Until, **more: object)
     def write(**tags: str) -> None:
         file.write_text(json.dumps({**own, **more, "encrypt_key": KEY, "tags": tags}))
 
-    write()
+    write(**more.get("tags", {}))
     command = ("serf", "agent", "-config-file", str(file))
     agent = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.DEVNULL)
 
@@ -328,9 +307,7 @@ async def test_agent_with_rpc_auth_requires_its_token(
 ) -> None:
     host = next(hosts)
     async with operators_agent(tmp_path, host, until, rpc_auth="a token"):
-        with pytest.raises(SerfError, match=message):
-            async with node(host, name="b", rpc_addr=f"{host}:17373", rpc_auth=token):
-                pass
+        await refused(node(host, name="b", rpc_addr=f"{host}:17373", rpc_auth=token), SerfError, message)
         async with node(host, name="b", rpc_addr=f"{host}:17373", rpc_auth="a token") as b:
             assert alive(b) == {"b"}
 
@@ -426,21 +403,17 @@ async def test_bind_address_in_use_is_an_error(
 ) -> None:
     host = next(hosts)
     async with node(host, name="a"):
-        with pytest.raises(SerfUnavailable, match="address already in use"):
-            async with node(host, name="b"):
-                pass
+        await refused(node(host, name="b"), SerfUnavailable, "address already in use")
 
 
 async def test_missing_serf_program_is_an_error_that_names_the_package(hosts: Iterator[str]) -> None:
-    with pytest.raises(SerfUnavailable, match="install"):
-        async with node(next(hosts), name="a", executable="no-such-serf"):
-            pass
+    await refused(node(next(hosts), name="a", executable="no-such-serf"), SerfUnavailable, "install")
 
 
 async def test_unreachable_existing_agent_is_an_error(hosts: Iterator[str]) -> None:
-    with pytest.raises(SerfUnavailable, match="no Serf agent answers"):
-        async with node(next(hosts), name="a", rpc_addr=f"{next(hosts)}:17373"):
-            pass
+    await refused(
+        node(next(hosts), name="a", rpc_addr=f"{next(hosts)}:17373"), SerfUnavailable, "no Serf agent answers"
+    )
 
 
 async def test_agent_with_another_key_does_not_join(hosts: Iterator[str], until: Until) -> None:

@@ -3,46 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from peerd_gossip import Gossip, GossipConfig, Member, MembershipEvent, MemberState, StaticMembership, key_hash
-from peerd_gossip.membership.static import StaticTiming
-from tests.gossip.nodes import Until
-
-INCARNATIONS = itertools.count(1_700_000_000_000)
-QUICK = StaticTiming(greet_s=0.1, answer_s=0.5, failed_after_s=1.0)
-
-
-def node(host: str, *join: str, name: str | None = None) -> AbstractAsyncContextManager[Gossip]:
-    me = Member(
-        name=name or f"node-{host.rpartition('.')[2]}",
-        life=next(INCARNATIONS),
-        peer_addr=f"{host}:5001",
-        gossip_addr=f"{host}:0",
-        zone="z1",
-        version="test",
-    )
-    return Gossip.running(GossipConfig(me=me, bind=f"{host}:0"), StaticMembership(join, timing=QUICK))
+from peerd_gossip import Gossip, MembershipEvent, MemberState, key_hash
+from tests.gossip.nodes import QUICK, Until, alive, node
 
 
 @asynccontextmanager
 async def three_nodes(until: Until) -> AsyncIterator[tuple[Gossip, Gossip, Gossip]]:
     async with (
-        node("127.0.0.1") as a,
-        node("127.0.0.2", a.me.gossip_addr) as b,
-        node("127.0.0.3", a.me.gossip_addr) as c,
+        node("node-1", "127.0.0.1", None) as a,
+        node("node-2", "127.0.0.2", None, a.me.gossip_addr) as b,
+        node("node-3", "127.0.0.3", None, a.me.gossip_addr) as c,
     ):
         for one in (a, b, c):
             await until(lambda one=one: len(one.statistics().exchanged_with) == 2)
         yield a, b, c
-
-
-def names(found: list[Member]) -> set[str]:
-    return {member.name for member in found}
 
 
 async def test_one_seed_address_is_enough(until: Until) -> None:
@@ -75,9 +54,9 @@ async def test_many_keys_are_sent_as_a_filter(until: Until) -> None:
 
 async def test_node_says_that_another_one_has_its_name(until: Until, caplog: pytest.LogCaptureFixture) -> None:
     async with (
-        node("127.0.0.1") as a,
-        node("127.0.0.2", a.me.gossip_addr, name="clone") as older,
-        node("127.0.0.3", a.me.gossip_addr, name="clone") as newer,
+        node("node-1", "127.0.0.1", None) as a,
+        node("clone", "127.0.0.2", None, a.me.gossip_addr) as older,
+        node("clone", "127.0.0.3", None, a.me.gossip_addr) as newer,
     ):
         await until(lambda: "the node at 127.0.0.3 is also named clone and started later" in caplog.text)
         await until(lambda: a.member("clone") == newer.me)
@@ -88,17 +67,17 @@ async def test_node_says_that_another_one_has_its_name(until: Until, caplog: pyt
 async def test_crashed_member_fails_and_returns_as_a_new_incarnation(until: Until) -> None:
     key = key_hash("blob")
     async with AsyncExitStack() as stack:
-        a = await stack.enter_async_context(node("127.0.0.1"))
-        b = await stack.enter_async_context(node("127.0.0.2", a.me.gossip_addr))
-        async with node("127.0.0.3", a.me.gossip_addr) as c:
+        a = await stack.enter_async_context(node("node-1", "127.0.0.1", None))
+        b = await stack.enter_async_context(node("node-2", "127.0.0.2", None, a.me.gossip_addr))
+        async with node("node-3", "127.0.0.3", None, a.me.gossip_addr) as c:
             c.advertise([key])
             await until(lambda: a.holders(key) and b.holders(key))
             crashed = c.me
         await until(lambda: dict(a.members()).get(crashed) is MemberState.FAILED)
         await until(lambda: dict(b.members()).get(crashed) is MemberState.FAILED)
         assert a.holders(key) == b.holders(key) == []
-        restarted = await stack.enter_async_context(node("127.0.0.4", b.me.gossip_addr, name=crashed.name))
-        await until(lambda: names([m for m, s in a.members() if s is MemberState.ALIVE]) >= {crashed.name})
+        restarted = await stack.enter_async_context(node(crashed.name, "127.0.0.4", None, b.me.gossip_addr))
+        await until(lambda: alive(a) >= {crashed.name})
         assert a.holders(key) == [], "the keys of the previous incarnation do not count for the new one"
         restarted.advertise([key])
         await until(lambda: a.holders(key) == [restarted.me] and b.holders(key) == [restarted.me])
@@ -115,7 +94,7 @@ async def test_leaving_member_is_removed_at_once(until: Until) -> None:
 
 
 async def test_watch_reports_joins_and_leaves(until: Until) -> None:
-    async with node("127.0.0.1") as a:
+    async with node("node-1", "127.0.0.1", None) as a:
         seen: list[MembershipEvent] = []
 
         async def watch() -> None:
@@ -124,7 +103,7 @@ async def test_watch_reports_joins_and_leaves(until: Until) -> None:
 
         async with asyncio.TaskGroup() as tasks:
             watcher = tasks.create_task(watch())
-            async with node("127.0.0.2", a.me.gossip_addr) as b:
+            async with node("node-2", "127.0.0.2", None, a.me.gossip_addr) as b:
                 await until(lambda: MembershipEvent(b.me, MemberState.ALIVE) in seen)
                 await b.leave()
                 await until(lambda: MembershipEvent(b.me, MemberState.LEFT) in seen)
@@ -133,7 +112,7 @@ async def test_watch_reports_joins_and_leaves(until: Until) -> None:
 
 async def test_exception_in_the_context_is_raised_unchanged() -> None:
     with pytest.raises(LookupError, match="mine"):
-        async with node("127.0.0.1"):
+        async with node("node-1", "127.0.0.1", None):
             raise LookupError("mine")
 
 

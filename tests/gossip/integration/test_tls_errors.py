@@ -6,61 +6,26 @@ Uses real gossip listeners, and certificates from `peerd certs`.
 from __future__ import annotations
 
 import asyncio
-import datetime as dt
-import ipaddress
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import pytest
 
-from app.cli.authority import Credentials, issue, new_authority
 from peerd_gossip import Member, PeerUnavailable, TlsFiles
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
 from peerd_gossip.transport.tls import REFUSED_S, REPEAT_S, WARNINGS_MAX, TlsErrors
-from tests.gossip.nodes import RecordingHandler, Until
+from tests.gossip.nodes import Authority, Until, running_transport
 from tests.support.clock import Clock
-
-NOW = dt.datetime.now(dt.UTC)
-LONG_AGO = NOW - dt.timedelta(days=400)
-
-
-@pytest.fixture
-def ca() -> Credentials:
-    return new_authority(days=1000, now=LONG_AGO)
-
-
-@pytest.fixture
-def other_ca() -> Credentials:
-    return new_authority(days=1000, now=LONG_AGO)
-
-
-def certificate_files(
-    folder: Path, signer: Credentials, name: str, host: str, *, trusts: Credentials | None = None, days: int = 900
-) -> TlsFiles:
-    """Create a node's three certificate files.
-
-    The node trusts the CA of its own certificate unless `trusts` is given.
-    """
-    own = folder / f"{name}-{host}"
-    files = TlsFiles(own / "ca.crt", own / "node.crt", own / "node.key")
-    (trusts or signer).write(files.ca, own / "ca.key")
-    issue(signer, name, [ipaddress.ip_address(host)], days=days, now=LONG_AGO).write(files.cert, files.key)
-    return files
 
 
 @asynccontextmanager
-async def running_transport(name: str, host: str, tls: TlsFiles) -> AsyncIterator[tuple[GrpcTransport, Member, Clock]]:
-    transport, clock, bound = GrpcTransport(RecordingHandler(), tls), Clock(0.0), []
-    transport._tls_errors = TlsErrors(clock=clock)
-
-    def named(port: int) -> Member:
-        bound.append(Member(name, 1, f"{host}:1", f"{host}:{port}"))
-        return bound[0]
-
-    async with transport.running(f"{host}:0", named):
-        yield transport, bound[0], clock
+async def with_clock(name: str, host: str, tls: TlsFiles) -> AsyncIterator[tuple[GrpcTransport, Member, Clock]]:
+    """A transport, and the clock by which it repeats warnings."""
+    async with running_transport(host, name, tls=tls) as (transport, _, member):
+        clock = Clock(0.0)
+        transport._tls_errors = TlsErrors(clock=clock)
+        yield transport, member, clock
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
@@ -77,13 +42,18 @@ async def greet_without_success(transport: GrpcTransport, address: str, name: st
         await transport.greet(address, name, timeout_s=20)
 
 
+@asynccontextmanager
+async def pair(authority: Authority, files_of_b: TlsFiles) -> AsyncIterator[tuple]:
+    """Node a with a valid certificate, and node b with these files."""
+    files_of_a = authority.issue("a", "127.0.0.1")
+    async with with_clock("a", "127.0.0.1", files_of_a) as a, with_clock("b", "127.0.0.2", files_of_b) as b:
+        yield a, b
+
+
 async def test_certificate_of_another_ca_is_logged_once(
-    tmp_path: Path, ca: Credentials, other_ca: Credentials, until: Until, caplog: pytest.LogCaptureFixture
+    authority: Authority, other_authority: Authority, until: Until, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with (
-        running_transport("a", "127.0.0.1", certificate_files(tmp_path, ca, "a", "127.0.0.1")) as (a, _, clock),
-        running_transport("b", "127.0.0.2", certificate_files(tmp_path, other_ca, "b", "127.0.0.2")) as (_, b, _),
-    ):
+    async with pair(authority, other_authority.issue("b", "127.0.0.2")) as ((a, _, clock), (_, b, _)):
         a.send(b, Digest(()))
         await until(lambda: warnings(caplog))
         for name in ("b", None, "b"):
@@ -98,16 +68,9 @@ async def test_certificate_of_another_ca_is_logged_once(
 
 
 async def test_expired_certificate_is_logged_on_both_sides(
-    tmp_path: Path, ca: Credentials, caplog: pytest.LogCaptureFixture
+    authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with (
-        running_transport("a", "127.0.0.1", certificate_files(tmp_path, ca, "a", "127.0.0.1")) as (a, at_a, _),
-        running_transport("b", "127.0.0.2", certificate_files(tmp_path, ca, "b", "127.0.0.2", days=1)) as (
-            b,
-            at_b,
-            clock,
-        ),
-    ):
+    async with pair(authority, authority.issue("b", "127.0.0.2", days=1)) as ((a, at_a, _), (b, at_b, clock)):
         await greet_without_success(a, at_b.gossip_addr, "b")
         assert "its certificate is refused: certificate has expired;" in warnings(caplog)[0]
         caplog.clear()
@@ -122,13 +85,10 @@ async def test_expired_certificate_is_logged_on_both_sides(
 
 
 async def test_certificate_with_wrong_name_is_logged_by_its_own_node(
-    tmp_path: Path, ca: Credentials, caplog: pytest.LogCaptureFixture
+    authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The other side logs nothing, because the address may belong to another node by now."""
-    async with (
-        running_transport("a", "127.0.0.1", certificate_files(tmp_path, ca, "a", "127.0.0.1")) as (a, at_a, _),
-        running_transport("b", "127.0.0.2", certificate_files(tmp_path, ca, "c", "127.0.0.2")) as (b, at_b, _),
-    ):
+    async with pair(authority, authority.issue("c", "127.0.0.2")) as ((a, at_a, _), (b, at_b, _)):
         await greet_without_success(a, at_b.gossip_addr, "b")
         assert not warnings(caplog)
         await greet_without_success(b, at_a.gossip_addr, "a")
@@ -136,12 +96,9 @@ async def test_certificate_with_wrong_name_is_logged_by_its_own_node(
 
 
 async def test_certificate_without_address_is_logged_if_only_the_address_is_known(
-    tmp_path: Path, ca: Credentials, caplog: pytest.LogCaptureFixture
+    authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with (
-        running_transport("a", "127.0.0.1", certificate_files(tmp_path, ca, "a", "127.0.0.1")) as (a, _, _),
-        running_transport("b", "127.0.0.2", certificate_files(tmp_path, ca, "b", "127.0.0.9")) as (_, b, _),
-    ):
+    async with pair(authority, authority.issue("b", "127.0.0.9")) as ((a, _, _), (_, b, _)):
         await a.greet(b.gossip_addr, "b", timeout_s=20)
         await greet_without_success(a, b.gossip_addr, None)
         assert (
@@ -150,9 +107,9 @@ async def test_certificate_without_address_is_logged_if_only_the_address_is_know
         )
 
 
-async def test_stopped_node_is_not_logged(tmp_path: Path, ca: Credentials, caplog: pytest.LogCaptureFixture) -> None:
-    async with running_transport("a", "127.0.0.1", certificate_files(tmp_path, ca, "a", "127.0.0.1")) as (a, _, clock):
-        async with running_transport("b", "127.0.0.2", certificate_files(tmp_path, ca, "b", "127.0.0.2")) as (_, b, _):
+async def test_stopped_node_is_not_logged(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+    async with with_clock("a", "127.0.0.1", authority.issue("a", "127.0.0.1")) as (a, _, clock):
+        async with with_clock("b", "127.0.0.2", authority.issue("b", "127.0.0.2")) as (_, b, _):
             await a.greet(b.gossip_addr, "b", timeout_s=20)
         for _ in range(3):
             await greet_without_success(a, b.gossip_addr, "b")
@@ -161,11 +118,11 @@ async def test_stopped_node_is_not_logged(tmp_path: Path, ca: Credentials, caplo
 
 
 async def test_number_of_certificate_warnings_is_limited(
-    tmp_path: Path, ca: Credentials, other_ca: Credentials, caplog: pytest.LogCaptureFixture
+    authority: Authority, other_authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with (
-        running_transport("a", "127.0.0.1", certificate_files(tmp_path, ca, "a", "127.0.0.1")) as (a, _, _),
-        running_transport("b", "0.0.0.0", certificate_files(tmp_path, other_ca, "b", "127.0.0.2")) as (_, b, _),
+        with_clock("a", "127.0.0.1", authority.issue("a", "127.0.0.1")) as (a, _, _),
+        with_clock("b", "0.0.0.0", other_authority.issue("b", "127.0.0.2")) as (_, b, _),
     ):
         port = b.gossip_addr.rpartition(":")[2]
         hosts = [f"127.0.1.{number}" for number in range(1, WARNINGS_MAX + 10)]

@@ -6,8 +6,6 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import pytest
-
 from peerd_gossip import (
     Gossip,
     GossipConfig,
@@ -19,36 +17,26 @@ from peerd_gossip import (
 )
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
-from tests.gossip.nodes import INCARNATIONS, Authority, RecordingHandler, Until, alive, node
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "ca")
+from tests.gossip.nodes import INCARNATIONS, Authority, RecordingHandler, Until, alive, node, refused
 
 
 async def test_members_of_one_ca_exchange_filters(authority: Authority, until: Until) -> None:
     async with AsyncExitStack() as stack:
-        a = await stack.enter_async_context(node("a", "127.0.0.1", authority.issue("a", "127.0.0.1")))
-        b = await stack.enter_async_context(node("b", "127.0.0.2", authority.issue("b", "127.0.0.2"), a.me.gossip_addr))
-        c = await stack.enter_async_context(node("c", "127.0.0.3", authority.issue("c", "127.0.0.3"), a.me.gossip_addr))
+        a = await stack.enter_async_context(authority.node("a", "127.0.0.1"))
+        b = await stack.enter_async_context(authority.node("b", "127.0.0.2", a.me.gossip_addr))
+        c = await stack.enter_async_context(authority.node("c", "127.0.0.3", a.me.gossip_addr))
         c.advertise([key_hash("blob")])
         await until(lambda: a.holders(key_hash("blob")) == [c.me] and b.holders(key_hash("blob")) == [c.me])
 
 
 async def test_node_with_another_ca_or_without_tls_is_excluded(
-    authority: Authority, tmp_path: Path, until: Until
+    authority: Authority, until: Until, other_authority: Authority
 ) -> None:
-    other = Authority(tmp_path / "other")
     async with AsyncExitStack() as stack:
-        a = await stack.enter_async_context(node("a", "127.0.0.1", authority.issue("a", "127.0.0.1")))
-        excluded = await stack.enter_async_context(
-            node("excluded", "127.0.0.2", other.issue("excluded", "127.0.0.2"), a.me.gossip_addr)
-        )
+        a = await stack.enter_async_context(authority.node("a", "127.0.0.1"))
+        excluded = await stack.enter_async_context(other_authority.node("excluded", "127.0.0.2", a.me.gossip_addr))
         plain = await stack.enter_async_context(node("plain", "127.0.0.3", None, a.me.gossip_addr))
-        accepted = await stack.enter_async_context(
-            node("accepted", "127.0.0.4", authority.issue("accepted", "127.0.0.4"), a.me.gossip_addr)
-        )
+        accepted = await stack.enter_async_context(authority.node("accepted", "127.0.0.4", a.me.gossip_addr))
         await until(lambda: alive(a) == {"a", "accepted"} == alive(accepted))
         assert alive(excluded) == {"excluded"}
         assert alive(plain) == {"plain"}
@@ -56,7 +44,7 @@ async def test_node_with_another_ca_or_without_tls_is_excluded(
 
 async def test_name_that_is_not_in_the_certificate_is_refused(authority: Authority, until: Until) -> None:
     async with AsyncExitStack() as stack:
-        a = await stack.enter_async_context(node("a", "127.0.0.1", authority.issue("a", "127.0.0.1")))
+        a = await stack.enter_async_context(authority.node("a", "127.0.0.1"))
         mallory = authority.issue("mallory", "127.0.0.2")
         await stack.enter_async_context(node("other-name", "127.0.0.2", mallory, a.me.gossip_addr))
         await until(lambda: a.statistics().refused.get("impostor"))
@@ -65,17 +53,17 @@ async def test_name_that_is_not_in_the_certificate_is_refused(authority: Authori
 
 async def test_unreadable_certificates_are_an_error(tmp_path: Path) -> None:
     missing = TlsFiles(tmp_path / "ca.pem", tmp_path / "cert.pem", tmp_path / "key.pem")
-    with pytest.raises(GossipUnavailable, match=r"ca\.pem"):
-        async with node("a", "127.0.0.1", missing):
-            pass
+    await refused(node("a", "127.0.0.1", missing), GossipUnavailable, r"ca\.pem")
 
 
 async def test_gossip_address_in_use_is_an_error() -> None:
     async with node("a", "127.0.0.1", None) as a:
         me = Member("b", next(INCARNATIONS), "127.0.0.1:5001", a.me.gossip_addr)
-        with pytest.raises(GossipUnavailable, match=r"cannot open"):
-            async with Gossip.running(GossipConfig(me=me, bind=a.me.gossip_addr), StaticMembership([])):
-                pass
+        await refused(
+            Gossip.running(GossipConfig(me=me, bind=a.me.gossip_addr), StaticMembership([])),
+            GossipUnavailable,
+            r"cannot open",
+        )
 
 
 async def test_node_recovers_after_its_key_was_briefly_empty(authority: Authority, until: Until) -> None:
@@ -84,7 +72,7 @@ async def test_node_recovers_after_its_key_was_briefly_empty(authority: Authorit
     async with node("a", "127.0.0.1", files) as a:
         key = files.key.read_bytes()
         files.key.write_bytes(b"")
-        async with node("b", "127.0.0.2", authority.issue("b", "127.0.0.2"), a.me.gossip_addr) as b:
+        async with authority.node("b", "127.0.0.2", a.me.gossip_addr) as b:
             await asyncio.sleep(1)
             files.key.write_bytes(key)
             b.advertise([key_hash("blob")])

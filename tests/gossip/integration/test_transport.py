@@ -49,6 +49,12 @@ async def peer_that_does_not_read(host: str) -> AsyncIterator[Member]:
         await server.stop(grace=None)
 
 
+@contextlib.asynccontextmanager
+async def pair(incarnation: int = 1) -> AsyncIterator[tuple]:
+    async with running_transport("127.0.0.1", "a") as a, running_transport("127.0.0.2", "b", incarnation) as b:
+        yield a, b
+
+
 async def test_peer_that_does_not_read_delays_no_other(until: Until) -> None:
     async with (
         peer_that_does_not_read("127.0.0.2") as blocked,
@@ -67,10 +73,7 @@ async def test_peer_that_does_not_read_delays_no_other(until: Until) -> None:
 
 
 async def test_both_sides_use_one_stream(until: Until) -> None:
-    async with (
-        running_transport("127.0.0.1", "a") as (a, handler_a, member_a),
-        running_transport("127.0.0.2", "b") as (b, handler_b, member_b),
-    ):
+    async with pair() as ((a, handler_a, member_a), (b, handler_b, member_b)):
         a.send(member_b, SMALL)
         await until(lambda: handler_b.messages == [(SMALL, member_a.id)])
         b.send(member_a, LARGE)
@@ -79,10 +82,7 @@ async def test_both_sides_use_one_stream(until: Until) -> None:
 
 
 async def test_messages_for_an_old_incarnation_do_not_reach_the_new_one(until: Until) -> None:
-    async with (
-        running_transport("127.0.0.1", "a") as (a, _, _),
-        running_transport("127.0.0.2", "b", incarnation=2) as (_, handler, now),
-    ):
+    async with pair(incarnation=2) as ((a, _, _), (_, handler, now)):
         previous = Member("b", 1, now.peer_addr, now.gossip_addr)
         a.send(previous, SMALL)
         await until(lambda: previous.id not in a._links)
@@ -115,10 +115,7 @@ async def test_finish_waits_until_queued_messages_have_arrived(until: Until) -> 
 
 
 async def test_disconnect_closes_the_stream(until: Until) -> None:
-    async with (
-        running_transport("127.0.0.1", "a") as (a, _, _),
-        running_transport("127.0.0.2", "b") as (b, handler, member),
-    ):
+    async with pair() as ((a, _, _), (b, handler, member)):
         a.send(member, SMALL)
         await until(lambda: handler.messages)
         a.disconnect(member.id)
@@ -139,10 +136,7 @@ async def test_channel_closed_during_stream_start_does_not_affect_other_peers(un
 
 
 async def test_member_that_fails_while_its_stream_opens_can_return(until: Until) -> None:
-    async with (
-        running_transport("127.0.0.1", "a") as (a, _, _),
-        running_transport("127.0.0.2", "b") as (_, handler, b),
-    ):
+    async with pair() as ((a, _, _), (_, handler, b)):
         assert a.send(b, SMALL)
         a.disconnect(b.id)  # The task of the stream has not run yet.
         await until(lambda: b.id not in a._links)

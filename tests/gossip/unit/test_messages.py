@@ -39,6 +39,7 @@ from peerd_gossip.replication.messages import (
     encode_roster,
 )
 from peerd_gossip.replication.store import image_of
+from tests.gossip.mutations import mutated
 
 ME = Member("me", 1_700_000_000_000, "127.0.0.1:5001", "127.0.0.1:5002", "zone-1", "1.0")
 STAMPS = tuple(Stamp(MemberId(random.Random(i).getrandbits(64)), i + 1, i * i) for i in range(20))
@@ -158,25 +159,6 @@ def test_long_roster_is_refused() -> None:
 def test_unknown_member_state_is_refused() -> None:
     with pytest.raises(MessageRefused, match="malformed"):
         decode_roster(pb.Roster(entries=[pb.RosterEntry(member=member())]).SerializeToString())
-
-
-def mutated(data: bytes, rng: random.Random) -> bytes:
-    """Apply one to four random changes: flip a bit, delete, duplicate or insert bytes, or truncate."""
-    out = bytearray(data)
-    for _ in range(rng.randint(1, 4)):
-        place = rng.randrange(len(out) + 1)
-        match rng.randrange(5):
-            case 0 if out:
-                out[place % len(out)] ^= 1 << rng.randrange(8)
-            case 1:
-                del out[place : place + rng.randint(1, 8)]
-            case 2:
-                out[place:place] = out[place : place + rng.randint(1, 64)]
-            case 3:
-                out[place:place] = rng.randbytes(rng.randint(1, 8))
-            case _:
-                del out[place:]
-    return bytes(out)
 
 
 @pytest.mark.parametrize("kind", [*FRAMES, "greeting", "roster"])

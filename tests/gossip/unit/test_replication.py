@@ -34,9 +34,11 @@ NO_PUSH_PULL = Limits(exchange_s=1e6, partner_s=1e6)
 
 
 class Node:
-    """A replica with its index and a clock."""
+    """A replica with its index and a clock. `knows` is a filter that A has just sent."""
 
-    def __init__(self, *live: MemberId, me: MemberId = ME, limits: Limits = NO_PUSH_PULL) -> None:
+    def __init__(
+        self, *live: MemberId, me: MemberId = ME, limits: Limits = NO_PUSH_PULL, knows: FilterImage | None = None
+    ) -> None:
         self.now = 0.0
         self.index = Index()
         self.replica = Replica(me, store=FilterStore(me, self.index), now=0.0, rng=random.Random(1), limits=limits)
@@ -45,6 +47,8 @@ class Node:
             self.now = seconds
             self.replica.messages_to_send(now=self.now)
         self.replica._next_exchange += 1e6
+        if knows is not None:
+            self.receive(A, Answer(filters=(knows,)))
 
     def receive(self, sender: MemberId, message: Message) -> list[tuple[MemberId, Message]]:
         self.replica.receive(message, sender, now=self.now)
@@ -108,8 +112,7 @@ def test_news_takes_a_second_in_a_cluster_of_any_size(others: int, rounds: int) 
 
 
 def test_only_new_deltas_are_forwarded() -> None:
-    node = Node(A, B)
-    node.receive(A, Answer(filters=(filter_of(A),)))
+    node = Node(A, B, knows=filter_of(A))
     node.output(after=1), node.output(after=1)
     delta = Delta(Stamp(A, 1, 1), (KEY,))
     messages = node.receive(A, Rumours(deltas=(delta,)))
@@ -126,8 +129,7 @@ def test_long_delta_is_announced_by_its_stamp() -> None:
 
 
 def test_reordered_deltas_are_applied_in_order() -> None:
-    node = Node(A)
-    node.receive(A, Answer(filters=(filter_of(A),)))
+    node = Node(A, knows=filter_of(A))
     first, second = Delta(Stamp(A, 1, 1), (KEY,)), Delta(Stamp(A, 1, 2), (), (KEY,))
     node.receive(A, Rumours(deltas=(second,)))
     assert node.replica.versions.get(A) == Stamp(A, 1, 0)
@@ -137,8 +139,7 @@ def test_reordered_deltas_are_applied_in_order() -> None:
 
 
 def test_missing_delta_is_requested() -> None:
-    node = Node(A)
-    node.receive(A, Answer(filters=(filter_of(A),)))
+    node = Node(A, knows=filter_of(A))
     node.output(after=1), node.output(after=1)
     assert node.receive(A, Rumours(deltas=(Delta(Stamp(A, 1, 2), (KEY,)),))) == []
     assert node.replica.next_deadline() == pytest.approx(node.now + NO_PUSH_PULL.early_s)
@@ -146,15 +147,13 @@ def test_missing_delta_is_requested() -> None:
 
 
 def test_delta_of_a_later_epoch_causes_a_request_for_the_filter() -> None:
-    node = Node(A)
-    node.receive(A, Answer(filters=(filter_of(A),)))
+    node = Node(A, knows=filter_of(A))
     node.output(after=1), node.output(after=1)
     assert node.receive(A, Rumours(deltas=(Delta(Stamp(A, 2, 5), (KEY,)),))) == [(A, Want((Stamp(A, 1, 0),)))]
 
 
 def test_older_filter_is_ignored() -> None:
-    node = Node(A)
-    node.receive(A, Answer(filters=(filter_of(A, KEY, epoch=3, version=7),)))
+    node = Node(A, knows=filter_of(A, KEY, epoch=3, version=7))
     node.receive(A, Answer(filters=(filter_of(A, epoch=3, version=6), filter_of(A, epoch=2, version=9))))
     assert node.index.holders(KEY) == [A]
     assert node.replica.versions.get(A) == Stamp(A, 3, 7)
@@ -218,8 +217,7 @@ def test_answer_is_split_into_a_limited_number_of_messages() -> None:
 
 
 def test_failed_member_leaves_the_index_until_it_returns() -> None:
-    node = Node(A, B)
-    node.receive(A, Answer(filters=(filter_of(A, KEY),)))
+    node = Node(A, B, knows=filter_of(A, KEY))
     node.replica.members_changed({B}, now=10)
     assert (node.index.holders(KEY), node.replica.versions.get(A)) == ([], None)
     node.replica.members_changed({A, B}, now=20)
@@ -227,8 +225,7 @@ def test_failed_member_leaves_the_index_until_it_returns() -> None:
 
 
 def test_filter_of_a_failed_member_is_deleted_after_a_while() -> None:
-    node = Node(A, B, limits=Limits())
-    node.receive(A, Answer(filters=(filter_of(A, KEY),)))
+    node = Node(A, B, limits=Limits(), knows=filter_of(A, KEY))
     node.replica.members_changed({B}, now=10)
     node.replica._next_exchange = 0
     node.replica.messages_to_send(now=11 + Limits().away_s)
@@ -248,8 +245,7 @@ def test_member_may_return_with_an_older_filter_any_number_of_times(monkeypatch:
 
 
 def test_farewell_is_final_and_forwarded() -> None:
-    node = Node(A, B)
-    node.receive(A, Answer(filters=(filter_of(A, KEY),)))
+    node = Node(A, B, knows=filter_of(A, KEY))
     node.output(after=1), node.output(after=1)
     farewell = Delta(Stamp(A, 1, 1), farewell=True)
     assert node.receive(A, Rumours(deltas=(farewell,))) == [(B, Rumours(deltas=(farewell,)))]

@@ -30,6 +30,8 @@ from peerd_gossip.membership.serf_rpc import (
     members_in,
     statistics_in,
 )
+from tests.gossip.mutations import mutated
+from tests.gossip.nodes import refused
 
 ME = Member("node-1", 1_700_000_000_000, "10.0.0.1:5001", "10.0.0.1:5002", "zone-1", "1.0")
 
@@ -51,6 +53,14 @@ SEEN = SerfMember("node-1.1700000000000", "127.0.5.1", 7946, "alive", tags_of(ME
 COORDINATE = {"Coord": {"Adjustment": 0.0, "Error": 1.5, "Height": 1e-05, "Vec": [0.0, 3.0]}, "Ok": True}
 NO_COORDINATE = {"Coord": {"Adjustment": 0.0, "Error": 0.0, "Height": 0.0, "Vec": None}, "Ok": False}
 STATISTICS = {"agent": {"name": "n1.100"}, "serf": {"members": "1", "failed": "0"}, "event_handlers": {}}
+
+
+@pytest.fixture
+def connection() -> SerfConnection:
+    """A connection that waits for the list of members."""
+    connection = SerfConnection()
+    connection.request("members-filtered", {})
+    return connection
 
 
 def test_request_uses_the_old_raw_format() -> None:
@@ -86,9 +96,7 @@ def test_response_is_returned_once_its_body_has_arrived(
     assert (response.seq, response.error, read(response.body)) == (seq, "", want)
 
 
-def test_response_in_single_bytes() -> None:
-    connection = SerfConnection()
-    connection.request("members-filtered", {})
+def test_response_in_single_bytes(connection: SerfConnection) -> None:
     data = packed(header(1), {"Members": [MEMBER]})
     out = [message for byte in data for message in connection.receive(bytes([byte]))]
     assert [members_in(message.body) for message in out] == [(SEEN,)]
@@ -134,9 +142,7 @@ def test_stream_records_between_other_responses() -> None:
         pytest.param(b"HTTP/1.1 400 Bad Request\r\n", "instead of a map", id="an HTTP server"),
     ],
 )
-def test_invalid_data_is_an_error(data: bytes, message: str) -> None:
-    connection = SerfConnection()
-    connection.request("members-filtered", {})
+def test_invalid_data_is_an_error(data: bytes, message: str, connection: SerfConnection) -> None:
     with pytest.raises(SerfError, match=message):
         connection.receive(data)
 
@@ -146,31 +152,23 @@ def test_invalid_data_is_an_error(data: bytes, message: str) -> None:
     [{"Addr": b"\x7f"}, {"Port": "x"}, {"Name": 5}, {"Tags": [1]}, {"Tags": {"a": 1}}, {"Status": None}],
     ids=str,
 )
-def test_invalid_member_is_an_error(changes: dict[str, object]) -> None:
-    connection = SerfConnection()
-    connection.request("members-filtered", {})
+def test_invalid_member_is_an_error(changes: dict[str, object], connection: SerfConnection) -> None:
     with pytest.raises(SerfError, match="the agent sent"):
         connection.receive(packed(header(1), {"Members": [{**MEMBER, **changes}]}))
 
 
-def test_tags_may_have_any_name() -> None:
-    connection = SerfConnection()
-    connection.request("members-filtered", {})
+def test_tags_may_have_any_name(connection: SerfConnection) -> None:
     tags = {"Tags": "a", "Addr": "b"}
     [response] = connection.receive(packed(header(1), {"Members": [{**MEMBER, "Tags": tags}]}))
     assert [member.tags for member in members_in(response.body)] == [tags]
 
 
-def test_tag_that_is_not_utf_8_does_not_hide_the_members() -> None:
-    connection = SerfConnection()
-    connection.request("members-filtered", {})
+def test_tag_that_is_not_utf_8_does_not_hide_the_members(connection: SerfConnection) -> None:
     [response] = connection.receive(packed(header(1), {"Members": [{**MEMBER, "Tags": {b"\xff": b"\xfe"}}, MEMBER]}))
     assert [member.tags for member in members_in(response.body)] == [{"\ufffd": "\ufffd"}, SEEN.tags]
 
 
-def test_list_without_members_is_an_error() -> None:
-    connection = SerfConnection()
-    connection.request("members-filtered", {})
+def test_list_without_members_is_an_error(connection: SerfConnection) -> None:
     [response] = connection.receive(packed(header(1), {"Members": [{"Name": "a"}]}))
     with pytest.raises(SerfError, match="Field required"):
         members_in(response.body)
@@ -185,24 +183,6 @@ def test_round_trip_estimate() -> None:
 
 
 # Corrupt data, for the protocol and for the client over a socket
-
-
-def mutated(data: bytes, rng: random.Random) -> bytes:
-    out = bytearray(data)
-    for _ in range(rng.randint(1, 4)):
-        place = rng.randrange(len(out) + 1)
-        match rng.randrange(5):
-            case 0 if out:
-                out[place % len(out)] ^= 1 << rng.randrange(8)
-            case 1:
-                del out[place : place + rng.randint(1, 8)]
-            case 2:
-                out[place:place] = out[place : place + rng.randint(1, 64)]
-            case 3:
-                out[place:place] = rng.randbytes(rng.randint(1, 8))
-            case _:
-                del out[place:]
-    return bytes(out)
 
 
 KINDS: dict[str, tuple[object, Callable[..., object]]] = {
@@ -320,9 +300,9 @@ async def test_wrong_key_is_reported() -> None:
 
     server, address = await started(FakeAgent(answers))
     async with server:
-        with pytest.raises(SerfError, match="refuses the token of --serf-rpc-auth-file"):
-            async with SerfClient.connected(address, auth_key="wrong"):
-                pass
+        await refused(
+            SerfClient.connected(address, auth_key="wrong"), SerfError, "refuses the token of --serf-rpc-auth-file"
+        )
 
 
 # SerfMembership with a fake agent

@@ -34,12 +34,12 @@ class Peer:
         self.membership = StaticMembership([], clock=asyncio.get_running_loop().time, rng=random.Random(0))
 
     @asynccontextmanager
-    async def known(self) -> AsyncIterator[None]:
+    async def known(self) -> AsyncIterator[Peer]:
         async with self.membership.running(ME, self, self.report):
             self.membership.heard_from(OTHER)
             await self.wait(1)
             assert self.states == [MemberState.ALIVE], "a node that contacts us is greeted"
-            yield
+            yield self
 
     async def greet(self, address: str, name: str | None, *, leaving: bool = False, timeout_s: float) -> Roster:
         del name, leaving, timeout_s
@@ -74,17 +74,16 @@ async def test_invalid_name_in_the_list_is_logged(caplog: pytest.LogCaptureFixtu
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.parametrize("active", [None, NEXT_INCARNATION], ids=["no messages", "messages of another incarnation"])
 @in_virtual_time
-async def test_silent_member_is_greeted_in_each_round() -> None:
-    peer = Peer()
-    async with peer.known():
-        assert 80 < len(await peer.wait(100)) < 125
+async def test_silent_member_is_greeted_in_each_round(active: Member | None) -> None:
+    async with Peer().known() as peer:
+        assert 80 < len(await peer.wait(100, active=active)) < 125
 
 
 @in_virtual_time
 async def test_active_member_is_greeted_less_often() -> None:
-    peer = Peer()
-    async with peer.known():
+    async with Peer().known() as peer:
         greeted = await peer.wait(100, active=OTHER)
         between = [later - earlier for earlier, later in pairwise(greeted)]
         assert min(between) >= 2.5
@@ -92,16 +91,8 @@ async def test_active_member_is_greeted_less_often() -> None:
 
 
 @in_virtual_time
-async def test_messages_of_another_incarnation_do_not_count() -> None:
-    peer = Peer()
-    async with peer.known():
-        assert 80 < len(await peer.wait(100, active=NEXT_INCARNATION)) < 125
-
-
-@in_virtual_time
 async def test_active_member_that_does_not_answer_fails() -> None:
-    peer = Peer()
-    async with peer.known():
+    async with Peer().known() as peer:
         peer.answers = False
         await peer.wait(4, active=OTHER)
         assert peer.states == [MemberState.ALIVE]
