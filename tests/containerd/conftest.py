@@ -1,5 +1,4 @@
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -29,12 +28,6 @@ def absent_containerd(programs: Programs) -> Iterator[Containerd]:
 def containerd(absent_containerd: Containerd) -> Containerd:
     absent_containerd.start()
     return absent_containerd
-
-
-@pytest.fixture
-def executor() -> Iterator[ThreadPoolExecutor]:
-    with ThreadPoolExecutor(2) as executor:
-        yield executor
 
 
 @pytest.fixture(scope="module")

@@ -62,3 +62,11 @@ def dump_config(binary: str, path: Path) -> subprocess.CompletedProcess[str]:
     """The settings that containerd reads from a file. It runs in /, like a service."""
     command = [binary, "--config", path, "config", "dump"]
     return completed(command, timeout=30, cwd="/")
+
+
+def flip(file: Path) -> None:
+    """Flip a bit in the middle of a file, in place."""
+    data = bytearray(file.read_bytes())
+    data[len(data) // 2] ^= 1
+    with file.open("r+b") as opened:
+        opened.write(data)

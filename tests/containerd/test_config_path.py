@@ -5,9 +5,10 @@ containerd reads only the first one with an entry, so peerd's entries include th
 
 import datetime as dt
 import ipaddress
+import shutil
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -75,14 +76,10 @@ def machine(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> I
         (certificates / "ca.crt").write_bytes(authority.certificate.public_bytes(Encoding.PEM))
         issued = issue(authority, "registry", [ipaddress.ip_address(host.address)], days=10, now=now)
         issued.write(certificates / "client.cert", certificates / "client.key")
-        containerd = Containerd(
-            host, hosts_dir=Path(f"{first}:{second}"), programs=getattr(request, "param", containerd_1)()
-        )
-        try:
+        programs = getattr(request, "param", containerd_1)()
+        with closing(Containerd(host, hosts_dir=Path(f"{first}:{second}"), programs=programs)) as containerd:
             containerd.start()
             yield Machine(host, containerd, first, second, certificates)
-        finally:
-            containerd.close()
 
 
 @pytest.fixture
@@ -99,9 +96,7 @@ def private_registry(machine: Machine) -> Iterator[TinyRegistry]:
 def add_registry_folder(root: Path, machine: Machine, registry: TinyRegistry, hosts_toml: str) -> None:
     """Create the registry's folder in `root`, with certificates by Docker's file names."""
     folder = root / f"{machine.host.address}:{registry.port}"
-    folder.mkdir()
-    for file in machine.certificates.iterdir():
-        (folder / file.name).write_bytes(file.read_bytes())
+    shutil.copytree(machine.certificates, folder)
     if hosts_toml:
         (folder / "hosts.toml").write_text(hosts_toml.format(url=registry.url))
 

@@ -1,6 +1,7 @@
 """The settings for mirror files in containerd's configuration, compared with `containerd config dump`."""
 
 import tomllib
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -141,15 +142,12 @@ def test_settings_are_those_of_containerd(
 
 def test_default_folders_of_containerd_2(tmp_path: Path) -> None:
     """`config dump` does not show them, because the plugin adds them when it starts."""
-    containerd = Containerd(hosts_dir=Path("unset"), programs=containerd_2())
-    try:
+    with closing(Containerd(hosts_dir=Path("unset"), programs=containerd_2())) as containerd:
         containerd.config.write_text(containerd.config.read_text().replace('config_path = "unset"\n', ""))
         containerd.start()
         assert DEFAULT in containerd.ctr("plugins", "ls", "--detailed", "id==images").stdout
         config = read_config(containerd.config, containerd.programs.release)
         assert ":".join(map(str, config.config_path)) == DEFAULT
-    finally:
-        containerd.close()
 
 
 def test_ignored_section(tmp_path: Path) -> None:
@@ -158,18 +156,17 @@ def test_ignored_section(tmp_path: Path) -> None:
     assert read_config(path) == ContainerdConfig(ignored=(f"[{CRI}]",))
 
 
-def test_relative_folder_starts_at_root(tmp_path: Path) -> None:
-    """Services run there."""
-    path = write_files(tmp_path, {"config.toml": f'version = 2\n[{CRI}]\nconfig_path = "etc/a:/etc/b"\n'})
-    assert read_config(path).config_path == (Path("/etc/a"), Path("/etc/b"))
-
-
-def test_version_3(tmp_path: Path) -> None:
-    path = write_files(
-        tmp_path,
-        {"config.toml": "version = 3\n[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = '/etc/a'\n"},
-    )
-    assert read_config(path) == ContainerdConfig(3, (Path("/etc/a"),))
+@pytest.mark.parametrize(
+    ("version", "text", "folders"),
+    [
+        pytest.param(2, f'[{CRI}]\nconfig_path = "etc/a:/etc/b"\n', ["/etc/a", "/etc/b"], id="services run in /"),
+        pytest.param(3, f"[{IMAGES}]\n{A}".replace('"', "'"), ["/etc/a"], id="version 3"),
+        pytest.param(2, f'imports = "x"\n[{CRI}]\nconfig_path = 7\nmirrors = []\n', [], id="wrong types are ignored"),
+    ],
+)
+def test_folders(version: int, text: str, folders: list[str], tmp_path: Path) -> None:
+    path = write_files(tmp_path, {"config.toml": f"version = {version}\n{text}"})
+    assert read_config(path) == ContainerdConfig(version, tuple(map(Path, folders)))
 
 
 @pytest.mark.parametrize(
@@ -208,13 +205,6 @@ def test_missing_import_is_named(tmp_path: Path) -> None:
         read_config(path)
 
 
-def test_values_of_wrong_type_are_ignored(tmp_path: Path) -> None:
-    path = write_files(
-        tmp_path, {"config.toml": f'version = 2\nimports = "x"\n[{CRI}]\nconfig_path = 7\nmirrors = []\n'}
-    )
-    assert read_config(path) == ContainerdConfig(2)
-
-
 @pytest.mark.parametrize("version", [1, 2, 3])
 def test_advised_section_is_read(version: int, tmp_path: Path) -> None:
     text = f'version = {version}\n{plugin_section(version)}\nconfig_path = "/etc/a"\n'
@@ -227,10 +217,7 @@ def test_advised_section_is_read(version: int, tmp_path: Path) -> None:
 )
 def test_joined_folders_of_containerd_2(images: str, is_joined: bool) -> None:
     """containerd joins the folders if it pulls by its transfer service. It logs if a setting prevents that."""
-    containerd = Containerd(hosts_dir=Path("/etc/a:/etc/b"), programs=containerd_2(), images=images)
-    try:
+    with closing(Containerd(hosts_dir=Path("/etc/a:/etc/b"), programs=containerd_2(), images=images)) as containerd:
         containerd.start()
         assert ("Falling back to local image pull mode" in (containerd.folder / "log").read_text()) is not is_joined
         assert read_config(containerd.config, containerd.programs.release).is_joined is is_joined
-    finally:
-        containerd.close()

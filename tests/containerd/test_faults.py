@@ -5,7 +5,6 @@ At the end, a table shows the duration of the pull with each fault.
 
 import os
 import signal
-import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
-from tests.support.needs import need_root
+from tests.containerd.folders import flip
+from tests.support.disks import memory_disk
 from tests.support.oci import OciImage, build_image
 from tests.support.tables import Figures
 
@@ -106,15 +106,6 @@ def frozen(machine: Machine) -> Iterator[None]:
         machine.node.program.send(signal.SIGCONT)
 
 
-def corrupt(file: Path) -> None:
-    """Flip a few bytes in the middle of a file."""
-    with file.open("r+b") as opened:
-        opened.seek(LAYER_BYTES // 2)
-        original = opened.read(16)
-        opened.seek(LAYER_BYTES // 2)
-        opened.write(bytes(255 - byte for byte in original))
-
-
 def test_no_fault(a: Machine, b: Machine, note: Note) -> None:
     before = a.node.metric("peerd_uploaded_bytes_total")
     seconds = b.pull(NAME)
@@ -142,24 +133,17 @@ def test_only_peer_is_killed_during_layer(a: Machine, b: Machine, note: Note, sl
     note(b, pull.seconds)
 
 
-def test_host_of_only_peer_is_unplugged_during_layer(a: Machine, b: Machine, note: Note, slow_links: None) -> None:
-    with b.pulling(NAME) as pull:
-        pull.wait_until_transferred(MIDDLE_BYTES, b.transferred)
-        with a.host.unplugged():
-            pull.wait()
-    note(b, pull.seconds)
-
-
 def test_only_peer_does_not_respond(a: Machine, b: Machine, note: Note) -> None:
     with frozen(a):
         seconds = b.pull(NAME)
     note(b, seconds)
 
 
-def test_only_peer_stalls_during_layer(a: Machine, b: Machine, note: Note, slow_links: None) -> None:
+@pytest.mark.parametrize("fault", ["frozen", "unplugged"])
+def test_only_peer_stalls_during_layer(a: Machine, b: Machine, note: Note, slow_links: None, fault: str) -> None:
     with b.pulling(NAME) as pull:
         pull.wait_until_transferred(MIDDLE_BYTES, b.transferred)
-        with frozen(a):
+        with frozen(a) if fault == "frozen" else a.host.unplugged():
             pull.wait()
     note(b, pull.seconds)
 
@@ -172,7 +156,7 @@ def test_layer_in_containerd_of_peer_is_corrupt(
         b.pull(NAME)
         b.forget()
         fleet.wait_until_advertised()
-    corrupt(a.containerd.blob_file(image.layers[0]))
+    flip(a.containerd.blob_file(image.layers[0]))
     note(b, b.pull(NAME))
 
 
@@ -180,7 +164,7 @@ def test_layer_in_cache_of_peer_is_corrupt(fleet: Fleet, b: Machine, image: OciI
     a, layer = fleet.machines[0], image.layers[0]
     assert a.node.ask(f"/v2/{REPOSITORY}/blobs/{layer}?ns={REGISTRY_NAME}").correct
     (file,) = (found for found in a.cache_dir.rglob("data") if found.stat().st_size == len(image.blobs[layer]))
-    corrupt(file)
+    flip(file)
     fleet.wait_until_advertised()
     note(b, b.pull(NAME))
 
@@ -194,21 +178,12 @@ def test_registry_requires_password(new_folder: NewFolder, image: OciImage, note
         note(a, seconds)
 
 
-@pytest.fixture
-def small_disk(new_folder: NewFolder) -> Iterator[Path]:
-    """A file system of 24 MiB."""
-    need_root()
-    disk = new_folder()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={24 * MIB}", "peerd-test", disk], check=True)
-    yield disk
-    subprocess.run(["umount", "--lazy", disk], check=True)
-
-
 @pytest.mark.parametrize("free_mib", [12, 0])
-def test_cache_disk_is_full(
-    new_folder: NewFolder, small_disk: Path, image: OciImage, note: Note, free_mib: int
-) -> None:
-    with running_fleet(new_folder(), 1, "--cache-dir", str(small_disk / "cache")) as fleet:
+def test_cache_disk_is_full(new_folder: NewFolder, image: OciImage, note: Note, free_mib: int) -> None:
+    with (
+        memory_disk(new_folder(), 24 * MIB) as small_disk,
+        running_fleet(new_folder(), 1, "--cache-dir", str(small_disk / "cache")) as fleet,
+    ):
         publish(fleet, image)
         (a,) = fleet.machines
         free_space = os.statvfs(small_disk)

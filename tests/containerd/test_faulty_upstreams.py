@@ -85,14 +85,16 @@ LIES: Mapping[str, Fault] = {
 """Not used for tags, because containerd accepts any manifest for a tag, also without peerd."""
 
 
-def publish(origin: Origin, repository: str, image: OciImage, faulty: Callable[[str], Fault | None]) -> None:
-    """Serve an image from `origin`.
+def publish(origin: Origin, seed: str, faults: Mapping[str, Fault]) -> tuple[str, OciImage]:
+    """Serve a new image from `origin`. Returns its repository and the image.
 
-    `faulty` returns the fault for a kind of request (tag, manifest or blob), or None.
+    `faults` has the fault for a kind of request (tag, manifest or blob), if there is one.
     """
+    repository = f"traps/{Digest.of(seed.encode()).hex[:12]}"
+    image = build_image(seed=seed, layers=2, layer_size=2 * CHUNK_BYTES + 5)
 
     def add(kind: str, place: str, digest: Digest) -> None:
-        data, fault = image.blobs[digest], faulty(kind)
+        data, fault = image.blobs[digest], faults.get(kind)
         headers = {"Content_Type": image.media_types[digest], "Docker_Content_Digest": str(digest)}
         origin.at(f"/v2/{repository}/{place}", file(data, **headers) if fault is None else fault(data))
 
@@ -101,6 +103,7 @@ def publish(origin: Origin, repository: str, image: OciImage, faulty: Callable[[
         add("manifest", f"manifests/{digest}", digest)
     for digest in (image.config, *image.layers):
         add("blob", f"blobs/{digest}", digest)
+    return repository, image
 
 
 def pull(containerd: Containerd, folder: Path, node: Node, repository: str, image: OciImage) -> list[str]:
@@ -116,18 +119,12 @@ def pull(containerd: Containerd, folder: Path, node: Node, repository: str, imag
         return registry.asked
 
 
-def image_for(name: str, layer_size: int) -> tuple[str, OciImage]:
-    return f"traps/{Digest.of(name.encode()).hex[:12]}", build_image(seed=name, layers=2, layer_size=layer_size)
-
-
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("where", ["tag", "manifest", "blob"])
 def test_faults_of_upstream(
     running_containerd: Containerd, node: Node, origin: Origin, tmp_path: Path, where: str, fault: str
 ) -> None:
-    repository, image = image_for(f"{where} {fault}", 2 * CHUNK_BYTES + 5)
-    publish(origin, repository, image, lambda kind: FAULTS[fault] if kind == where else None)
-    pull(running_containerd, tmp_path, node, repository, image)
+    pull(running_containerd, tmp_path, node, *publish(origin, f"{where} {fault}", {where: FAULTS[fault]}))
 
 
 @pytest.mark.parametrize("where", ["tag", "manifest", "blob"])
@@ -135,9 +132,8 @@ def test_rate_limit_of_upstream(
     running_containerd: Containerd, new_folder: Callable[[], Path], origin: Origin, tmp_path: Path, where: str
 ) -> None:
     """Each case has its own node, because a 429 also stops a node's later requests to that host."""
-    repository, image = image_for(f"{where} 429", 2 * CHUNK_BYTES + 5)
-    publish(origin, repository, image, lambda kind: responding(429, Retry_After="1") if kind == where else None)
     with running_node(new_folder(), origin) as node:
+        repository, image = publish(origin, f"{where} 429", {where: responding(429, Retry_After="1")})
         pull(running_containerd, tmp_path, node, repository, image)
 
 
@@ -147,9 +143,7 @@ def test_rate_limit_of_upstream(
 def test_wrong_content_from_upstream(
     running_containerd: Containerd, node: Node, origin: Origin, tmp_path: Path, where: str, lie: str
 ) -> None:
-    repository, image = image_for(f"{where} {lie}", 2 * CHUNK_BYTES + 5)
-    publish(origin, repository, image, lambda kind: LIES[lie] if kind == where else None)
-    asked = pull(running_containerd, tmp_path, node, repository, image)
+    asked = pull(running_containerd, tmp_path, node, *publish(origin, f"{where} {lie}", {where: LIES[lie]}))
     assert asked, "containerd falls back to the registry"
 
 
@@ -157,8 +151,7 @@ def test_wrong_content_from_upstream(
 def test_correct_upstream_is_sufficient(
     running_containerd: Containerd, node: Node, origin: Origin, tmp_path: Path
 ) -> None:
-    repository, image = image_for("in order", 2 * CHUNK_BYTES + 5)
-    publish(origin, repository, image, lambda _kind: None)
+    repository, image = publish(origin, "in order", {})
     assert pull(running_containerd, tmp_path, node, repository, image) == []
     blobs = [origin.asked_for(f"/v2/{repository}/blobs/{layer}") for layer in image.layers]
     assert [len(asked) for asked in blobs] == [2, 2], "once whether it is public, and once for its bytes"

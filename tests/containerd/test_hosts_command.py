@@ -7,7 +7,7 @@ from click.testing import CliRunner, Result
 
 from app.cli import main
 from app.containerd.mirrors import install
-from tests.containerd.folders import write_files
+from tests.containerd.folders import two_folders, write_files
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.needs import need_root
@@ -52,13 +52,9 @@ def test_first_folder_of_config_path_is_used(tmp_path: Path) -> None:
 
 def test_hosts_dir_is_a_link_to_folder_of_config_path(tmp_path: Path) -> None:
     first, second, link = tmp_path / "first", tmp_path / "second", tmp_path / "link"
-    first.mkdir()
+    config = two_folders(tmp_path).containerd_config
     link.symlink_to(first)
     write_files(second, {"ghcr.io/ca.crt": "a certificate"})
-    config = tmp_path / "config.toml"
-    config.write_text(
-        f'version = 2\n[plugins."io.containerd.grpc.v1.cri".registry]\nconfig_path = "{first}:{second}"\n'
-    )
     peerd("install", "--hosts", "ghcr.io", "--hosts-dir", link, "--containerd-config", config)
     assert str(second / "ghcr.io" / "ca.crt") in (first / "ghcr.io" / "hosts.toml").read_text()
 

@@ -17,6 +17,7 @@ from tests.containerd.folders import snapshot, write_files
 from tests.containerd.hosts_texts import hosts_texts
 
 URL = "http://127.0.0.1:5000"
+GHCR = RegistryName("ghcr.io")
 REGISTRIES = ["ghcr.io", "docker.io", "registry.example:5000", "[2001:db8::1]:5000", "_default", "localhost:5000"]
 
 
@@ -38,9 +39,14 @@ def existing_folders(draw: st.DrawFn) -> dict[str, str]:
     return files
 
 
+@pytest.fixture
+def folder(tmp_path: Path) -> HostsDir:
+    return HostsDir(tmp_path)
+
+
 @settings(deadline=None)
 @given(existing_folders(), st.lists(st.sampled_from(REGISTRIES), unique=True, min_size=1))
-def test_restore_reverts_install(new_folder: Callable[[], Path], files: dict[str, str], names: list[str]) -> None:
+def test_install_twice_and_restore(new_folder: Callable[[], Path], files: dict[str, str], names: list[str]) -> None:
     root = new_folder()
     write_files(root, files)
     before = snapshot(root)
@@ -50,27 +56,14 @@ def test_restore_reverts_install(new_folder: Callable[[], Path], files: dict[str
         assert folder.install(registry, URL) is Outcome.INSTALLED
     for registry in registries:
         assert first_asked(text_for_containerd(root, registry) or "")[0] == URL
+    once, inodes = snapshot(root), {path: path.stat().st_ino for path in root.rglob("*")}
+    for registry in registries:
+        assert folder.install(registry, URL) is Outcome.UNCHANGED
+    assert snapshot(root) == once
+    assert {path: path.stat().st_ino for path in root.rglob("*")} == inodes
     for registry in registries:
         assert folder.restore(registry) is Outcome.RESTORED
     assert snapshot(root) == before
-
-
-@settings(deadline=None)
-@given(existing_folders(), st.lists(st.sampled_from(REGISTRIES), unique=True, min_size=1))
-def test_second_install_changes_nothing(
-    new_folder: Callable[[], Path], files: dict[str, str], names: list[str]
-) -> None:
-    root = new_folder()
-    write_files(root, files)
-    folder = HostsDir(root)
-    for name in names:
-        folder.install(RegistryName(name), URL)
-    once = snapshot(root)
-    inodes = {path: path.stat().st_ino for path in root.rglob("*")}
-    for name in names:
-        assert folder.install(RegistryName(name), URL) is Outcome.UNCHANGED
-    assert snapshot(root) == once
-    assert {path: path.stat().st_ino for path in root.rglob("*")} == inodes
 
 
 class Crash(BaseException):
@@ -129,25 +122,24 @@ def text_for_containerd(root: Path, registry: RegistryName) -> str | None:
 @pytest.mark.parametrize("files", ORIGINAL_FILES)
 @pytest.mark.parametrize("restoring", [False, True], ids=["install", "restore"])
 def test_crash_after_each_step(files: dict[str, str], restoring: bool, tmp_path: Path) -> None:
-    registry = RegistryName("ghcr.io")
 
     def prepare(root: Path) -> HostsDir:
         write_files(root, files)
         folder = HostsDir(root)
         if restoring:
-            folder.install(registry, URL)
+            folder.install(GHCR, URL)
         return folder
 
     def change(folder: HostsDir) -> object:
-        return folder.restore(registry) if restoring else folder.install(registry, URL)
+        return folder.restore(GHCR) if restoring else folder.install(GHCR, URL)
 
     (tmp_path / "original").mkdir()
     write_files(tmp_path / "original", files)
     original = snapshot(tmp_path / "original")
-    valid_texts = {text_for_containerd(tmp_path / "original", registry)}
-    HostsDir(tmp_path / "original").install(registry, URL)
+    valid_texts = {text_for_containerd(tmp_path / "original", GHCR)}
+    HostsDir(tmp_path / "original").install(GHCR, URL)
     installed = snapshot(tmp_path / "original")
-    valid_texts.add(text_for_containerd(tmp_path / "original", registry))
+    valid_texts.add(text_for_containerd(tmp_path / "original", GHCR))
 
     crashes = 0
     for steps_done in range(200):
@@ -162,35 +154,33 @@ def test_crash_after_each_step(files: dict[str, str], restoring: bool, tmp_path:
                     change(folder)
                 except Crash:
                     crashes += 1
-            assert text_for_containerd(root, registry) in valid_texts, f"after {steps_done} steps"
-        HostsDir(roots[0]).restore(registry)
+            assert text_for_containerd(root, GHCR) in valid_texts, f"after {steps_done} steps"
+        HostsDir(roots[0]).restore(GHCR)
         assert snapshot(roots[0]) == original, f"restored after {steps_done} steps"
-        HostsDir(roots[1]).install(registry, URL)
+        HostsDir(roots[1]).install(GHCR, URL)
         assert snapshot(roots[1]) == installed, f"installed after {steps_done} steps"
         if steps.left > 0:
             break
     assert crashes >= 8, "there must be a crash at each step"
 
 
-def test_restore_keeps_later_edit(tmp_path: Path) -> None:
+def test_restore_keeps_later_edit(tmp_path: Path, folder: HostsDir) -> None:
     write_files(tmp_path, {"ghcr.io/hosts.toml": ORIGINAL})
-    folder, registry = HostsDir(tmp_path), RegistryName("ghcr.io")
-    folder.install(registry, URL)
+    folder.install(GHCR, URL)
     file = tmp_path / "ghcr.io" / "hosts.toml"
     os.utime(file.with_name("hosts.toml.before-peerd"), (2**32, 2**32))  # Written while the clock was wrong.
     file.write_bytes(file.read_bytes() + b"skip_verify = true\n")
-    assert folder.restore(registry) is Outcome.BLOCK_REMOVED
+    assert folder.restore(GHCR) is Outcome.BLOCK_REMOVED
     assert file.read_bytes().decode() == ORIGINAL + "skip_verify = true\n"
     assert [path.name for path in file.parent.iterdir()] == ["hosts.toml"]
 
 
-def test_restore_keeps_file_without_markers(tmp_path: Path) -> None:
-    folder, registry = HostsDir(tmp_path), RegistryName("ghcr.io")
-    folder.install(registry, URL)
+def test_restore_keeps_file_without_markers(tmp_path: Path, folder: HostsDir) -> None:
+    folder.install(GHCR, URL)
     file = tmp_path / "ghcr.io" / "hosts.toml"
     lines = file.read_text().splitlines(keepends=True)
     file.write_text(rewritten := "".join(line for line in lines if not line.startswith("#")))
-    assert folder.restore(registry) is Outcome.LEFT
+    assert folder.restore(GHCR) is Outcome.LEFT
     assert file.read_text() == rewritten
 
 
@@ -199,26 +189,24 @@ def test_symlink_to_missing_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "ghcr.io" / "hosts.toml").symlink_to("../missing.toml")
     before = snapshot(tmp_path)
     with pytest.raises(HostsDirRefused, match=r"missing\.toml, which does not exist"):
-        HostsDir(tmp_path).install(RegistryName("ghcr.io"), URL)
+        HostsDir(tmp_path).install(GHCR, URL)
     assert snapshot(tmp_path) == before
 
 
-def test_restore_of_file_replaced_after_install(tmp_path: Path) -> None:
+def test_restore_of_file_replaced_after_install(tmp_path: Path, folder: HostsDir) -> None:
     write_files(tmp_path, {"ghcr.io/hosts.toml": ORIGINAL})
-    folder, registry = HostsDir(tmp_path), RegistryName("ghcr.io")
-    folder.install(registry, URL)
+    folder.install(GHCR, URL)
     file = tmp_path / "ghcr.io" / "hosts.toml"
     file.write_text('server = "https://new.example"\n')
-    assert folder.install(registry, URL) is Outcome.INSTALLED
-    assert folder.restore(registry) is Outcome.RESTORED
+    assert folder.install(GHCR, URL) is Outcome.INSTALLED
+    assert folder.restore(GHCR) is Outcome.RESTORED
     assert file.read_text() == 'server = "https://new.example"\n'
 
 
-def test_restore_keeps_folder_with_other_files(tmp_path: Path) -> None:
-    folder, registry = HostsDir(tmp_path), RegistryName("ghcr.io")
-    folder.install(registry, URL)
+def test_restore_keeps_folder_with_other_files(tmp_path: Path, folder: HostsDir) -> None:
+    folder.install(GHCR, URL)
     (tmp_path / "ghcr.io" / "ca.crt").write_text("c")
-    assert folder.restore(registry) is Outcome.RESTORED
+    assert folder.restore(GHCR) is Outcome.RESTORED
     assert [path.name for path in (tmp_path / "ghcr.io").iterdir()] == ["ca.crt"]
 
 
@@ -226,20 +214,18 @@ def test_byte_order_mark_is_removed_and_restored(tmp_path: Path) -> None:
     file = tmp_path / "ghcr.io" / "hosts.toml"
     file.parent.mkdir()
     file.write_bytes(before := b'\xef\xbb\xbfserver = "https://ghcr.io"\r\n')
-    registry = RegistryName("ghcr.io")
-    HostsDir(tmp_path).install(registry, URL)
+    HostsDir(tmp_path).install(GHCR, URL)
     assert file.read_bytes().startswith(b"server")
-    assert HostsDir(tmp_path).install(registry, URL) is Outcome.UNCHANGED
-    assert HostsDir(tmp_path).restore(registry) is Outcome.RESTORED
+    assert HostsDir(tmp_path).install(GHCR, URL) is Outcome.UNCHANGED
+    assert HostsDir(tmp_path).restore(GHCR) is Outcome.RESTORED
     assert file.read_bytes() == before
 
 
-def test_mode_and_symlink_are_restored(tmp_path: Path) -> None:
+def test_mode_and_symlink_are_restored(tmp_path: Path, folder: HostsDir) -> None:
     write_files(tmp_path, {"ghcr.io/hosts.toml": ORIGINAL, "elsewhere.toml": ORIGINAL, "docker.io/": ""})
     (tmp_path / "ghcr.io" / "hosts.toml").chmod(0o600)
     (tmp_path / "docker.io" / "hosts.toml").symlink_to("../elsewhere.toml")
     before = snapshot(tmp_path)
-    folder = HostsDir(tmp_path)
     for name in ("ghcr.io", "docker.io"):
         folder.install(RegistryName(name), URL)
     assert stat.S_IMODE((tmp_path / "ghcr.io" / "hosts.toml").stat().st_mode) == 0o600
@@ -250,19 +236,18 @@ def test_mode_and_symlink_are_restored(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_installed_again", [False, True])
-def test_edit_of_symlink_target_is_kept(tmp_path: Path, is_installed_again: bool) -> None:
+def test_edit_of_symlink_target_is_kept(tmp_path: Path, is_installed_again: bool, folder: HostsDir) -> None:
     write_files(tmp_path, {"shared.toml": 'server = "https://old.example"\n', "ghcr.io/": ""})
     file, shared = tmp_path / "ghcr.io" / "hosts.toml", tmp_path / "shared.toml"
     file.symlink_to("../shared.toml")
-    folder, registry = HostsDir(tmp_path), RegistryName("ghcr.io")
-    folder.install(registry, URL)
+    folder.install(GHCR, URL)
     shared.write_text('server = "https://new.example"\n')
     later = file.stat().st_mtime_ns + 10**9
     os.utime(shared, ns=(later, later))
     if is_installed_again:
-        assert folder.install(registry, URL) is Outcome.INSTALLED
+        assert folder.install(GHCR, URL) is Outcome.INSTALLED
         assert first_asked(file.read_text()) == [URL, "https://new.example"]
-    assert folder.restore(registry) is Outcome.RESTORED
+    assert folder.restore(GHCR) is Outcome.RESTORED
     assert file.readlink() == Path("../shared.toml")
 
 
@@ -306,7 +291,7 @@ def test_restore_removes_only_own_link_for_joined_folders(tmp_path: Path, is_own
         link.parent.mkdir(parents=True)
         link.symlink_to(first)
     before = snapshot(tmp_path)
-    folder, registry = HostsDir(first, [second]), RegistryName("ghcr.io")
+    folder, registry = HostsDir(first, [second]), GHCR
     folder.install(registry, URL)
     assert link.samefile(first)
     folder.restore(registry)
@@ -316,7 +301,7 @@ def test_restore_removes_only_own_link_for_joined_folders(tmp_path: Path, is_own
 def test_restore_after_refused_install(tmp_path: Path) -> None:
     root, later = tmp_path / "certs.d", tmp_path / "later"
     write_files(tmp_path, {"certs.d/": "", "later/ghcr.io/": ""})
-    folder, registry = HostsDir(root, [later]), RegistryName("ghcr.io")
+    folder, registry = HostsDir(root, [later]), GHCR
     folder.install(registry, URL)
     (later / "ghcr.io" / "hosts.toml").write_text('host = {"https://cache.example" = {}}\n')
     for _ in range(2):
@@ -326,25 +311,23 @@ def test_restore_after_refused_install(tmp_path: Path) -> None:
     assert snapshot(root) == {}
 
 
-def test_disk_without_hard_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_without_hard_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: HostsDir) -> None:
     def refuse(*_: object, **__: object) -> None:
         raise PermissionError(1, "Operation not permitted")
 
     monkeypatch.setattr(hosts_dir.os, "link", refuse)
     write_files(tmp_path, {"ghcr.io/hosts.toml": ORIGINAL})
     before = snapshot(tmp_path)
-    folder, registry = HostsDir(tmp_path), RegistryName("ghcr.io")
-    folder.install(registry, URL)
-    folder.restore(registry)
+    folder.install(GHCR, URL)
+    folder.restore(GHCR)
     assert snapshot(tmp_path) == before
 
 
-def test_new_folder_includes_default_settings(tmp_path: Path) -> None:
+def test_new_folder_includes_default_settings(tmp_path: Path, folder: HostsDir) -> None:
     write_files(
         tmp_path, {"_default/hosts.toml": 'ca = "corp.pem"\n[host."https://cache.example"]\n', "_default/corp.pem": "c"}
     )
-    folder = HostsDir(tmp_path)
-    folder.install(RegistryName("ghcr.io"), URL)
+    folder.install(GHCR, URL)
     text = (tmp_path / "ghcr.io" / "hosts.toml").read_text()
     assert first_asked(text) == [URL, "https://cache.example", "https://ghcr.io"]
     assert text.startswith('ca = "../_default/corp.pem"\n')
@@ -371,17 +354,16 @@ def test_changed_default_settings_are_applied(tmp_path: Path) -> None:
     assert not (tmp_path / "ghcr.io").exists()
 
 
-def test_certificates_without_hosts_toml_are_named(tmp_path: Path) -> None:
+def test_certificates_without_hosts_toml_are_named(tmp_path: Path, folder: HostsDir) -> None:
     files = {"ghcr.io/ca.crt": "", "ghcr.io/a.cert": "", "ghcr.io/a.key": "", "ghcr.io/both.cert": ""}
     write_files(tmp_path, {**files, "_default/corp.crt": ""})
-    folder = HostsDir(tmp_path)
-    folder.install(RegistryName("ghcr.io"), URL)
+    folder.install(GHCR, URL)
     folder.install(RegistryName("docker.io"), URL)
     own = (tmp_path / "ghcr.io" / "hosts.toml").read_text()
     assert 'ca = ["ca.crt"]\nclient = [["a.cert", "a.key"], ["both.cert", "both.cert"]]\n' in own
     assert 'ca = ["../_default/corp.crt"]\n' in (tmp_path / "docker.io" / "hosts.toml").read_text()
     (tmp_path / "ghcr.io" / "more.crt").write_text("")
-    assert folder.install(RegistryName("ghcr.io"), URL) is Outcome.INSTALLED
+    assert folder.install(GHCR, URL) is Outcome.INSTALLED
     assert 'ca = ["ca.crt", "more.crt"]\n' in (tmp_path / "ghcr.io" / "hosts.toml").read_text()
 
 
@@ -400,8 +382,8 @@ def test_existing_folder_is_used(tmp_path: Path) -> None:
 
 def test_created_root_folder_is_removed(tmp_path: Path) -> None:
     folder = HostsDir(tmp_path / "etc" / "certs.d")
-    assert folder.restore(RegistryName("ghcr.io")) is Outcome.NOT_INSTALLED
-    folder.install(RegistryName("ghcr.io"), URL)
+    assert folder.restore(GHCR) is Outcome.NOT_INSTALLED
+    folder.install(GHCR, URL)
     folder.install(RegistryName("_default"), URL)
     assert [file.folder for file in folder.files()] == ["_default", "ghcr.io"]
     assert folder.restore_folder("_default") is Outcome.RESTORED
@@ -410,12 +392,11 @@ def test_created_root_folder_is_removed(tmp_path: Path) -> None:
     assert not folder.path.exists()
 
 
-def test_files_without_peerd_are_listed_and_kept(tmp_path: Path) -> None:
+def test_files_without_peerd_are_listed_and_kept(tmp_path: Path, folder: HostsDir) -> None:
     write_files(tmp_path, {"ghcr.io/hosts.toml": ORIGINAL})
     before = snapshot(tmp_path)
-    folder = HostsDir(tmp_path)
     assert folder.files() == [MirrorFile("ghcr.io", ORIGINAL, installed=False)]
-    assert folder.restore(RegistryName("ghcr.io")) is Outcome.NOT_INSTALLED
+    assert folder.restore(GHCR) is Outcome.NOT_INSTALLED
     assert snapshot(tmp_path) == before
 
 
@@ -428,7 +409,7 @@ def test_invalid_file_is_refused_and_kept(text: str, fault: str, tmp_path: Path)
     write_files(tmp_path, {"ghcr.io/hosts.toml": text.encode("latin-1")})
     before = snapshot(tmp_path)
     with pytest.raises(HostsDirRefused, match=rf"ghcr\.io: .*{fault}"):
-        HostsDir(tmp_path).install(RegistryName("ghcr.io"), URL)
+        HostsDir(tmp_path).install(GHCR, URL)
     assert snapshot(tmp_path) == before
 
 
@@ -436,7 +417,7 @@ def test_file_instead_of_the_folder_is_an_error(tmp_path: Path) -> None:
     path = tmp_path / "certs.d"
     path.write_text("")
     with pytest.raises(HostsDirRefused, match=rf"^{path}, ghcr\.io: {path}: Not a directory$"):
-        HostsDir(path).install(RegistryName("ghcr.io"), URL)
+        HostsDir(path).install(GHCR, URL)
     for read in (HostsDir(path).files, HostsDir(path).installed_folders):
         with pytest.raises(HostsDirRefused, match=r"Not a directory$"):
             read()
@@ -450,7 +431,7 @@ def test_joined_path_links_to_first_folder(tmp_path: Path) -> None:
     for registry in ("ghcr.io", "docker.io"):
         folder.install(RegistryName(registry), URL)
     assert (name / "ghcr.io" / "hosts.toml").samefile(first / "ghcr.io" / "hosts.toml")
-    HostsDir(first).restore(RegistryName("ghcr.io"))
+    HostsDir(first).restore(GHCR)
     assert (name / "docker.io").exists()
     HostsDir(first).restore(RegistryName("docker.io"))
     assert list(first.parent.iterdir()) == [first]

@@ -164,22 +164,12 @@ def test_original_text_is_unchanged() -> None:
 
 
 @settings(deadline=None)
-@given(hosts_texts(), MIRRORS)
-def test_remove_reverts_install(text: str, mirror: Mirror) -> None:
-    assert remove(install(text, mirror)) == text
-
-
-@settings(deadline=None)
-@given(hosts_texts(), MIRRORS)
-def test_second_install_changes_nothing(text: str, mirror: Mirror) -> None:
-    once = install(text, mirror)
-    assert install(once, mirror) == once
-
-
-@settings(deadline=None)
 @given(hosts_texts(), MIRRORS, MIRRORS)
-def test_new_url_replaces_old_one(text: str, first: Mirror, second: Mirror) -> None:
-    assert install(install(text, first), second) == install(text, second)
+def test_install_can_be_reverted_repeated_and_replaced(text: str, first: Mirror, second: Mirror) -> None:
+    once = install(text, first)
+    assert remove(once) == text
+    assert install(once, first) == once
+    assert install(once, second) == install(text, second)
 
 
 @settings(deadline=None)

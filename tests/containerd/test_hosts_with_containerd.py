@@ -1,15 +1,10 @@
 """containerd reads peerd's mirror files, and falls back to the registry if peerd does not have an image."""
 
-import datetime as dt
 import socket
-import ssl
-from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives.serialization import Encoding
 
-from app.cli.authority import issue, new_authority
 from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.hosts_toml import node_url
 from app.containerd.mirrors.lookup import RegistryName
@@ -18,6 +13,7 @@ from tests.containerd.folders import write_files
 from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import with_each_release
 from tests.support.oci import build_image
+from tests.upstream.certificates import Authority
 
 pytestmark = [with_each_release]
 
@@ -96,22 +92,14 @@ def test_order_of_hosts(containerd: Containerd, tmp_path: Path, existing: str) -
     assert list(dict.fromkeys(order)) == [peerd.url, cache.url, registry.url]
 
 
-def test_existing_server_is_kept(containerd: Containerd, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("folder", "text"), [("example.local", 'server = "{}"\n'), ("_default", '[host."{}"]\n')])
+def test_existing_host_is_used_after_peerd(containerd: Containerd, tmp_path: Path, folder: str, text: str) -> None:
     with tiny_registry(None) as peerd, tiny_registry(build_image()) as proxy:
-        write_files(tmp_path, {"example.local/hosts.toml": f'server = "{proxy.url}"\n'})
+        write_files(tmp_path, {f"{folder}/hosts.toml": text.format(proxy.url)})
         install(tmp_path, "example.local", peerd.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
     assert peerd.asked
     assert proxy.asked
-
-
-def test_existing_default_is_used_after_peerd(containerd: Containerd, tmp_path: Path) -> None:
-    with tiny_registry(None) as peerd, tiny_registry(build_image()) as cache:
-        write_files(tmp_path, {"_default/hosts.toml": f'[host."{cache.url}"]\n'})
-        install(tmp_path, "example.local", peerd.url)
-        pull(containerd, tmp_path, "example.local/test/app:v1")
-    assert peerd.asked
-    assert cache.asked
 
 
 def test_pull_without_running_node(containerd: Containerd, tmp_path: Path) -> None:
@@ -141,14 +129,9 @@ def test_registry_with_path_is_used_after_peerd(containerd: Containerd, tmp_path
 
 
 def test_registry_with_path_and_private_ca(containerd: Containerd, tmp_path: Path) -> None:
-    now = dt.datetime.now(dt.UTC)
-    authority = new_authority(days=10, now=now)
-    issue(authority, "hub", [ip_address("127.0.0.1")], days=10, now=now).write(
-        tmp_path / "hub.crt", tmp_path / "hub.key"
-    )
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "hub.crt", tmp_path / "hub.key")
-    write_files(tmp_path, {"docker.io/ca.crt": authority.certificate.public_bytes(Encoding.PEM)})
+    authority = Authority(tmp_path / "authority")
+    context = authority.server("127.0.0.1")
+    write_files(tmp_path, {"docker.io/ca.crt": authority.ca.read_bytes()})
     with tiny_registry(None) as peerd, tiny_registry(build_image(), root="/v2/hub/", tls=context) as registry:
         install(tmp_path, "docker.io", peerd.url, f"{registry.url}/hub")
         pull(containerd, tmp_path, "docker.io/library/app:v1")

@@ -135,8 +135,10 @@ class Puller:
         image = f"{name}/{repository}:v1"
         return self.containerd.ctr("images", "pull", "--hosts-dir", folder.parent, *login, image, check=False)
 
-    def holds(self, image: OciImage) -> bool:
-        return {str(digest) for digest in image.blobs if digest != image.target} <= self.containerd.blobs()
+    def must_pull(self, image: OciImage, repository: str, user: str | None, *, name: str = "tokens.test") -> None:
+        pulled = self.pull(repository, user, name=name)
+        assert pulled.returncode == 0, pulled.stderr
+        assert {str(digest) for digest in image.blobs if digest != image.target} <= self.containerd.blobs()
 
 
 @pytest.fixture
@@ -155,9 +157,7 @@ def publish(puller: Puller, name: str, **options: int) -> tuple[str, OciImage]:
 def test_private_image_through_node(puller: Puller) -> None:
     repository, image = publish(puller, "private")
     for user in ("pod", "another-pod"):
-        pulled = puller.pull(repository, user)
-        assert pulled.returncode == 0, pulled.stderr
-        assert puller.holds(image)
+        puller.must_pull(image, repository, user)
         assert puller.registry.asked(repository, "containerd/") == []
     asked = puller.registry.origin.asked_for("/token")
     assert {one.authorization for one in asked if one.headers["user-agent"] == "peerd"} == {None}, (
@@ -170,9 +170,7 @@ def test_private_image_through_node(puller: Puller) -> None:
 def test_replacing_registry_gets_no_secret_of_pod(puller: Puller, proxy: TokenRegistry) -> None:
     repository, image = publish(puller, "proxied")
     proxy.publish(repository, image)
-    pulled = puller.pull(repository, "pod", name="proxied.test")
-    assert pulled.returncode == 0, pulled.stderr
-    assert puller.holds(image)
+    puller.must_pull(image, repository, "pod", name="proxied.test")
     asked = proxy.origin.asked_for("/token")
     assert asked
     assert all(one.authorization is None and not one.body for one in asked)
@@ -191,18 +189,14 @@ def test_pull_without_access_fails_as_without_peerd(puller: Puller, user: str | 
 def test_public_image_needs_no_login(puller: Puller) -> None:
     repository, image = publish(puller, "public", public=True)
     before = puller.node.metric("peerd_request_duration_seconds_count", code="401")
-    pulled = puller.pull(repository, None)
-    assert pulled.returncode == 0, pulled.stderr
-    assert puller.holds(image)
+    puller.must_pull(image, repository, None)
     assert puller.registry.asked(repository, "containerd/") == []
     assert puller.node.metric("peerd_request_duration_seconds_count", code="401") == before
 
 
 def test_tokens_expire_during_pull(puller: Puller) -> None:
     repository, image = publish(puller, "expiring", uses=2)
-    pulled = puller.pull(repository, "pod")
-    assert pulled.returncode == 0, pulled.stderr
-    assert puller.holds(image)
+    puller.must_pull(image, repository, "pod")
 
 
 def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_logins(

@@ -111,9 +111,8 @@ def test_unreadable_later_folder_does_not_affect_others(tmp_path: Path, monkeypa
 def test_unchanged_files_are_not_parsed_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     options = two_folders(tmp_path, "ghcr.io", "docker.io")
     for name in ("ghcr.io", "docker.io"):
-        (tmp_path / "second" / name).mkdir()
         text = f'[host."https://cache.example"]\nca = "{name}.crt"\n'
-        (tmp_path / "second" / name / "hosts.toml").write_text(text)
+        write_files(tmp_path, {f"second/{name}/hosts.toml": text})
     install_mirrors(options)
     before, parse, parsed = observe_mirrors(options), tomlkit.parse, list[str]()
     monkeypatch.setattr(tomlkit, "parse", lambda text: parsed.append(text) or parse(text))

@@ -6,14 +6,13 @@ See core/remotes/docker/fetcher.go in containerd: `Range: bytes=<offset>-`, `max
 time.
 """
 
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
+from tests.conftest import Cluster
 from tests.support import made
-from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 
 MIB = 1 << 20
@@ -23,9 +22,8 @@ CONCURRENT_READS = 8
 
 
 @pytest.fixture(scope="module")
-def nodes(new_folder: Callable[[], Path], registry: Registry) -> Iterator[list[Node]]:
-    with running_nodes(new_folder(), 2, "--registry", f"registry.test={registry.url}") as nodes:
-        yield nodes
+def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
+    return cluster(2, "--registry", f"registry.test={registry.url}")
 
 
 def read_part(node: Node, target: str, start: int) -> bytes:

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.containerd.fleet import Fleet, Machine, running_fleet
+from tests.containerd.fleet import Fleet, running_fleet
 from tests.containerd.processes import kinds, open_files, resident_bytes, threads
+from tests.leaks.resources import wait_for_stable_resources
+from tests.support.nodes import Node
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED
 from tests.support.tables import Figures
@@ -44,26 +46,14 @@ def images(fleet: Fleet) -> dict[str, OciImage]:
     return made
 
 
-def resources(machine: Machine) -> dict[str, float]:
+def resources(node: Node) -> dict[str, int]:
     """Resources of the node that could leak: open files, threads and tasks."""
-    pid = machine.node.program.pid
+    pid = node.program.pid
     return {
-        **{f"open {kind}": float(count) for kind, count in kinds(open_files(pid)).items()},
+        **{f"open {kind}": count for kind, count in kinds(open_files(pid)).items()},
         "threads": threads(pid),
-        "tasks": machine.node.metric("peerd_tasks"),
+        "tasks": int(node.metric("peerd_tasks")),
     }
-
-
-def resources_at_rest(machine: Machine) -> dict[str, float]:
-    """The same once they have not changed for ten checks."""
-    seen = [resources(machine)]
-
-    def unchanged() -> bool:
-        seen.append(resources(machine))
-        return len(seen) > 10 and seen[-10:] == seen[-1:] * 10
-
-    machine.node.program.wait_until(unchanged, "at rest")
-    return seen[-1]
 
 
 def pull_all(fleet: Fleet, images: Mapping[str, OciImage], rng: random.Random) -> None:
@@ -86,11 +76,11 @@ def test_repeated_pulls_leak_nothing(fleet: Fleet, images: dict[str, OciImage], 
     rng = random.Random(SEED)
     for _ in range(2):
         pull_all(fleet, images, rng)
-    before = {machine.node.name: resources_at_rest(machine) for machine in fleet.machines}
+    before = {machine.node.name: wait_for_stable_resources(machine.node, resources) for machine in fleet.machines}
     for _ in range(2, ROUNDS):
         pull_all(fleet, images, rng)
     for machine in fleet.machines:
-        after, earlier = resources_at_rest(machine), before[machine.node.name]
+        after, earlier = wait_for_stable_resources(machine.node, resources), before[machine.node.name]
         memory = f"{resident_bytes(machine.node.program.pid) >> 20} MiB"
         figures(f"Held after {ROUNDS} rounds", {"machine": machine.node.name, **after, "memory": memory})
         # Connection pools, and the threads that use them, may grow up to their limits.

@@ -39,23 +39,19 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(new_folder: Callable[[], Path]) -> Iterator[Site]:
-    containerd, folder = Containerd(), new_folder()
-    try:
-        containerd.start()
-        options = (
-            "--registry",
-            f"{REGISTRY}=http://127.0.0.1:{free_port()}",
-            "--cache-size",
-            f"{8 * MIB}",
-            "--no-prefetch",
-        )
-        sockets = containerd.socket, folder / "none.sock"
-        each = [["--insecure-peers", "--containerd-socket", str(socket)] for socket in sockets]
-        with running_nodes(folder, 2, *options, trust=each) as (holder, other):
-            yield Site(containerd, holder, other, folder)
-    finally:
-        containerd.close()
+def site(new_folder: Callable[[], Path], running_containerd: Containerd) -> Iterator[Site]:
+    containerd, folder = running_containerd, new_folder()
+    options = (
+        "--registry",
+        f"{REGISTRY}=http://127.0.0.1:{free_port()}",
+        "--cache-size",
+        f"{8 * MIB}",
+        "--no-prefetch",
+    )
+    sockets = containerd.socket, folder / "none.sock"
+    each = [["--insecure-peers", "--containerd-socket", str(socket)] for socket in sockets]
+    with running_nodes(folder, 2, *options, trust=each) as (holder, other):
+        yield Site(containerd, holder, other, folder)
 
 
 def blob(name: str, digest: Digest) -> str:

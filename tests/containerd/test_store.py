@@ -23,6 +23,7 @@ from app.errors import SourceUnavailable
 from app.settings import load_settings
 from app.settings.values import MirroredRegistry
 from tests.containerd.daemon import Containerd
+from tests.containerd.folders import flip
 from tests.containerd.releases import with_each_release
 from tests.support.oci import OciImage, build_image
 
@@ -111,8 +112,7 @@ def environment(containerd: Containerd, executor: Executor, tmp_path: Path) -> E
 async def eventually(condition: Callable[[], bool], what: str, *, seconds: float = 15.0) -> None:
     deadline = asyncio.get_running_loop().time() + seconds
     while not condition():
-        if asyncio.get_running_loop().time() > deadline:
-            pytest.fail(f"not within {seconds} s: {what}")
+        assert asyncio.get_running_loop().time() <= deadline, f"not within {seconds} s: {what}"
         await asyncio.sleep(0.02)
 
 
@@ -120,9 +120,19 @@ def content_of(digest: Digest, size: int) -> Content:
     return Content(ContentKey.of_digest(digest), digest, size, Stat(size, None), None)
 
 
+@pytest.fixture
+def image() -> OciImage:
+    return build_image()
+
+
+async def fetched(store: ContainerdStore, digest: Digest, span: ByteRange) -> bytes:
+    sink = BytesSink()
+    await store.fetch(digest, span, sink)
+    return sink.data
+
+
 @with_each_release
-async def test_existing_images_are_advertised(environment: Environment) -> None:
-    image = build_image()
+async def test_existing_images_are_advertised(environment: Environment, image: OciImage) -> None:
     environment.add(image, NAME, "example.local/test/app:latest")
     async with environment.store().running() as store:
         await environment.until_shared(image.digests)
@@ -135,26 +145,19 @@ async def test_existing_images_are_advertised(environment: Environment) -> None:
         keys = [ContentKey("url:x"), ContentKey.of_unverified(image.config, "h"), ContentKey.of_digest(image.config)]
         assert await store.find(keys) == Stat(len(image.blobs[image.config]), None, image.media_types[image.config])
         assert await store.find(keys[:2]) is None
-
-
-async def test_missing_platform_is_not_shared(environment: Environment) -> None:
-    image = build_image()
-    async with environment.sharing(image) as store:
-        assert store.shared(image.foreign) is None
+        assert store.shared(image.foreign) is None, "the other platform is missing"
         assert not store.can_serve(content_of(image.foreign, 7))
 
 
-async def test_discarded_layer_is_not_shared(environment: Environment) -> None:
-    image = build_image()
+async def test_discarded_layer_is_not_shared(environment: Environment, image: OciImage) -> None:
     environment.add(image, NAME)
     environment.containerd.ctr("content", "rm", image.layers[0])
     async with environment.store().running():
         await environment.until_shared(image.digests - {image.layers[0]})
 
 
-async def test_unprotected_layer_is_not_shared(environment: Environment) -> None:
+async def test_unprotected_layer_is_not_shared(environment: Environment, image: OciImage) -> None:
     """With `discard_unpacked_layers`, a layer exists for a while, although its manifest no longer protects it."""
-    image = build_image()
     environment.add(image, NAME)
     # Otherwise the garbage collector may delete the layer at once.
     environment.containerd.ctr("content", "label", image.layers[0], "containerd.io/gc.root=test")
@@ -167,9 +170,7 @@ async def test_unprotected_layer_is_not_shared(environment: Environment) -> None
 @with_each_release
 async def test_new_image_is_advertised_and_deleted_one_withdrawn(environment: Environment) -> None:
     first, second = build_image(seed=1), build_image(seed=2)
-    environment.add(first, NAME)
-    async with environment.store(timing=EVENTS_ONLY).running() as store:
-        await environment.until_shared(first.digests)
+    async with environment.sharing(first, timing=EVENTS_ONLY) as store:
         await asyncio.to_thread(environment.add, second, "example.local/test/other:v1")
         await environment.until_shared(first.digests | second.digests)
         await asyncio.to_thread(environment.containerd.ctr, "images", "rm", NAME)
@@ -178,19 +179,17 @@ async def test_new_image_is_advertised_and_deleted_one_withdrawn(environment: En
         )
         assert environment.advertised.tags == {"example.local/test/other:v1": second.target}
         with pytest.raises(SourceUnavailable):
-            await store.fetch(first.config, ByteRange(0, 1), BytesSink())
+            await fetched(store, first.config, ByteRange(0, 1))
 
 
 @with_each_release
-async def test_deleted_blob_is_withdrawn(environment: Environment) -> None:
-    image = build_image()
+async def test_deleted_blob_is_withdrawn(environment: Environment, image: OciImage) -> None:
     async with environment.sharing(image, timing=EVENTS_ONLY):
         await asyncio.to_thread(environment.containerd.ctr, "content", "rm", image.layers[1])
         await environment.until_shared(image.digests - {image.layers[1]})
 
 
-async def test_layers_with_another_tag_stay_shared(environment: Environment) -> None:
-    image = build_image()
+async def test_layers_with_another_tag_stay_shared(environment: Environment, image: OciImage) -> None:
     environment.add(image, NAME, "example.local/test/app:v2")
     async with environment.store(timing=EVENTS_ONLY).running():
         await environment.until_shared(image.digests)
@@ -227,14 +226,11 @@ async def test_bytes_of_all_blobs(environment: Environment, by_file: bool) -> No
         for digest, data in image.blobs.items():
             for span in (ByteRange(0, len(data)), ByteRange(len(data) // 3, len(data) // 2), ByteRange(0, 1)):
                 assert store.can_serve(content_of(digest, len(data)))
-                sink = BytesSink()
-                await store.fetch(digest, span, sink)
-                assert sink.data == data[span.start : span.stop]
+                assert await fetched(store, digest, span) == data[span.start : span.stop]
         assert not store.can_serve(content_of(image.config, len(image.blobs[image.config]) + 1))
 
 
-async def test_open_file_outlives_deletion(environment: Environment) -> None:
-    image = build_image()
+async def test_open_file_outlives_deletion(environment: Environment, image: OciImage) -> None:
     async with environment.sharing(image, content_dir=environment.containerd.content_dir) as store:
         [layer, _] = image.layers
         file = store.open_file(layer)
@@ -246,25 +242,22 @@ async def test_open_file_outlives_deletion(environment: Environment) -> None:
             assert opened.read() == image.blobs[layer]
 
 
-async def test_api_is_used_without_content_folder(environment: Environment, tmp_path: Path) -> None:
-    image = build_image()
+async def test_api_is_used_without_content_folder(environment: Environment, tmp_path: Path, image: OciImage) -> None:
     async with environment.sharing(image, content_dir=tmp_path / "absent") as store:
         assert store.open_file(image.config) is None
-        sink = BytesSink()
-        await store.fetch(image.config, ByteRange(0, len(image.blobs[image.config])), sink)
-        assert sink.data == image.blobs[image.config]
+        assert (
+            await fetched(store, image.config, ByteRange(0, len(image.blobs[image.config])))
+            == image.blobs[image.config]
+        )
 
 
-async def test_missing_file_is_withdrawn_on_read(environment: Environment) -> None:
-    image = build_image()
-    environment.add(image, NAME)
+async def test_missing_file_is_withdrawn_on_read(environment: Environment, image: OciImage) -> None:
     # A regular listing would advertise the blob again.
     timing = Timing(first_interval_seconds=600)
-    async with environment.store(content_dir=environment.containerd.content_dir, timing=timing).running() as store:
-        await environment.until_shared(image.digests)
-        blob_file(environment, image.layers[0]).unlink()
+    async with environment.sharing(image, content_dir=environment.containerd.content_dir, timing=timing) as store:
+        environment.containerd.blob_file(image.layers[0]).unlink()
         with pytest.raises(SourceUnavailable, match=image.layers[0].hex):
-            await store.fetch(image.layers[0], ByteRange(0, 10), BytesSink())
+            await fetched(store, image.layers[0], ByteRange(0, 10))
         assert set(environment.advertised.blobs) == image.digests - {image.layers[0]}
         # containerd still lists the blob. Listings after events must not advertise it again.
         other = build_image(seed=9)
@@ -272,15 +265,14 @@ async def test_missing_file_is_withdrawn_on_read(environment: Environment) -> No
         await environment.until_shared((image.digests | other.digests) - {image.layers[0]})
 
 
-async def test_regular_listing_shares_blob_that_is_back(environment: Environment) -> None:
-    image = build_image()
+async def test_regular_listing_shares_blob_that_is_back(environment: Environment, image: OciImage) -> None:
     timing = Timing(list_interval_seconds=0.2)
     async with environment.sharing(image, content_dir=environment.containerd.content_dir, timing=timing) as store:
-        file = blob_file(environment, image.layers[0])
+        file = environment.containerd.blob_file(image.layers[0])
         data = file.read_bytes()
         file.unlink()
         with pytest.raises(SourceUnavailable):
-            await store.fetch(image.layers[0], ByteRange(0, 10), BytesSink())
+            await fetched(store, image.layers[0], ByteRange(0, 10))
         file.write_bytes(data)
         await environment.until_shared(image.digests)
 
@@ -294,10 +286,9 @@ async def test_checksums_of_chunks(environment: Environment) -> None:
         assert await store.checksums(image.layers[0], 4096) == want
 
 
-async def test_corrupt_layer_stays_withdrawn(environment: Environment) -> None:
-    image = build_image()
+async def test_corrupt_layer_stays_withdrawn(environment: Environment, image: OciImage) -> None:
     async with environment.sharing(image, timing=Timing(list_interval_seconds=0.1)) as store:
-        corrupt(blob_file(environment, image.layers[0]))
+        flip(environment.containerd.blob_file(image.layers[0]))
         with pytest.raises(SourceUnavailable, match="does not match its digest"):
             await store.checksums(image.layers[0], 4096)
         rest = image.digests - {image.layers[0]}
@@ -312,14 +303,15 @@ async def test_corrupt_manifest_is_not_shared(environment: Environment) -> None:
     image, other = build_image(), build_image(seed=9)
     environment.add(image, NAME)
     environment.add(other, "example.local/test/other:v1")
-    corrupt(blob_file(environment, image.manifest))
+    flip(environment.containerd.blob_file(image.manifest))
     async with environment.store().running():
         await environment.until_shared({image.target} | other.digests)
 
 
-async def test_containerd_starts_later(absent_containerd: Containerd, executor: Executor, tmp_path: Path) -> None:
+async def test_containerd_starts_later(
+    absent_containerd: Containerd, executor: Executor, tmp_path: Path, image: OciImage
+) -> None:
     environment = Environment(absent_containerd, executor, tmp_path)
-    image = build_image()
     async with environment.store(timing=Timing(retry_seconds_max=0.2)).running() as store:
         assert "disconnected" in repr(store)
         await asyncio.to_thread(absent_containerd.start)
@@ -330,39 +322,31 @@ async def test_containerd_starts_later(absent_containerd: Containerd, executor: 
 @with_each_release
 async def test_restart_of_containerd_withdraws_nothing(environment: Environment) -> None:
     first, second = build_image(seed=1), build_image(seed=2)
-    environment.add(first, NAME)
-    async with environment.store(timing=Timing(retry_seconds_max=0.2)).running() as store:
-        await environment.until_shared(first.digests)
+    async with environment.sharing(first, timing=Timing(retry_seconds_max=0.2)) as store:
         changes = environment.advertised.changes
         await asyncio.to_thread(environment.containerd.stop, signal.SIGKILL)
         await eventually(lambda: "disconnected" in repr(store), "disconnected")
         assert not store.can_serve(content_of(first.config, len(first.blobs[first.config])))
         with pytest.raises(SourceUnavailable, match="disconnected"):
-            await store.fetch(first.config, ByteRange(0, 1), BytesSink())
+            await fetched(store, first.config, ByteRange(0, 1))
         await asyncio.to_thread(environment.containerd.start)
         await asyncio.to_thread(environment.add, second, "example.local/test/other:v1")
         await environment.until_shared(first.digests | second.digests)
         assert environment.advertised.changes == changes + 1
-        sink = BytesSink()
-        await store.fetch(first.config, ByteRange(0, 5), sink)
-        assert sink.data == first.blobs[first.config][:5]
+        assert await fetched(store, first.config, ByteRange(0, 5)) == first.blobs[first.config][:5]
 
 
-async def test_files_are_served_without_containerd(environment: Environment) -> None:
-    image = build_image()
+async def test_files_are_served_without_containerd(environment: Environment, image: OciImage) -> None:
     timing = Timing(grace_seconds=0.0)
     async with environment.sharing(image, content_dir=environment.containerd.content_dir, timing=timing) as store:
         await asyncio.to_thread(environment.containerd.stop)
         await eventually(lambda: "disconnected" in repr(store), "disconnected")
         data = image.blobs[image.layers[0]]
         assert store.can_serve(content_of(image.layers[0], len(data)))
-        sink = BytesSink()
-        await store.fetch(image.layers[0], ByteRange(0, len(data)), sink)
-        assert sink.data == data
+        assert await fetched(store, image.layers[0], ByteRange(0, len(data))) == data
 
 
-async def test_blobs_without_files_are_withdrawn_without_containerd(environment: Environment) -> None:
-    image = build_image()
+async def test_blobs_without_files_are_withdrawn_without_containerd(environment: Environment, image: OciImage) -> None:
     async with environment.sharing(image, timing=Timing(grace_seconds=0.2, retry_seconds_max=0.2)):
         await asyncio.to_thread(environment.containerd.stop)
         await environment.until_shared(set())
@@ -371,7 +355,6 @@ async def test_blobs_without_files_are_withdrawn_without_containerd(environment:
 
 async def test_read_after_aborted_read(environment: Environment) -> None:
     image = build_image(layer_size=8 << 20)
-    environment.add(image, NAME)
 
     class Aborted(Exception):
         pass
@@ -380,22 +363,8 @@ async def test_read_after_aborted_read(environment: Environment) -> None:
         def write(self, data: bytes | memoryview) -> None:
             raise Aborted
 
-    async with environment.store().running() as store:
-        await environment.until_shared(image.digests)
+    async with environment.sharing(image) as store:
         data = image.blobs[image.layers[0]]
         with pytest.raises(Aborted):
             await store.fetch(image.layers[0], ByteRange(0, len(data)), AbortingSink())
-        sink = BytesSink()
-        await store.fetch(image.layers[0], ByteRange(0, len(data)), sink)
-        assert sink.data == data
-
-
-def blob_file(environment: Environment, digest: Digest) -> Path:
-    return environment.containerd.content_dir / "blobs" / "sha256" / digest.hex
-
-
-def corrupt(file: Path) -> None:
-    data = bytearray(file.read_bytes())
-    data[len(data) // 2] ^= 1
-    file.chmod(0o644)
-    file.write_bytes(data)
+        assert await fetched(store, image.layers[0], ByteRange(0, len(data))) == data

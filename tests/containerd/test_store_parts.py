@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from app.cache import advertised
@@ -36,12 +36,9 @@ async def test_endless_burst_is_reported_after_maximum() -> None:
         trickling.cancel()
 
 
-async def test_no_burst_without_events() -> None:
-    assert not await Coalescer(quiet_seconds=0.0, max_seconds=0.0).wait_for_burst(timeout_seconds=0.0)
-
-
-async def test_no_burst_with_negative_timeout() -> None:
-    assert not await Coalescer(quiet_seconds=0.0, max_seconds=0.0).wait_for_burst(timeout_seconds=-1.0)
+@pytest.mark.parametrize("seconds", [0.0, -1.0])
+async def test_no_burst_without_events(seconds: float) -> None:
+    assert not await Coalescer(quiet_seconds=0.0, max_seconds=0.0).wait_for_burst(timeout_seconds=seconds)
 
 
 @given(st.binary(max_size=200), st.lists(st.integers(1, 50), min_size=1), st.integers(1, 64))
@@ -75,6 +72,8 @@ INVENTORIES = st.builds(
 
 
 @given(INVENTORIES, INVENTORIES)
+@example(Inventory(), Inventory())
+@example(*[Inventory({DIGESTS[0]: SharedBlob(DIGESTS[0], 1, "a")}, {})] * 2)
 def test_difference_of_inventories(before: Inventory, after: Inventory) -> None:
     change = difference(before, after)
     blobs = {digest: blob for digest, blob in before.blobs.items() if digest not in change.removed}
@@ -93,8 +92,3 @@ def test_advertised_keys() -> None:
     assert change.removed_keys() == [str(DIGESTS[1]), advertised.name(names["v0"].identity)]
     inventory = Inventory({DIGESTS[0]: blob}, change.tags_added)
     assert inventory.resolutions() == {names["v1"]: Resolution(7, DIGESTS[0], "type")}
-
-
-@pytest.mark.parametrize("inventory", [Inventory(), Inventory({DIGESTS[0]: SharedBlob(DIGESTS[0], 1, "a")}, {})])
-def test_no_difference(inventory: Inventory) -> None:
-    assert not difference(inventory, inventory)

@@ -4,7 +4,7 @@ import asyncio
 import os
 import shutil
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -196,10 +196,7 @@ async def test_rewritten_file_is_logged(
 ) -> None:
     monkeypatch.setattr(watcher, "_CHECK_SECONDS", 0.01)
 
-    async def disk(function: Callable[[], Any]) -> Any:
-        return await asyncio.to_thread(function)
-
-    async with kept_mirrors(settings_for(folder, "docker.io"), disk):
+    async with kept_mirrors(settings_for(folder, "docker.io"), asyncio.to_thread):
         start_k3s(folder)
         async with asyncio.timeout(30):
             while "another program changed the mirror file of docker.io" not in caplog.text:

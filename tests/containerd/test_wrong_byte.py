@@ -10,6 +10,7 @@ import pytest
 
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
+from tests.containerd.folders import flip
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.oci import build_image
@@ -24,13 +25,6 @@ def fleet(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> Ite
     containerd = partial(Containerd, programs=programs(), images=images)
     with running_fleet(new_folder(), 2, "--chunk-size", "256KiB", containerd=containerd) as fleet:
         yield fleet
-
-
-def flip(file: Path) -> None:
-    data = bytearray(file.read_bytes())
-    data[len(data) // 2] ^= 1
-    with file.open("r+b") as opened:
-        opened.write(data)
 
 
 def attempt(machine: Machine, name: str) -> bool:

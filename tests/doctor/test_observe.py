@@ -8,6 +8,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,7 @@ from app.doctor.finding import Severity, size_text
 from app.doctor.mirroring import observe_config, observe_containerd
 from app.settings import Settings, TlsFiles, load_settings
 from tests.containerd.daemon import Containerd
+from tests.containerd.folders import two_folders, write_files
 from tests.containerd.registry import tiny_registry
 from tests.support.program import UNPRIVILEGED
 
@@ -36,16 +38,13 @@ def settings(**options: object) -> Settings:
 
 
 def test_containerd_version_is_read() -> None:
-    containerd = Containerd()
-    try:
+    with closing(Containerd()) as containerd:
         assert observe_containerd(containerd.socket).error == "no such socket"
         containerd.start()
         facts = observe_containerd(containerd.socket)
         assert facts.error is None
         assert facts.version is not None
         assert facts.version.startswith("1.")
-    finally:
-        containerd.close()
 
 
 def test_abandoned_socket_is_unavailable(tmp_path: Path) -> None:
@@ -125,7 +124,8 @@ def test_doctor_without_containerd_and_node_exits_with_1(tmp_path: Path) -> None
         "--cache-dir": tmp_path,
         "--http-addr": "127.0.0.1:1",
     }
-    run = CliRunner().invoke(main, ["doctor", *(str(part) for option in options.items() for part in option)])
+    words = [str(part) for option in options.items() for part in option]
+    run = CliRunner().invoke(main, ["doctor", *words])
     assert run.exit_code == 1
     verdicts = [line.split()[:2] for line in run.output.splitlines() if not line.startswith(" ")]
     assert verdicts[:4] == [
@@ -134,9 +134,7 @@ def test_doctor_without_containerd_and_node_exits_with_1(tmp_path: Path) -> None
         ["failed", "mirror"],
         ["failed", "mirror"],
     ]
-    as_json = CliRunner().invoke(
-        main, ["doctor", "--json", *(str(part) for option in options.items() for part in option)]
-    )
+    as_json = CliRunner().invoke(main, ["doctor", "--json", *words])
     subjects = [finding["subject"] for finding in json.loads(as_json.output)]
     assert subjects == ["containerd", "config_path", "mirror of ghcr.io", "mirror door", "node", "clock", "disk"]
     clock = dt.datetime.fromisoformat(json.loads(as_json.output)[-2]["seen"][:19] + "Z")
@@ -159,15 +157,9 @@ def test_invalid_default_file_is_reported(tmp_path: Path) -> None:
 
 
 def test_settings_hidden_by_an_earlier_folder_are_reported(tmp_path: Path) -> None:
-    first, second = tmp_path / "containerd", tmp_path / "docker"
-    for folder in (first, second):
-        (folder / "ghcr.io").mkdir(parents=True)
-    (first / "ghcr.io" / "hosts.toml").write_text('[host."http://127.0.0.1:5000"]\n')
-    (second / "ghcr.io" / "ca.crt").write_text("a certificate")
-    config = tmp_path / "config.toml"
-    config.write_text(
-        f'version = 2\n[plugins."io.containerd.grpc.v1.cri".registry]\nconfig_path = "{first}:{second}"\n'
-    )
+    first, second, config = tmp_path / "first", tmp_path / "second", two_folders(tmp_path).containerd_config
+    write_files(first, {"ghcr.io/hosts.toml": '[host."http://127.0.0.1:5000"]\n'})
+    write_files(second, {"ghcr.io/ca.crt": "a certificate"})
     hidden = str(second / "ghcr.io" / "ca.crt")
     assert hidden in mirror_file_result(tmp_path, "--containerd-config", config)
     (first / "ghcr.io" / "hosts.toml").write_text(f'ca = "{hidden}"\n[host."http://127.0.0.1:5000"]\n')

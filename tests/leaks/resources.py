@@ -1,5 +1,7 @@
 """Counts a node's resources that can leak."""
 
+from collections.abc import Callable
+
 from tests.containerd.processes import kinds, open_files, resident_bytes, threads
 from tests.support.nodes import Node
 
@@ -17,12 +19,12 @@ def used_resources(node: Node) -> dict[str, int]:
     }
 
 
-def wait_for_stable_resources(node: Node) -> dict[str, int]:
+def wait_for_stable_resources(node: Node, count: Callable[[Node], dict[str, int]] = used_resources) -> dict[str, int]:
     """The use of resources once it no longer changes."""
-    history = [used_resources(node)]
+    history = [count(node)]
 
     def unchanged() -> bool:
-        history.append(used_resources(node))
+        history.append(count(node))
         return len(history) > 10 and history[-10:] == history[-1:] * 10
 
     node.program.wait_until(unchanged, "not changing its resources")

@@ -18,7 +18,7 @@ from app.doctor import mirroring
 from app.doctor.finding import Finding, Severity
 from app.doctor.mirroring import examine_mirroring
 from app.settings import load_settings
-from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, Tree, dump_config, snapshot
+from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, Tree, dump_config, snapshot, write_files
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import Machine, machine
@@ -151,11 +151,7 @@ def test_certificates_are_kept_with_invalid_configuration(node: Machine) -> None
         install.keep_mirrors(load_settings({"hosts": "ghcr.io"}, {}))
         return snapshot(folders[0])
 
-    def add_certificate() -> None:
-        (folders[1] / "ghcr.io").mkdir(parents=True)
-        (folders[1] / "ghcr.io" / "ca.crt").write_text("a certificate")
-
-    node.run(add_certificate)
+    node.run(lambda: write_files(folders[1], {"ghcr.io/ca.crt": "a certificate"}))
     before = node.run(start)
     assert "/etc/docker/certs.d/ghcr.io/ca.crt" in str(before["ghcr.io/hosts.toml"])
     node.run(lambda: Path("/etc/containerd/config.toml").write_text("version = "))

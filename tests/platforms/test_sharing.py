@@ -4,7 +4,6 @@ Images come from peers, also after restarts.
 """
 
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 
 from app.containerd.mirrors.watcher import MirrorKeeper
 from app.settings import Settings, load_settings
+from tests.containerd.folders import write_files
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
@@ -21,6 +21,7 @@ from tests.support.machine import Machine, machine
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
+from tests.support.waiting import becomes_true
 
 MIB = 1 << 20
 START_SECONDS_MAX = 30.0
@@ -41,7 +42,7 @@ class Kubelet:
 
     def start(self) -> None:
         """Write the configuration files and start containerd, as k3s, RKE2 and Talos do."""
-        self._machine.run(self._write_files)
+        self._machine.run(lambda: write_files(Path("/"), self._files))
         config = self.settings().containerd_config
         command = ["setpriv", "--pdeathsig", "KILL", "--", self._programs.containerd]
         if self._files:  # Otherwise containerd uses its default path.
@@ -50,10 +51,7 @@ class Kubelet:
             self._process = self._machine.run(
                 lambda: subprocess.Popen(command, env=self._programs.environ, stdout=log, stderr=subprocess.STDOUT)
             )
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while self._ctr("version").returncode != 0:
-            assert time.monotonic() < deadline, self._log.read_text()
-            time.sleep(0.05)
+        assert becomes_true(lambda: self._ctr("version").returncode == 0, START_SECONDS_MAX), self._log.read_text()
 
     def stop(self) -> None:
         if self._process is not None:
@@ -81,11 +79,6 @@ class Kubelet:
     def _ctr(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["ctr", "--address", str(self.settings().containerd_socket), "--namespace", "k8s.io", *arguments]
         return self._machine.run(lambda: completed(command, env=self._programs.environ))
-
-    def _write_files(self) -> None:
-        for name, text in self._files.items():
-            Path(name).parent.mkdir(parents=True, exist_ok=True)
-            Path(name).write_text(text)
 
 
 @dataclass(frozen=True)
