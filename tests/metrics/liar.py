@@ -20,18 +20,14 @@ def running_liar(seed: Node, texts: Iterable[str]) -> Iterator[None]:
     It advertises `texts`, in the format of `app.cache.advertised`.
     """
     keys = [key_hash(text) for text in texts]
-    ended: asyncio.Event
-    loop: asyncio.AbstractEventLoop
-    joined = threading.Event()
+    joined, ended = threading.Event(), threading.Event()
 
     async def gossip_until_ended(peer_address: str) -> None:
-        nonlocal ended, loop
-        ended, loop = asyncio.Event(), asyncio.get_running_loop()
         config = GossipConfig(Member("liar", time.time_ns() // 1_000_000, peer_address, GOSSIP_ADDRESS), GOSSIP_ADDRESS)
         async with Gossip.running(config, StaticMembership([f"{seed.host}:{seed.gossip_port}"])) as gossip:
             gossip.advertise(keys)
             joined.set()
-            await ended.wait()
+            await asyncio.to_thread(ended.wait)
 
     with Origin.running() as empty_origin:  # It answers 404 to unknown paths.
         thread = threading.Thread(target=lambda: asyncio.run(gossip_until_ended(empty_origin.netloc)), name="liar")
@@ -43,5 +39,5 @@ def running_liar(seed: Node, texts: Iterable[str]) -> Iterator[None]:
             )
             yield
         finally:
-            loop.call_soon_threadsafe(ended.set)
+            ended.set()
             thread.join()

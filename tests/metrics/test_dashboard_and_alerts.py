@@ -5,7 +5,6 @@ No other alert may fire for the cluster with the fault. tests/metrics/prometheus
 """
 
 import signal
-import subprocess
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -27,8 +26,10 @@ from tests.metrics.prometheus import FASTER, Prometheus, alerts, running_prometh
 from tests.operations.images import NAME, GatedRegistry, image, layer
 from tests.support import made
 from tests.support.blob_store import BlobStore
+from tests.support.certificates import certify, tls_options
+from tests.support.commands import output_of
+from tests.support.disks import memory_disk
 from tests.support.forked import forked_peerd
-from tests.support.needs import need_root
 from tests.support.nodes import (
     INSECURE,
     Node,
@@ -78,19 +79,7 @@ FREEZING_ALERTS = {"PeerdHedgedRequestsHigh"}
 
 
 def test_every_alert_is_tested() -> None:
-    assert alerts().keys() == (
-        DECAY_ALERTS
-        | SEPARATE_NODES_ALERTS
-        | SMALL_CACHE_ALERTS
-        | FULL_DISK_ALERTS
-        | EXPOSED_LISTENER_ALERTS
-        | UNUSED_MIRROR_ALERTS
-        | UNMIRRORED_ALERTS
-        | ABSENT_ALERTS
-        | LIAR_ALERTS
-        | FREEZING_ALERTS
-        | KEEPING_ALERTS
-    )
+    assert alerts().keys() == set().union(*(names for key, names in globals().items() if key.endswith("_ALERTS")))
 
 
 @pytest.fixture(scope="module")
@@ -103,24 +92,8 @@ def prometheus(new_folder: Callable[[], Path]) -> Iterator[Prometheus]:
 def authority(new_folder: Callable[[], Path]) -> Path:
     """A cluster's CA and three nodes' certificates."""
     folder = new_folder()
-    certs("init", "--out", folder)
-    for number in (1, 2, 3):
-        certs("issue", "--name", f"node-{number}", "--ip", f"127.0.0.{number}", "--out", folder)
+    certify(folder, {f"node-{number}": f"127.0.0.{number}" for number in (1, 2, 3)})
     return folder
-
-
-def certs(*arguments: str | Path) -> None:
-    peerd = forked_peerd()
-    run = subprocess.run([peerd, "certs", *arguments], check=False, capture_output=True, text=True, timeout=60)
-    assert run.returncode == 0, run.stderr
-
-
-def trust(authority: Path, name: str) -> list[str]:
-    return [
-        *("--tls-ca", str(authority / "ca.crt")),
-        *("--tls-cert", str(authority / f"{name}.crt")),
-        *("--tls-key", str(authority / f"{name}.key")),
-    ]
 
 
 @pytest.fixture(scope="module")
@@ -132,7 +105,7 @@ def healthy_cluster(
         new_folder(),
         3,
         *("--registry", f"reg.test={registry.url}"),
-        trust=[trust(authority, f"node-{number}") for number in (1, 2, 3)],
+        trust=[tls_options(authority, f"node-{number}") for number in (1, 2, 3)],
     ) as nodes:
         prometheus.scrape("peerd", nodes)
         yield nodes
@@ -185,8 +158,9 @@ def test_alerts_for_certificates_and_a_dead_node(
     """Certificates expire, a node joins with another node's certificate, and a node is killed."""
     for number, days in ((1, 10), (2, 2)):
         address = healthy_cluster[number - 1].host
-        certs("issue", "--name", f"node-{number}", "--ip", address, "--days", str(days), "--out", authority)
-    options = [*trust(authority, "node-2"), *joining(healthy_cluster[0], "static")]
+        names = "--name", f"node-{number}", "--ip", address
+        output_of([forked_peerd(), "certs", "issue", *names, "--days", str(days), "--out", authority], timeout=60)
+    options = [*tls_options(authority, "node-2"), *joining(healthy_cluster[0], "static")]
     impostor = start_node(new_folder(), "node-4", "127.0.0.2", options)
     try:
         impostor.program.wait_until_ready()
@@ -199,15 +173,9 @@ def test_alerts_for_certificates_and_a_dead_node(
 @pytest.fixture
 def separate_nodes(new_folder: Callable[[], Path], prometheus: Prometheus) -> Iterator[list[Node]]:
     """Three nodes that do not know each other. Their registry is unreachable."""
-    folder = new_folder()
-    options = [*INSECURE, "--membership", "static", "--registry", f"away.test=http://127.0.0.1:{free_port()}"]
+    options = [*INSECURE, "--registry", f"away.test=http://127.0.0.1:{free_port()}"]
     with ExitStack() as stack:
-        nodes = []
-        for number in (1, 2, 3):
-            nodes.append(start_node(folder, f"node-{number}", f"127.0.0.{number}", options))
-            stack.callback(end_node, nodes[-1])
-        for node in nodes:
-            node.program.wait_until_ready()
+        nodes = [stack.enter_context(running_alone(new_folder(), *options, f"--node-name=node-{n}")) for n in (1, 2, 3)]
         prometheus.scrape("peerd-strangers", nodes)
         yield nodes
 
@@ -283,26 +251,11 @@ def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[]
 
 
 def test_alert_for_a_full_disk(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
-    need_root()
     made.write(blob_store.files / "table", "table", 64 * MIB)
-    folder = new_folder()
-    (folder / "node-1").mkdir()
-    small_disk = [
-        "unshare",
-        "--mount",
-        "sh",
-        "-c",
-        'mount -t tmpfs -o size=2m none "$0" && exec "$@"',
-        str(folder / "node-1"),
-    ]
-    node = start_node(folder, "node-1", "127.0.0.1", ["--membership", "static"], around=small_disk)
-    try:
-        node.program.wait_until_ready()
+    with memory_disk(new_folder(), 2 * MIB) as disk, running_alone(new_folder(), "--cache-dir", str(disk)) as node:
         prometheus.scrape("peerd-full", [node])
         read = read_chunks(node, blob_store)
         wait_for_alerts(prometheus, "peerd-full", FULL_DISK_ALERTS, lambda: next(read))
-    finally:
-        end_node(node)
 
 
 def read_chunks(node: Node, blob_store: BlobStore) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Log lines on stderr contain no credentials."""
+"""Log lines on stderr contain no credentials, and what happens for every chunk or read does not fill the log."""
 
 import json
 import logging
@@ -6,8 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from app.ending import Ending
 from app.observability import logs
+from app.observability.logs import Repetitions, silence_http_libraries
 from app.observability.recent_errors import RecentErrors
+from app.observability.request import log_request, shown_path
 
 
 @pytest.fixture(autouse=True)
@@ -55,3 +58,54 @@ def test_disconnected_nodes_leave_no_traceback_of_grpc(capsys: pytest.CaptureFix
     library.error("ExecuteBatchError raised in core by servicer method [/peerd.gossip.v1.Gossip/Greet]")
     library.error("Unexpected [ValueError] raised by servicer method [/peerd.gossip.v1.Gossip/Greet]")
     assert capsys.readouterr().err.count("servicer") == 1
+
+
+def test_libraries_log_nothing_at_debug_level(caplog: pytest.LogCaptureFixture) -> None:
+    silence_http_libraries()
+    with caplog.at_level(logging.DEBUG):
+        for name in ("httpcore.connection", "httpx", "urllib3.connection"):
+            logging.getLogger(name).warning("https://a.example/?sig=SECRET")
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "ending", "level"),
+    [
+        (b"/blobs/https://host.test/disk", 206, Ending.WHOLE, "DEBUG"),
+        (b"/v2/app/blobs/sha256:0", 206, Ending.WHOLE, "DEBUG"),
+        (b"/blobs/https://host.test/disk", 206, Ending.BROKEN, "INFO"),
+        (b"/blobs/https://host.test/disk", 502, Ending.WHOLE, "INFO"),
+        (b"/blobs/https://host.test/disk", 200, Ending.WHOLE, "INFO"),
+        (b"/v2/app/manifests/v1", 200, Ending.WHOLE, "INFO"),
+    ],
+)
+def test_successful_ranged_reads_are_logged_only_for_debugging(
+    caplog: pytest.LogCaptureFixture, path: bytes, status: int, ending: Ending, level: str
+) -> None:
+    with caplog.at_level(logging.DEBUG):
+        log_request("GET", path, status, ending, 0.1, b"read-7")
+    assert [(record.levelname, vars(record)["correlationid"]) for record in caplog.records] == [(level, "read-7")]
+
+
+def test_warnings_about_a_failing_disk_are_shown_once_a_minute() -> None:
+    def shown(logger: str) -> list[int]:
+        repetitions = Repetitions()
+        records = (logging.makeLogRecord({"name": logger, "msg": "chunk %d", "created": at}) for at in range(130))
+        return [int(record.created) for record in records if repetitions.filter(record)]
+
+    assert shown("app.fetching.fill") == [0, 60, 120]
+    assert len(shown("peerd.request")) == 130
+
+
+@pytest.mark.parametrize(
+    ("path", "shown"),
+    [
+        (b"/blobs/http://user:secret@host.test/file", "/blobs/http://***@host.test/file"),
+        (b"/blobs/http%3A%2F%2Fuser%3Asecret%40host.test%2Ffile", "/blobs/http%3A%2F%2F***@host.test%2Ffile"),
+        (b"/blobs/https://host.test/file?sig=secret", "/blobs/https://host.test/file"),
+        (b"/blobs/https://host.test/a@b", "/blobs/https://host.test/a@b"),
+        (b"/v2/library/alpine/manifests/3.20", "/v2/library/alpine/manifests/3.20"),
+    ],
+)
+def test_logged_paths_have_no_passwords_or_signatures(path: bytes, shown: str) -> None:
+    assert shown_path(path) == shown

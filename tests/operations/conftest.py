@@ -1,9 +1,11 @@
 """Fixtures: a cluster of three nodes, a registry that can be paused, and the API client of the commands."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
+from app.api.models import Preheat
+from app.client import api
 from app.client.node import Node as NodeClient
 from app.demo.registry import serving
 from tests.conftest import Cluster
@@ -23,7 +25,13 @@ def nodes(cluster: Cluster, images: GatedRegistry) -> list[Node]:
     return cluster(3, "--registry", f"{NAME}=http://127.0.0.1:{images.port}", "--chunk-size", "1MiB", "--tag-ttl", "1s")
 
 
-@pytest.fixture(scope="module")
-def client() -> Callable[[Node], NodeClient]:
+def wait_until_ended(node: Node, preheat: Preheat) -> Preheat:
+    node.program.wait_until(
+        lambda: api.preheat(client(node), preheat.id).state != "running", "the preheat has finished"
+    )
+    return api.preheat(client(node), preheat.id)
+
+
+def client(node: Node) -> NodeClient:
     """The API client of the commands."""
-    return lambda node: NodeClient(f"http://{node.netloc}")
+    return NodeClient(f"http://{node.netloc}")

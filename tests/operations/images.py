@@ -9,6 +9,7 @@ from app.content.manifest_document import INDEX_TYPES, MANIFEST_TYPES, Platform
 from app.demo.image import Document, Image
 from app.demo.registry import Registry
 from tests.support.made import content
+from tests.support.nodes import Node
 
 CONFIG = "application/vnd.oci.image.config.v1+json"
 LAYER = "application/vnd.oci.image.layer.v1.tar"
@@ -39,6 +40,12 @@ class GatedRegistry(Registry):
     def open(self) -> None:
         """Open the gate for all requests."""
         self._open.set()
+
+    def publish(self, repository: str, *layers: Document) -> Image:
+        """Push a new image with these layers as tag 1."""
+        built = image(repository, layers)
+        self.push(repository, "1", built)
+        return built
 
     def delete(self, repository: str) -> None:
         """Delete all tags and manifests of a repository."""
@@ -81,6 +88,12 @@ def image(seed: str, layers: Sequence[Document], other_platform: Sequence[Docume
         parts, blobs = [manifest.part(other), *parts], [*blobs, *more]
     index = Document.of_json(INDEX_TYPES[0], {"schemaVersion": 2, "mediaType": INDEX_TYPES[0], "manifests": parts})
     return Image(index, own_manifest, tuple(blobs))
+
+
+def pull(node: Node, repository: str, image: Image) -> None:
+    """Pull as containerd does: the tag, then the blobs that it names."""
+    for place in ("manifests/1", f"manifests/{image.manifest.digest}", *(f"blobs/{one.digest}" for one in image.blobs)):
+        assert node.ask(f"/v2/{repository}/{place}?ns={NAME}").correct, place
 
 
 def push_nested(registry: Registry, repository: str, built: Image, depth: int, platform: Platform | None) -> int:

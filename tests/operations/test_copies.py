@@ -48,11 +48,17 @@ def single_image(nodes: Sequence[Copies]) -> Image:
     return image
 
 
+def after(*downloads: Sequence[tuple[Content, int, int]]) -> Image:
+    """The only image after each node has downloaded its ranges, given as content, start and stop."""
+    nodes = [Copies("cluster") for _ in downloads]
+    for node, ranges in zip(nodes, downloads, strict=True):
+        for what, start, stop in ranges:
+            node.record_upstream_bytes(what, ByteRange(start, stop))
+    return single_image(nodes)
+
+
 def test_three_nodes_that_share_the_download_make_one_copy() -> None:
-    nodes, shared = [Copies("cluster") for _ in range(3)], content("a", 3 * MIB)
-    for number, node in enumerate(nodes):
-        node.record_upstream_bytes(shared, ByteRange(number * MIB, (number + 1) * MIB))
-    image = single_image(nodes)
+    image = after(*([(content("a", 3 * MIB), start, start + MIB)] for start in (0, MIB, 2 * MIB)))
     assert (image.name, image.size_bytes, image.upstream_bytes) == ("store.test/data/disk.img", 3 * MIB, 3 * MIB)
     assert image.copies == 1
 
@@ -138,32 +144,6 @@ def test_the_number_of_pieces_is_limited(size: int) -> None:
     assert piece == 64 * KIB or -(-size // (piece // 2)) > PIECES_MAX
 
 
-@pytest.mark.parametrize(
-    ("location", "name"),
-    [
-        (BlobInRegistry("docker.io", "library/app", Digest.of(b"")), "docker.io/library/app"),
-        (FileAtUrl("https://acct.blob.test:8443/a/b%20c?sv=1&sig=secret"), "acct.blob.test:8443/a/b%20c"),
-        (FileAtUrl("https://user:secret@host.test/a#secret"), "host.test/a"),
-        (FileAtUrl("https://host.test/a;jsessionid=secret"), "host.test/a"),
-    ],
-)
-def test_names_contain_no_signatures(location: Location, name: str) -> None:
-    assert name_of(location, "cluster") == name
-
-
-@pytest.mark.parametrize(
-    ("location", "name"),
-    [
-        (FileAtUrl("https://host.test/a"), "host.test/a"),
-        (FileAtUrl("https://host.test/a?sig=secret"), "host.test"),
-        (FileAtUrl("https://host.test/a;jsessionid=secret"), "host.test"),
-        (FileAtUrl("https://host.test/a", authorization="Bearer secret"), "host.test"),
-    ],
-)
-def test_only_anonymous_requests_have_a_public_name(location: Location, name: str) -> None:
-    assert name_of(location, "auto") == name
-
-
 def test_long_names_are_truncated() -> None:
     node = Copies("cluster")
     node.record_upstream_bytes(content("a", 10, FileAtUrl("https://host.test/" + "a" * 1000)), ByteRange(0, 10))
@@ -234,3 +214,21 @@ def test_credentials_are_not_kept() -> None:
     gc.collect()
     # Other tests in this process may have left locations with other credentials in caches.
     assert not any(isinstance(one, BlobInRegistry) and one.authorization == credentials for one in gc.get_objects())
+
+
+@pytest.mark.parametrize(
+    ("consent", "location", "name"),
+    [
+        ("cluster", BlobInRegistry("docker.io", "library/app", Digest.of(b"")), "docker.io/library/app"),
+        ("cluster", FileAtUrl("https://acct.blob.test:8443/a/b%20c?sv=1&sig=secret"), "acct.blob.test:8443/a/b%20c"),
+        ("cluster", FileAtUrl("https://user:secret@host.test/a#secret"), "host.test/a"),
+        ("cluster", FileAtUrl("https://host.test/a;jsessionid=secret"), "host.test/a"),
+        # Only anonymous requests have a public name.
+        ("auto", FileAtUrl("https://host.test/a"), "host.test/a"),
+        ("auto", FileAtUrl("https://host.test/a?sig=secret"), "host.test"),
+        ("auto", FileAtUrl("https://host.test/a;jsessionid=secret"), "host.test"),
+        ("auto", FileAtUrl("https://host.test/a", authorization="Bearer secret"), "host.test"),
+    ],
+)
+def test_names_contain_no_secrets(consent: str, location: Location, name: str) -> None:
+    assert name_of(location, consent) == name

@@ -3,58 +3,30 @@
 import json
 import socket
 import ssl
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from app.client import api
-from app.client.node import Node as NodeClient
 from tests.conftest import Cluster
-from tests.operations.images import NAME, GatedRegistry, image, layer
-from tests.support.forked import forked_peerd
+from tests.operations.conftest import client, wait_until_ended
+from tests.operations.images import NAME, GatedRegistry, layer
+from tests.support.certificates import certify
 from tests.support.nodes import Node
 
-Client = Callable[[Node], NodeClient]
-
 
 @pytest.fixture(scope="module")
-def authority(new_folder: Callable[[], Path]) -> Path:
-    """Create a CA and certificates for two nodes."""
-    folder = new_folder()
-    peerd = forked_peerd()
-    subprocess.run([peerd, "certs", "init", "--out", folder], check=True, capture_output=True)
-    for number in (1, 2):
-        names = ["--name", f"node-{number}", "--ip", f"127.0.0.{number}"]
-        subprocess.run([peerd, "certs", "issue", *names, "--out", folder], check=True, capture_output=True)
-    return folder
-
-
-@pytest.fixture(scope="module")
-def nodes(cluster: Cluster, authority: Path, images: GatedRegistry) -> list[Node]:
-    trust = [
-        [
-            *("--tls-ca", str(authority / "ca.crt")),
-            *("--tls-cert", str(authority / f"node-{number}.crt")),
-            *("--tls-key", str(authority / f"node-{number}.key")),
-        ]
-        for number in (1, 2)
-    ]
+def nodes(cluster: Cluster, new_folder: Callable[[], Path], images: GatedRegistry) -> list[Node]:
+    trust = list(certify(new_folder(), {"node-1": "127.0.0.1", "node-2": "127.0.0.2"}).values())
     return cluster(2, "--registry", f"{NAME}=http://127.0.0.1:{images.port}", trust=trust)
 
 
-def test_instructions_are_only_accepted_from_nodes_of_the_cluster(
-    nodes: list[Node], client: Client, images: GatedRegistry
-) -> None:
-    built = image("with tls", [layer("with tls")])
-    images.push("tls", "1", built)
+def test_instructions_are_only_accepted_from_nodes_of_the_cluster(nodes: list[Node], images: GatedRegistry) -> None:
+    built = images.publish("tls", layer("with tls"))
     reference = f"{NAME}/tls:1"
     begun = api.start_preheat(client(nodes[0]), [reference], "all")
-    nodes[0].program.wait_until(
-        lambda: api.preheat(client(nodes[0]), begun.id).state != "running", "the preheat has finished"
-    )
-    done = api.preheat(client(nodes[0]), begun.id)
+    done = wait_until_ended(nodes[0], begun)
     assert {(node.name, node.state, node.error) for node in done.nodes} == {
         ("node-1", "finished", None),
         ("node-2", "finished", None),

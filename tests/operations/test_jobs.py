@@ -29,20 +29,14 @@ def test_a_finished_job_is_kept_for_a_while() -> None:
     clock = Clock()
     kept: JobList[Job] = JobList(clock)
     kept.put("a", job := Job())
+    clock.now += 10 * KEPT_SECONDS
+    assert kept.get("a") is job, "a running job is never removed"
     job.ended = True
     assert kept.get("a") is job
     clock.now += KEPT_SECONDS - 1
     assert kept.get("a") is job
     clock.now += 1
     assert kept.get("a") is None
-
-
-def test_a_running_job_is_never_removed() -> None:
-    clock = Clock()
-    kept: JobList[Job] = JobList(clock)
-    kept.put("a", job := Job())
-    clock.now += 10 * KEPT_SECONDS
-    assert kept.get("a") is job
 
 
 def test_the_oldest_finished_jobs_are_removed_first() -> None:

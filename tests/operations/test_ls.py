@@ -65,11 +65,6 @@ def read_everything(node: Node, world: World) -> tuple[set[str], set[str]]:
     return public, {"reg.test/alice/app:v1", f"{files}/mine", f"{files}/signed"}
 
 
-def restart(node: Node) -> None:
-    node.program.end()
-    node.program.start_again()
-
-
 def test_images_count_their_layers_and_follow_their_tags(tmp_path: Path) -> None:
     registry, base = GatedRegistry(), layer("base", 2 * MIB)
     old = image("old", [base, layer("old", MIB)], other_platform=[layer("other")])
@@ -111,7 +106,8 @@ def test_names_follow_consent_and_survive_a_restart(world: World, tmp_path: Path
         shown = {"auto": public, "cluster": public | private, "upstream": set()}[consent]
         transfers = json.loads(node.ask("/api/v1/transfers").body)["transfers"]
         assert {one["name"].partition("@")[0] for one in transfers if one["name"]} == shown
-        restart(node)
+        node.program.end()
+        node.program.start_again()
         assert names(node) == shown
         assert sorted(one["kind"] for one in items(node) if one["kind"] != "model") == [
             *["file"] * (5 if consent == "upstream" else 4),

@@ -9,7 +9,6 @@ import pytest
 
 from app.api.models import Preheat
 from app.client import api
-from app.client.node import Node as NodeClient
 from app.client.node import NodeRefused
 from app.client.pull import pull_image
 from app.client.tally import Tally
@@ -17,31 +16,23 @@ from app.content.image_walk import INDEX_DEPTH_MAX
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from tests.conftest import Cluster
+from tests.operations.conftest import client, wait_until_ended
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer, push_nested
 from tests.support.blob_store import BlobStore
-from tests.support.made import content
 from tests.support.nodes import Node
 
-Client = Callable[[Node], NodeClient]
 NAMES = {"node-1", "node-2", "node-3"}
 
 
 @pytest.fixture
-def preheat(nodes: list[Node], client: Client) -> Callable[..., Preheat]:
+def preheat(nodes: list[Node]) -> Callable[..., Preheat]:
     """Return a function that runs a preheat on the first node until it ends."""
 
     def run(*references: str, onto: int | str = "all") -> Preheat:
         begun = api.start_preheat(client(nodes[0]), list(references), onto)
-        return wait_until_ended(nodes[0], client, begun)
+        return wait_until_ended(nodes[0], begun)
 
     return run
-
-
-def wait_until_ended(node: Node, client: Client, preheat: Preheat) -> Preheat:
-    node.program.wait_until(
-        lambda: api.preheat(client(node), preheat.id).state != "running", "the preheat has finished"
-    )
-    return api.preheat(client(node), preheat.id)
 
 
 def contents(node: Node) -> dict[str, dict[str, object]]:
@@ -50,7 +41,7 @@ def contents(node: Node) -> dict[str, dict[str, object]]:
 
 @pytest.mark.parametrize("platform", [Platform.here(), None], ids=["entries with a platform", "entries without"])
 def test_preheat_follows_nested_indexes_as_pull_does(
-    platform: Platform | None, nodes: list[Node], client: Client, preheat: Callable[..., Preheat], images: GatedRegistry
+    platform: Platform | None, nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
     repository = "nested" if platform else "nested-plainly"
     built = image(repository, [layer(repository)], other_platform=[layer("unused")])
@@ -73,8 +64,7 @@ def test_indexes_that_are_nested_too_deeply_fail(preheat: Callable[..., Preheat]
 def test_an_image_is_preheated_on_all_nodes_from_one_copy(
     nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
-    built = image("all", [layer("all/1", 5 * MIB), layer("all/2")])
-    images.push("all", "1", built)
+    built = images.publish("all", layer("all/1", 5 * MIB), layer("all/2"))
     done = preheat(f"{NAME}/all:1")
     assert done.state == "finished"
     assert {node.name for node in done.nodes} == NAMES
@@ -102,8 +92,7 @@ def test_only_the_manifest_of_this_platform_is_preheated(
     nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
     own, other = layer("platforms/own"), layer("platforms/other")
-    built = image("platforms", [own], other_platform=[other])
-    images.push("platforms", "1", built)
+    images.push("platforms", "1", image("platforms", [own], other_platform=[other]))
     assert preheat(f"{NAME}/platforms:1", onto=1).state == "finished"
     assert len(own.data) <= images.bytes_sent_of(own) <= len(own.data) + 1
     assert images.bytes_sent_of(other) == 0
@@ -125,8 +114,7 @@ def test_layers_that_images_share_count_once(preheat: Callable[..., Preheat], im
 def test_an_image_is_preheated_on_the_requested_number_of_nodes(
     nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
-    built = image("two nodes", [layer("two nodes")])
-    images.push("two-nodes", "1", built)
+    built = images.publish("two-nodes", layer("two nodes"))
     done = preheat(f"{NAME}/two-nodes:1", onto=2)
     names = [node.name for node in done.nodes]
     assert len(names) == 2
@@ -138,9 +126,7 @@ def test_an_image_is_preheated_on_the_requested_number_of_nodes(
 def test_a_file_is_preheated_on_all_nodes(
     nodes: list[Node], preheat: Callable[..., Preheat], blob_store: BlobStore
 ) -> None:
-    data = content("preheated file", 5 * MIB + 1)
-    (blob_store.files / "preheated.bin").write_bytes(data)
-    url = f"{blob_store.url}/preheated.bin"
+    url, data = blob_store.publish("preheated.bin", 5 * MIB + 1)
     done = preheat(f"{url}?sv=1&sig=secret")
     assert (done.state, done.references) == ("finished", [f"{url}?…"])
     assert {(node.done_bytes, node.total_bytes) for node in done.nodes} == {(len(data), len(data))}
@@ -153,8 +139,7 @@ def test_a_file_is_preheated_on_all_nodes(
 def test_cached_content_is_not_fetched_again(
     nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
-    built = image("twice", [layer("twice")])
-    images.push("twice", "1", built)
+    built = images.publish("twice", layer("twice"))
     assert preheat(f"{NAME}/twice:1").state == "finished"
     received = [node.metric("peerd_received_bytes_total") for node in nodes]
     again = preheat(f"{NAME}/twice:1")
@@ -165,8 +150,7 @@ def test_cached_content_is_not_fetched_again(
 def test_a_wrong_reference_does_not_affect_the_others(
     nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
 ) -> None:
-    built = image("half", [layer("half")])
-    images.push("half", "1", built)
+    built = images.publish("half", layer("half"))
     done = preheat(f"{NAME}/nothing:1", f"{NAME}/half:1")
     assert done.state == "failed"
     for node in done.nodes:
@@ -180,13 +164,12 @@ def test_a_file_that_cannot_be_cached_is_reported(preheat: Callable[..., Preheat
     assert "404" in str(preheat(f"{blob_store.url}/nothing.bin", onto=1).nodes[0].error)
 
 
-def test_the_error_for_a_full_cache_names_the_option(cluster: Cluster, client: Client, images: GatedRegistry) -> None:
-    built = image("large", [layer("large", 12 * MIB)])
-    images.push("large", "1", built)
+def test_the_error_for_a_full_cache_names_the_option(cluster: Cluster, images: GatedRegistry) -> None:
+    images.publish("large", layer("large", 12 * MIB))
     [small] = cluster(
         1, "--registry", f"{NAME}=http://127.0.0.1:{images.port}", "--cache-size", "8MiB", "--chunk-size", "1MiB"
     )
-    done = wait_until_ended(small, client, api.start_preheat(client(small), [f"{NAME}/large:1"], "all"))
+    done = wait_until_ended(small, api.start_preheat(client(small), [f"{NAME}/large:1"], "all"))
     assert done.state == "failed"
     assert "--cache-size" in str(done.nodes[0].error)
 
@@ -209,16 +192,13 @@ def test_invalid_preheat_requests_are_rejected(nodes: list[Node], body: object, 
     assert message in json.loads(answer.body)["detail"]
 
 
-def test_an_unknown_preheat_is_not_found(nodes: list[Node], client: Client) -> None:
+def test_an_unknown_preheat_is_not_found(nodes: list[Node]) -> None:
     with pytest.raises(NodeRefused, match="no preheat unknown"):
         api.preheat(client(nodes[0]), "unknown")
 
 
-def test_progress_is_reported_and_a_dead_node_does_not_affect_others(
-    nodes: list[Node], client: Client, images: GatedRegistry
-) -> None:
-    built = image("slow", [layer("slow", 6 * MIB)])
-    images.push("slow", "1", built)
+def test_progress_is_reported_and_a_dead_node_does_not_affect_others(nodes: list[Node], images: GatedRegistry) -> None:
+    built = images.publish("slow", layer("slow", 6 * MIB))
     killed = nodes[2]
     with images.shut():
         begun = api.start_preheat(client(nodes[0]), [f"{NAME}/slow:1"], "all")
@@ -229,7 +209,7 @@ def test_progress_is_reported_and_a_dead_node_does_not_affect_others(
         assert now.nodes[0].total_bytes == built.size
         assert now.nodes[0].done_bytes < built.size
         killed.program.end(signal.SIGKILL)
-    done = wait_until_ended(nodes[0], client, begun)
+    done = wait_until_ended(nodes[0], begun)
     killed.program.start_again()
     assert done.state == "failed"
     assert {node.name: node.state for node in done.nodes} == {
@@ -241,11 +221,8 @@ def test_progress_is_reported_and_a_dead_node_does_not_affect_others(
         node.program.wait_until(partial(node.sees_alive, 3), "seeing all alive again")
 
 
-def test_a_node_stops_without_waiting_for_its_preheats(
-    nodes: list[Node], client: Client, images: GatedRegistry
-) -> None:
-    built = image("never", [layer("never")])
-    images.push("never", "1", built)
+def test_a_node_stops_without_waiting_for_its_preheats(nodes: list[Node], images: GatedRegistry) -> None:
+    images.publish("never", layer("never"))
     with images.shut():
         api.start_preheat(client(nodes[1]), [f"{NAME}/never:1"], 1)
         images.wait_for_request()

@@ -49,6 +49,10 @@ class OneFile:
         await self._heart.flights.at_rest(found.entry)
 
 
+def puller_of(it: RunningCore, library: object) -> Puller:
+    return Puller(it.cache, cast("Access", library), {}, registry_hosts=(), is_announced=lambda _: False)
+
+
 async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
     may_finish = threading.Event()
 
@@ -58,15 +62,8 @@ async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
 
     async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(finishes_late)])]) as it:
         library = OneFile(it)
-        puller = Puller(
-            it.cache,
-            cast("Access", library),
-            {},
-            registry_hosts=(),
-            is_announced=lambda _: False,
-        )
         job = PullJob(PullInstruction("1", ("http://upstream.test/file",)))
-        pull = asyncio.create_task(puller.pull(job))
+        pull = asyncio.create_task(puller_of(it, library).pull(job))
         assert library.found.entry is not None
         with it.reader.reading(library.found.content, library.found.entry) as another:
             assert await read(another) == DATA  # The reader gets every byte
@@ -96,15 +93,8 @@ class TwoFiles(OneFile):
 async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(puller_module, "PARALLEL_DOWNLOADS", 1)
     async with running_core(tmp_path, [FakeSource(DATA)], quota=8 * CHUNK) as it:
-        puller = Puller(
-            it.cache,
-            cast("Access", TwoFiles(it)),
-            {},
-            registry_hosts=(),
-            is_announced=lambda _: False,
-        )
         job = PullJob(PullInstruction("1", ("http://upstream.test/file", "http://upstream.test/second")))
-        await puller.pull(job)
+        await puller_of(it, TwoFiles(it)).pull(job)
         assert job.progress.state == "failed"
         assert "raise --cache-size" in (job.progress.error or "")
         assert len(job.progress.completed) <= 1
@@ -113,9 +103,8 @@ async def test_pull_fails_if_later_file_displaces_earlier(tmp_path: Path, monkey
 async def test_a_bug_fails_the_pull_but_not_its_preheat(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with running_core(tmp_path, []) as it:
         library = cast("Access", None)  # Calling its methods raises AttributeError.
-        puller = Puller(it.cache, library, {}, registry_hosts=(), is_announced=lambda _: False)
         job = PullJob(PullInstruction("1", ("http://upstream.test/file",)))
-        await puller.pull(job)
+        await puller_of(it, library).pull(job)
         assert "internal error" in (job.progress.error or "")
         assert "AttributeError" in caplog.text
 

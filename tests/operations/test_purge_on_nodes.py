@@ -4,7 +4,7 @@ import json
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from urllib.parse import quote
@@ -13,22 +13,14 @@ import pytest
 
 from app.calls.table import INSTRUCTION_SIZE_MAX
 from app.client import api
-from app.client.node import Node as NodeClient
 from app.client.node import NodeRefused
 from app.demo.image import Document, Image
-from tests.operations.images import NAME, GatedRegistry, image, layer
+from tests.operations.conftest import client
+from tests.operations.images import NAME, GatedRegistry, image, layer, pull
 from tests.support.blob_store import BlobStore
 from tests.support.made import write
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.wire import Wire
-
-Client = Callable[[Node], NodeClient]
-
-
-def pull(node: Node, repository: str, image: Image) -> None:
-    """Pull as containerd does: the tag, then the blobs that it names."""
-    for place in ("manifests/1", f"manifests/{image.manifest.digest}", *(f"blobs/{one.digest}" for one in image.blobs)):
-        assert node.ask(f"/v2/{repository}/{place}?ns={NAME}").correct, place
 
 
 def held(node: Node) -> set[str]:
@@ -50,13 +42,11 @@ def digests(*documents: Document) -> set[str]:
 def pushed(images: GatedRegistry, request: pytest.FixtureRequest) -> tuple[str, Image]:
     """Push an image into its own repository; returns both."""
     name = request.node.name.replace("_", "-").lower()
-    built = image(name, [layer(name)])
-    images.push(name, "1", built)
-    return name, built
+    return name, images.publish(name, layer(name))
 
 
 @pytest.fixture(autouse=True)
-def _empty_caches(nodes: list[Node], client: Client) -> Iterator[None]:
+def _empty_caches(nodes: list[Node]) -> Iterator[None]:
     """Empty the caches after each test."""
     yield
     for node in nodes:
@@ -67,7 +57,7 @@ def _empty_caches(nodes: list[Node], client: Client) -> Iterator[None]:
         assert held(node) == set()
 
 
-def test_an_image_is_purged_on_this_node_only(nodes: list[Node], client: Client, pushed: tuple[str, Image]) -> None:
+def test_an_image_is_purged_on_this_node_only(nodes: list[Node], pushed: tuple[str, Image]) -> None:
     name, built = pushed
     pull(nodes[0], name, built)
     pull(nodes[1], name, built)
@@ -83,7 +73,7 @@ def test_an_image_is_purged_on_this_node_only(nodes: list[Node], client: Client,
     assert everything <= held(nodes[1])
 
 
-def test_layers_of_other_images_are_not_purged(nodes: list[Node], client: Client, images: GatedRegistry) -> None:
+def test_layers_of_other_images_are_not_purged(nodes: list[Node], images: GatedRegistry) -> None:
     base, own, other = (layer(f"shared/{part}") for part in ("base", "own", "other"))
     one, two = image("one", [base, own]), image("two", [base, other])
     for name, built in (("shared/one", one), ("shared/two", two)):
@@ -96,7 +86,7 @@ def test_layers_of_other_images_are_not_purged(nodes: list[Node], client: Client
 
 
 def test_after_a_purge_on_all_nodes_no_node_advertises_the_image(
-    nodes: list[Node], client: Client, pushed: tuple[str, Image], images: GatedRegistry
+    nodes: list[Node], pushed: tuple[str, Image], images: GatedRegistry
 ) -> None:
     name, built = pushed
     wait_until_agreed(nodes)
@@ -116,9 +106,7 @@ def test_after_a_purge_on_all_nodes_no_node_advertises_the_image(
     assert images.copies_of(built) == 2
 
 
-def test_the_purge_of_a_digest_removes_only_this_blob(
-    nodes: list[Node], client: Client, pushed: tuple[str, Image]
-) -> None:
+def test_the_purge_of_a_digest_removes_only_this_blob(nodes: list[Node], pushed: tuple[str, Image]) -> None:
     name, built = pushed
     pull(nodes[0], name, built)
     purged = str(built.blobs[1].digest)
@@ -129,7 +117,7 @@ def test_the_purge_of_a_digest_removes_only_this_blob(
 
 
 def test_the_purge_of_a_url_removes_all_versions_and_ignores_signatures(
-    nodes: list[Node], client: Client, blob_store: BlobStore
+    nodes: list[Node], blob_store: BlobStore
 ) -> None:
     url = f"{blob_store.url}/versions.bin"
     for age, version in ((200, "first"), (100, "second")):
@@ -154,7 +142,7 @@ def _reads(node: Node, url: str, size: int) -> bool:
     return answer.correct and len(answer.body) == size
 
 
-def test_a_silent_node_does_not_stop_a_purge(nodes: list[Node], client: Client, pushed: tuple[str, Image]) -> None:
+def test_a_silent_node_does_not_stop_a_purge(nodes: list[Node], pushed: tuple[str, Image]) -> None:
     name, built = pushed
     for node in nodes:
         pull(node, name, built)
@@ -184,7 +172,7 @@ def test_a_purge_of_unknown_content_is_not_found(nodes: list[Node], *, all_nodes
     assert "secret" not in bytes(answer.body).decode()
 
 
-def test_invalid_targets_are_rejected(nodes: list[Node], client: Client) -> None:
+def test_invalid_targets_are_rejected(nodes: list[Node]) -> None:
     with pytest.raises(NodeRefused, match="invalid image reference") as refused:
         api.purge(client(nodes[0]), "Not An Image", all_nodes=True)
     assert refused.value.status == 400

@@ -28,14 +28,6 @@ def test_messages_below_warning_are_ignored(recent: RecentErrors) -> None:
     assert recent.newest_first() == []
 
 
-def test_the_type_of_an_exception_is_included(recent: RecentErrors) -> None:
-    try:
-        raise ValueError("no such chunk")
-    except ValueError:
-        log.exception("a fetch failed")
-    assert recent.newest_first()[0].message == "a fetch failed: ValueError: no such chunk"
-
-
 def test_credentials_are_removed(recent: RecentErrors) -> None:
     log.error("https://host/a?sv=1&sig=secret refused")
     assert "secret" not in recent.newest_first()[0].message

@@ -106,6 +106,10 @@ class Browser:
                 pytest.fail(f"not {what} within {SECONDS_MAX:.0f} s; the page shows:\n{self.text('body')}")
             time.sleep(0.05)
 
+    def wait_for(self, selector: str, text: str) -> None:
+        """Wait until an element contains this text."""
+        self.wait_until(lambda: text in self.text(selector), f"showing {text!r} in {selector}")
+
     def save_screenshot(self, path: Path, screen: Screen) -> None:
         """Save the first screen of the page as a PNG."""
         clip = {"x": 0, "y": 0, "width": screen.width, "height": screen.height, "scale": 1}

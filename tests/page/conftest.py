@@ -5,19 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from app.demo.registry import serving
 from tests.conftest import Cluster
+from tests.operations.conftest import images as images
 from tests.operations.images import NAME, GatedRegistry
 from tests.page.browser import WIDE, Browser, running_browser
 from tests.support.hub import Hub, running_hub
 from tests.support.nodes import INSECURE, Node
-
-
-@pytest.fixture(scope="module")
-def images() -> Iterator[GatedRegistry]:
-    registry = GatedRegistry()
-    with serving(registry):
-        yield registry
 
 
 @pytest.fixture(scope="module")
@@ -46,5 +39,5 @@ def page(browser: Browser, nodes: list[Node]) -> Browser:
     browser.use_screen(WIDE)
     browser.open(f"http://{nodes[0].netloc}/")
     browser.wait_until(lambda: browser.text("#live") == "live", "live")
-    browser.wait_until(lambda: "3 alive" in browser.text("#tile-health"), "showing three live nodes")
+    browser.wait_for("#tile-health", "3 alive")
     return browser

@@ -2,7 +2,7 @@
 
 import hashlib
 import re
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from html.parser import HTMLParser
 from pathlib import Path
 
@@ -18,10 +18,11 @@ IMPORT = re.compile(r'^import .* from "\./(\w+\.js)";$', re.MULTILINE)
 
 
 @pytest.fixture
-def node() -> httpx.AsyncClient:
+async def node() -> AsyncIterator[httpx.AsyncClient]:
     application = FastAPI()
     application.include_router(routes.router)
-    return httpx.AsyncClient(transport=httpx.ASGITransport(application), base_url="http://node")
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(application), base_url="http://node") as client:
+        yield client
 
 
 class References(HTMLParser):
@@ -51,22 +52,20 @@ def imports(name: str) -> Iterator[str]:
 
 
 async def test_page_loads_only_files_of_this_node(node: httpx.AsyncClient) -> None:
-    async with node:
-        answer = await node.get("/")
-        assert (answer.status_code, answer.headers["content-type"]) == (200, "text/html; charset=utf-8")
-        references = References(answer.text)
-        assert references.inline == []
-        assert "//" not in answer.text
-        needed = references.found | {f"page/{name}" for name in imports("page.js")}
-        for reference in needed:
-            assert (await node.get(f"/{reference}")).status_code == 200, reference
+    answer = await node.get("/")
+    assert (answer.status_code, answer.headers["content-type"]) == (200, "text/html; charset=utf-8")
+    references = References(answer.text)
+    assert references.inline == []
+    assert "//" not in answer.text
+    needed = references.found | {f"page/{name}" for name in imports("page.js")}
+    for reference in needed:
+        assert (await node.get(f"/{reference}")).status_code == 200, reference
     served = {path.name for path in FOLDER.rglob("*") if path.is_file()} - NOT_SERVED
     assert {Path(reference).name for reference in needed} | {"LICENSE"} == served
 
 
 async def test_content_security_policy(node: httpx.AsyncClient) -> None:
-    async with node:
-        policy = (await node.get("/")).headers["content-security-policy"]
+    policy = (await node.get("/")).headers["content-security-policy"]
     directives = dict(part.strip().partition(" ")[::2] for part in policy.split(";"))
     assert directives["default-src"] == "'none'"
     assert {directives[f"{kind}-src"] for kind in ("script", "style", "img", "connect")} == {"'self'"}
@@ -83,16 +82,14 @@ async def test_content_security_policy(node: httpx.AsyncClient) -> None:
     ],
 )
 async def test_media_types(node: httpx.AsyncClient, file: str, media_type: str) -> None:
-    async with node:
-        answer = await node.get(f"/page/{file}")
+    answer = await node.get(f"/page/{file}")
     assert answer.headers["content-type"].partition(";")[0] == media_type
     assert answer.headers["x-content-type-options"] == "nosniff"
 
 
 @pytest.mark.parametrize("file", ["missing.js", "README.md", "page.html", "..%2Fmain.py", "%2Fetc%2Fpasswd", "%2e%2e"])
 async def test_other_files_are_404(node: httpx.AsyncClient, file: str) -> None:
-    async with node:
-        assert (await node.get(f"/page/{file}")).status_code == 404
+    assert (await node.get(f"/page/{file}")).status_code == 404
 
 
 def test_uplot_is_unmodified() -> None:

@@ -3,19 +3,15 @@
 import os
 import signal
 import struct
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from app.demo.image import Image
 from tests.conftest import Cluster
 from tests.containerd.unmirrored import unmirrored_image
 from tests.keeping.lists import write_list
-from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.operations.images import MIB, NAME, GatedRegistry, layer, pull
 from tests.page.browser import WIDE, Browser, Screen
 from tests.support.blob_store import BlobStore
 from tests.support.hub import Hub
@@ -29,47 +25,29 @@ SCREENS = [
 ]
 
 
-def pull(node: Node, repository: str, image: Image) -> None:
-    for place in ("manifests/1", f"manifests/{image.manifest.digest}", *(f"blobs/{one.digest}" for one in image.blobs)):
-        assert node.ask(f"/v2/{repository}/{place}?ns={NAME}").correct, place
-
-
-@contextmanager
-def downloading(node: Node, target: str) -> Iterator[list[bool]]:
-    """Download in another thread during this block. Afterwards the list contains whether the download was correct."""
-    outcome: list[bool] = []
-    thread = threading.Thread(target=lambda: outcome.append(node.ask(target).correct))
-    thread.start()
-    try:
-        yield outcome
-    finally:
-        thread.join()
-
-
 def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
-    built = image("watched", [layer("watched", 3 * MIB)])
-    images.push("watched", "1", built)
+    built = images.publish("watched", layer("watched", 3 * MIB))
     blob = built.blobs[1].digest
     row = f'#transfers li:has(code[title^="{blob}"])'
     assert page.text(row) == ""
     assert page.run("document.getElementById('goals-panel').hidden"), "nothing is kept"
     assert page.run("document.getElementById('unmirrored').hidden")
-    with images.shut(), downloading(nodes[0], f"/v2/watched/blobs/{blob}?ns={NAME}") as outcome:
+    with images.shut(), ThreadPoolExecutor(1) as thread:
+        download = thread.submit(nodes[0].ask, f"/v2/watched/blobs/{blob}?ns={NAME}")
         # The node forwards partial chunks at once.
-        page.wait_until(lambda: "256 KiB of 3.00 MiB" in page.text(row), "showing a quarter of a chunk")
+        page.wait_for(row, "256 KiB of 3.00 MiB")
         assert page.text(f"{row} .state") == "running"
         assert "from upstream" in page.run(f"document.querySelector({row!r}).querySelector('.split').title")
         assert page.text("#transfers-count") == "1 running"
         images.open()
         page.wait_until(lambda: page.text(f"{row} .state") == "finished", "showing that it has finished")
-    assert outcome == [True]
+    assert download.result().correct
     assert "3.00 MiB" in page.text(f"{row} .facts")
     page.wait_until(lambda: page.text("#transfers-count") == "none running", "showing no running transfer")
 
 
 def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
-    built = image("saved", [layer("saved", 4 * MIB)])
-    images.push("saved", "1", built)
+    built = images.publish("saved", layer("saved", 4 * MIB))
     for node in nodes:
         pull(node, "saved", built)
     # Three clients and one upstream copy save two thirds. Earlier tests may reduce that, but never below one third.
@@ -78,19 +56,19 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
     )
     for node in nodes:
         row = f"#members tr[data-key='member {node.name}']"
-        page.wait_until(partial(_contains, page, row, "of 256 MiB"), f"showing the cache size of {node.name}")
+        page.wait_for(row, "of 256 MiB")
     assert page.run("[...document.querySelectorAll('#members tr.zone')].map(row => row.innerText)") == [
         "west-1 · 2 of 2 alive",
         "west-2 · 1 of 1 alive",
     ]
     row = f"#images tr[data-key='{NAME}/saved']"
-    page.wait_until(lambda: "1.00" in page.text(row), "showing the number of copies")
+    page.wait_for(row, "1.00")
     assert page.run(f"[...document.querySelector({row!r}).cells].slice(0, 4).map(cell => cell.textContent)") == [
         f"{NAME}/saved",
         *["4.00 MiB"] * 2,
         "1.00",
     ]
-    page.wait_until(lambda: "s ago" in page.text(row), "showing the time of the download")
+    page.wait_for(row, "s ago")
     page.wait_until(
         lambda: page.text("#images-count") == "received by 3 members since their start", "showing data of all members"
     )
@@ -108,7 +86,7 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
 def test_unmirrored_registry(browser: Browser, tmp_path: Path) -> None:
     with unmirrored_image(tmp_path) as options, running_alone(tmp_path, *options) as node:
         browser.open(f"http://{node.netloc}/")
-        browser.wait_until(lambda: "other.test (1 image" in browser.text("#unmirrored:not([hidden])"), "warning")
+        browser.wait_for("#unmirrored:not([hidden])", "other.test (1 image")
         browser.open("about:blank")
 
 
@@ -116,7 +94,7 @@ def test_kept_content(browser: Browser, origin: Origin, tmp_path: Path) -> None:
     url = origin.at("/kept.bin", file(bytes(MIB), ETag='"1"'))
     with running_alone(tmp_path, *write_list(tmp_path / "peerd.yaml", [url, {"url": url + "2", "copies": 2}])) as node:
         browser.open(f"http://{node.netloc}/")
-        browser.wait_until(lambda: "failed on node-1" in browser.text("#goals tr:last-child"), "showing a reason")
+        browser.wait_for("#goals tr:last-child", "failed on node-1")
         assert browser.text("#goals tr:first-child").split()[-6:] == ["1.00", "MiB", "1", "of", "1", "–"]
         assert browser.text("#goals-count") == "1 of 2 complete"
         browser.open("about:blank")
@@ -139,10 +117,6 @@ def test_chart_begins_before_the_page_was_opened(browser: Browser, cluster: Clus
     browser.wait_until(lambda: browser.run(is_painted), "drawing the earlier download")
 
 
-def _contains(page: Browser, selector: str, text: str) -> bool:
-    return text in page.text(selector)
-
-
 def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
     row = "#members tr[data-key='member node-3']"
     assert page.text(f"{row} .state") == "alive"
@@ -152,14 +126,14 @@ def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
     assert page.run("document.getElementById('announcer').textContent") == "node-3 failed"
     nodes[2].program.start_again()
     page.wait_until(lambda: page.text(f"{row} .state") == "alive", "showing that it is alive")
-    page.wait_until(lambda: "3 alive" in page.text("#tile-health"), "showing three live nodes")
+    page.wait_for("#tile-health", "3 alive")
 
 
 def test_unreachable_node(page: Browser, nodes: list[Node]) -> None:
     with nodes[0].program.stopped():
-        page.wait_until(lambda: "unreachable" in page.text("#live"), "showing that the node is unreachable")
+        page.wait_for("#live", "unreachable")
     page.wait_until(lambda: page.text("#live") == "live", "reconnecting")
-    page.wait_until(lambda: "3 alive" in page.text("#tile-health"), "showing three live nodes")
+    page.wait_for("#tile-health", "3 alive")
 
 
 def test_no_panel_is_called_empty_before_the_node_has_answered(page: Browser) -> None:
@@ -181,7 +155,7 @@ def test_recent_errors(browser: Browser, cluster: Cluster, blob_store: BlobStore
     # A single node: among several, any of them could be the one that asks upstream and logs the error.
     [node] = cluster(1, "--tag-ttl", "1s")
     browser.open(f"http://{node.netloc}/")
-    browser.wait_until(lambda: "No errors since the start" in browser.text("#errors-panel"), "showing no errors")
+    browser.wait_for("#errors-panel", "No errors since the start")
     (blob_store.files / "remembered.bin").write_bytes(bytes(3 * MIB))
     url = f"/blobs/{blob_store.url}/remembered.bin"
     assert node.ask(url).correct
@@ -197,10 +171,9 @@ def test_recent_errors(browser: Browser, cluster: Cluster, blob_store: BlobStore
 
 
 def test_filter_for_cached_content(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
-    built = image("listed", [layer("listed")])
-    images.push("listed", "1", built)
+    built = images.publish("listed", layer("listed"))
     pull(nodes[0], "listed", built)
-    page.wait_until(lambda: "3.00 MiB" in page.text(f"#contents tr[data-key^='{NAME}/listed:1 ']"), "listing the image")
+    page.wait_for(f"#contents tr[data-key^='{NAME}/listed:1 ']", "3.00 MiB")
     page.run(
         """(() => {
             const filter = document.getElementById('contents-filter');
@@ -209,15 +182,14 @@ def test_filter_for_cached_content(page: Browser, nodes: list[Node], images: Gat
         })()"""
     )
     assert page.run("document.querySelectorAll('#contents tr').length") == 1
-    page.wait_until(lambda: "100 %" in page.text("#contents"), "showing that it is complete")
+    page.wait_for("#contents", "100 %")
     assert "1 of" in page.text("#contents-count")
 
 
 def test_names_of_an_image_a_file_and_a_model(
     page: Browser, nodes: list[Node], images: GatedRegistry, origin: Origin, hub: Hub
 ) -> None:
-    built = image("named", [layer("named")])
-    images.push("team/named", "1", built)
+    built = images.publish("team/named", layer("named"))
     pull(nodes[0], "team/named", built)
     url = origin.at("/data/<img/src=x>.bin", file(b"x" * 2048, ETag='"1"'))
     assert nodes[0].ask(f"/blobs/{url}").status == 200
@@ -265,8 +237,7 @@ def test_theme_is_remembered(page: Browser, nodes: list[Node]) -> None:
 
 
 def test_text_from_requests_is_escaped(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
-    built = image("marked", [layer("marked")])
-    images.push("marked", "1", built)
+    built = images.publish("marked", layer("marked"))
     evil = "<img/src=x/onerror=document.title='taken'>"
     target = f"/v2/marked/blobs/{built.blobs[1].digest}?ns={NAME}"
     assert nodes[0].ask(target, headers={"X-MS-Peerd-CorrelationId": evil}).correct
@@ -281,19 +252,16 @@ def busy(browser: Browser, nodes: list[Node], images: GatedRegistry) -> Browser:
     """The page of a busy cluster: all nodes pull several images."""
     browser.use_screen(WIDE)
     browser.open(f"http://{nodes[0].netloc}/")
-    browser.wait_until(lambda: "3 alive" in browser.text("#tile-health"), "showing three live nodes")
+    browser.wait_for("#tile-health", "3 alive")
     for number, size in enumerate((24, 9, 17, 30)):
-        built = image(f"busy {number}", [layer(f"busy/{number}", size * MIB), layer(f"busy/{number}/small", 2 * MIB)])
-        images.push(f"busy/{number}", "1", built)
+        built = images.publish(
+            f"busy/{number}", layer(f"busy/{number}", size * MIB), layer(f"busy/{number}/small", 2 * MIB)
+        )
         for place in range(3):
             sent = browser.text("#served")
             pull(nodes[(number + place) % 3], f"busy/{number}", built)
-            browser.wait_until(partial(_differs, browser, "#served", sent), "showing the sent bytes")
+            browser.wait_until(lambda sent=sent: browser.text("#served") != sent, "showing the sent bytes")
     return browser
-
-
-def _differs(page: Browser, selector: str, before: str) -> bool:
-    return page.text(selector) != before
 
 
 @pytest.mark.parametrize("screen", SCREENS, ids=lambda one: f"{one.name}-{'dark' if one.dark else 'light'}")
