@@ -122,21 +122,7 @@ def test_sh_blocks(run: tuple[subprocess.CompletedProcess[str], Path]) -> None:
     result, statuses = run
     logs = "\n".join(path.read_text(errors="replace")[-2000:] for path in statuses.parent.glob("tmp.*/*.log"))
     assert result.returncode == 0, f"{result.stdout}\n{logs}"
-
-
-def test_nodes_download_one_copy_together(run: tuple[subprocess.CompletedProcess[str], Path]) -> None:
-    _, statuses = run
-    assert FILE_SIZE <= sum(received(statuses, "upstream", "upstream")) < FILE_SIZE * 1.05
-
-
-def test_third_node_with_tls_downloads_from_peers_only(
-    run: tuple[subprocess.CompletedProcess[str], Path],
-) -> None:
-    _, statuses = run
+    assert FILE_SIZE <= sum(received(statuses, "upstream", "upstream")) < FILE_SIZE * 1.05, "one copy for all nodes"
     assert sum(received(statuses, "tls", "upstream")) == 0
-    assert received(statuses, "tls", "peer")[2] >= FILE_SIZE / 2
-
-
-def test_range_of_one_byte_shows_the_size(run: tuple[subprocess.CompletedProcess[str], Path]) -> None:
-    result, _ = run
-    assert re.search(rf"206 bytes 0-0/{FILE_SIZE} peerd; ", result.stdout)
+    assert received(statuses, "tls", "peer")[2] >= FILE_SIZE / 2, "the third node with TLS downloads from peers"
+    assert re.search(rf"206 bytes 0-0/{FILE_SIZE} peerd; ", result.stdout), "a range of one byte shows the size"

@@ -6,6 +6,7 @@ import shlex
 import tomllib
 from pathlib import Path
 
+import yaml
 from click.testing import CliRunner
 
 from app.cli import main
@@ -75,3 +76,4 @@ def test_systemd_unit_and_its_configuration(tmp_path: Path) -> None:
     settings = load_settings({"config": file}, {})
     assert not settings.alone
     assert [one.name for one in settings.hosts] == ["docker.io", "ghcr.io"]
+    assert settings.registry[0].url == yaml.safe_load(config)["registry"][0].partition("=")[2]

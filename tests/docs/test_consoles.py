@@ -7,7 +7,6 @@ Commands that run tests only collect them, because the current test run already 
 import json
 import os
 import re
-import subprocess
 from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
@@ -18,6 +17,7 @@ from tests.conftest import Cluster
 from tests.docs.consoles import Line, lines, lines_for
 from tests.docs.markdown import ROOT
 from tests.docs.reader import own_namespaces, reader_environ
+from tests.support.commands import completed
 from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.oci import make_image
@@ -41,18 +41,9 @@ def run(command: str, folder: Path, *, around: Sequence[str] = (), **environ: st
     An error fails the test. `around` is a command that runs the shell.
     """
     mine = {name: value for name, value in reader_environ().items() if not name.startswith(("MAKE", "MFLAGS"))}
-    result = subprocess.run(
-        [*around, "bash", "-eu", "-c", command],
-        cwd=folder,
-        env=mine | environ,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=SECONDS_MAX,
-        check=False,
-    )
-    assert result.returncode == 0, f"{command}: exit {result.returncode}\n{result.stdout[-5000:]}"
+    shell = [*around, "bash", "-eu", "-c", f"exec 2>&1\n{command}"]
+    result = completed(shell, cwd=folder, env=mine | environ, input="", timeout=SECONDS_MAX)
+    assert result.returncode == 0, f"{command}: exit {result.returncode}\n{result.stdout[-5000:]}{result.stderr}"
     return result.stdout
 
 

@@ -1,12 +1,9 @@
-"""docs/platforms.md: its paths are those of the chart, and its snippets are valid."""
+"""docs/platforms.md: its paths are those of the chart."""
 
-import re
 from pathlib import Path
 
 import pytest
-import yaml
 
-from app.settings import load_settings
 from tests.docs.markdown import Page
 from tests.helm.chart import environment, render
 
@@ -27,14 +24,3 @@ def test_paths_match_the_chart(row: list[str]) -> None:
         assert options["PEERD_CONTAINERD_SOCKET"] == socket
         assert options["PEERD_CONTAINERD_CONFIG"] == config
         assert Path(options["PEERD_CONTAINERD_CONTENT_DIR"]).parent == Path(content)
-
-
-def test_configuration_without_kubernetes_is_valid(tmp_path: Path) -> None:
-    (text,) = (block for block in PAGE.blocks("yaml") if "tls-ca" in block)
-    for name in re.findall(r"/etc/peerd/(\S+)", text):
-        (tmp_path / name).touch()
-    config = tmp_path / "peerd.yaml"
-    config.write_text(text.replace("/etc/peerd", str(tmp_path)))
-    settings = load_settings({"config": str(config)}, {})
-    assert [one.name for one in settings.hosts] == ["docker.io", "ghcr.io"]
-    assert settings.registry[0].url == yaml.safe_load(text)["registry"][0].partition("=")[2]

@@ -1,6 +1,7 @@
 """Nodes behave as the API description says. schemathesis generates valid and invalid requests from it."""
 
 from functools import cache
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,7 @@ OPERATIONS = [
 ]
 VALIDATED = ["POST /api/v1/preheat", "GET /api/v1/contents", "DELETE /api/v1/contents/{key}"]
 """Operations whose parameters or body can be invalid."""
+REQUESTS = [*product(OPERATIONS, [GenerationMode.POSITIVE]), *product(VALIDATED, [GenerationMode.NEGATIVE])]
 
 CASES_EACH = max(5, CASES // 100)
 
@@ -80,7 +82,9 @@ def send_and_check(fuzzed: Fuzzed, case: Case) -> None:
     assert response.status_code == 200 or not any(source in text for source in SOURCES), text[:500]
 
 
-def check_operation(fuzzed: Fuzzed, label: str, mode: GenerationMode) -> None:
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("label", "mode"), REQUESTS)
+def test_operation(fuzzed: Fuzzed, label: str, mode: GenerationMode) -> None:
     """Generate and check requests for one operation."""
     method, path = label.split(" ")
 
@@ -91,15 +95,3 @@ def check_operation(fuzzed: Fuzzed, label: str, mode: GenerationMode) -> None:
         send_and_check(fuzzed, case)
 
     check()
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("label", OPERATIONS)
-def test_valid_requests(label: str, fuzzed: Fuzzed) -> None:
-    check_operation(fuzzed, label, GenerationMode.POSITIVE)
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("label", VALIDATED)
-def test_invalid_requests(label: str, fuzzed: Fuzzed) -> None:
-    check_operation(fuzzed, label, GenerationMode.NEGATIVE)

@@ -69,7 +69,12 @@ def render(values: Values | None = None, *arguments: str) -> list[Document]:
     """The documents of `helm template peerd deploy/helm`, with the hooks that an install would have."""
     uninstall = ((values or {}).get("peerd") or {}).get("uninstall") or {}
     hooks = () if "restoreHosts" in uninstall else ("--set", "peerd.uninstall.restoreHosts=always")
-    run = helm("template", "peerd", CHART, *hooks, *arguments, values=values or {})
+    return template(CHART, *hooks, *arguments, values=values or {})
+
+
+def template(chart: Path, *arguments: str | Path, values: Values | None = None) -> list[Document]:
+    """The documents of `helm template`, which must succeed."""
+    run = helm("template", "peerd", chart, *arguments, values=values)
     assert run.returncode == 0, run.stderr
     return yaml_texts.parse_all(run.stdout)
 

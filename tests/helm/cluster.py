@@ -4,7 +4,6 @@ Each node is a network namespace, so pods can use the addresses and ports of the
 commands really run: `peerd`, and the scripts of the chart's Jobs.
 """
 
-import http.client
 import json
 import os
 import re
@@ -24,6 +23,8 @@ from tests.support.commands import completed
 from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.program import Program
+from tests.support.waiting import becomes_true
+from tests.support.wire import Wire
 
 MISSING_NODE = "node-lost"
 _SECONDS = 120.0
@@ -175,19 +176,12 @@ class Cluster:
             return True
         arguments = self.node(node).process(document, "peerd").arguments
         # A hosts file, visible only to this process, replaces the cluster's DNS.
-        with_hosts_file = [
-            "unshare",
-            "--mount",
-            "sh",
-            "-c",
-            f'mount --bind {self._hosts_file} /etc/hosts && exec "$@"',
-            "sh",
-        ]
+        host = replace(self.hosts[node], etc_hosts=self._hosts_file)
         log = self._folder / f"{node}.log"
         log_size = log.stat().st_size if log.exists() else 0
         program = Program(
             f"peerd of {node}",
-            self.hosts[node].command(*with_hosts_file, *arguments),
+            host.command(*arguments),
             log,
             ready=lambda: self.probe(node, "startup", document),
         )
@@ -217,7 +211,7 @@ class Cluster:
                 self.ask(node, f"http://{host}:{ports.get(request['port'], request['port'])}{request['path']}")[0]
                 == 200
             )
-        except OSError:
+        except (OSError, EOFError):
             return False
 
     def _job(self, verb: str, document: Document) -> None:
@@ -263,15 +257,10 @@ def _object(version: str, kind: str, name: str, **metadata: Any) -> Document:
 def _get(url: str) -> tuple[int, Any]:
     match = re.fullmatch(r"http://([^/:]+):(\d+)(/.*)", url)
     assert match is not None
-    connection = http.client.HTTPConnection(match[1], int(match[2]), timeout=5)
-    try:
-        connection.request("GET", match[3])
-        answer = connection.getresponse()
-        body = answer.read()
-    finally:
-        connection.close()
-    is_json = answer.headers.get_content_type() == "application/json"
-    return answer.status, json.loads(body) if is_json else None
+    with Wire(match[1], int(match[2])) as wire:
+        answer = wire.ask(match[3])
+    is_json = answer.headers.get("content-type", "").startswith("application/json")
+    return answer.status, json.loads(answer.body) if is_json else None
 
 
 def members(cluster: Cluster, node: str) -> set[str]:
@@ -279,3 +268,9 @@ def members(cluster: Cluster, node: str) -> set[str]:
     return {
         one["name"] for one in cluster.ask(node, f"{NODE_URL}/api/v1/members")[1]["members"] if one["state"] == "alive"
     }
+
+
+def check_members(cluster: Cluster) -> None:
+    """Check that each node comes to see all others."""
+    for name in cluster.hosts:
+        assert becomes_true(lambda name=name: members(cluster, name) == set(cluster.hosts)), f"{name} lacks members"

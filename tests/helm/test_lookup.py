@@ -6,21 +6,14 @@ from pathlib import Path
 import pytest
 
 from tests.helm.api_server import ADMINISTRATOR, ApiServer
-from tests.helm.chart import CHART, Document, environment, helm, only, peerd_of, pod_specs, render
+from tests.helm.chart import CHART, Document, environment, only, peerd_of, pod_specs, render, template
 from tests.helm.scheduling import CORDONED, FULL, UNREACHABLE, can_be_scheduled
-from tests.support import yaml_texts
 
 
 def render_with_server(api: ApiServer, folder: Path, *arguments: str) -> list[Document]:
     """The objects that would be installed in this cluster."""
     kubeconfig = api.kubeconfig(folder / "kubeconfig", ADMINISTRATOR)
-    run = helm("template", "peerd", CHART, "--dry-run=server", "--kubeconfig", kubeconfig, *arguments)
-    assert run.returncode == 0, run.stderr
-    return yaml_texts.parse_all(run.stdout)
-
-
-def namespace(**annotations: str) -> Document:
-    return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "peerd-ns", "annotations": annotations}}
+    return template(CHART, "--dry-run=server", "--kubeconfig", kubeconfig, *arguments)
 
 
 @pytest.mark.parametrize("name", ["peerd-ca", "peerd-serf"])
@@ -50,18 +43,13 @@ def test_length_of_serf_key(api: ApiServer, tmp_path: Path) -> None:
     assert len(base64.b64decode(base64.b64decode(content), validate=True)) == 32
 
 
-def test_existing_namespace_is_not_in_release(api: ApiServer, tmp_path: Path) -> None:
-    """Otherwise Helm would delete it with the release."""
-    api.store(namespace())
-    assert "Namespace" not in {one["kind"] for one in render_with_server(api, tmp_path)}
-    api.store(namespace(**{"meta.helm.sh/release-name": "other"}))
-    assert "Namespace" not in {one["kind"] for one in render_with_server(api, tmp_path)}
-
-
-def test_namespace_of_release_is_kept(api: ApiServer, tmp_path: Path) -> None:
-    """Otherwise Helm would delete it at the next upgrade."""
-    api.store(namespace(**{"meta.helm.sh/release-name": "peerd"}))
-    assert only(render_with_server(api, tmp_path), "Namespace", "peerd-ns")
+@pytest.mark.parametrize("release", [None, "other", "peerd"])
+def test_existing_namespace_is_only_in_its_own_release(release: str | None, api: ApiServer, tmp_path: Path) -> None:
+    """Otherwise Helm would delete a foreign one with the release, or its own at the next upgrade."""
+    annotations = {"meta.helm.sh/release-name": release} if release else {}
+    api.store({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "peerd-ns", "annotations": annotations}})
+    names = [one["metadata"]["name"] for one in render_with_server(api, tmp_path) if one["kind"] == "Namespace"]
+    assert names == (["peerd-ns"] if release == "peerd" else [])
 
 
 @pytest.mark.parametrize(

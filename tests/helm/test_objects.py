@@ -16,7 +16,6 @@ from tests.helm.chart import (
     Document,
     containers,
     environment,
-    helm,
     is_hook,
     only,
     peerd_of,
@@ -24,6 +23,7 @@ from tests.helm.chart import (
     pod_templates,
     render,
     serve_of,
+    template,
     volumes,
     weight,
 )
@@ -285,7 +285,7 @@ class TestNames:
     def test_common_labels(self) -> None:
         values = {**MATRIX["all monitoring objects"]["peerd"], "startupTaint": {"key": "new"}}
         documents = render({"peerd": {**values, "commonLabels": {"team": "platform"}}})
-        for labelled in (*documents, *(template for _, template in pod_templates(documents))):
+        for labelled in (*documents, *(pod for _, pod in pod_templates(documents))):
             assert labelled["metadata"]["labels"]["team"] == "platform"
         assert peerd_of(documents)["spec"]["selector"] == {"matchLabels": {"app": "peerd"}}
 
@@ -519,9 +519,7 @@ class TestUninstall:
 
     @pytest.mark.parametrize("arguments", [(), ("--no-hooks",), ("--is-upgrade",)], ids=str)
     def test_rendered_files_do_not_uninstall(self, arguments: tuple[str, ...]) -> None:
-        run = helm("template", "peerd", CHART, *arguments)
-        workloads = [name for name, _ in pod_specs(yaml_texts.parse_all(run.stdout))]
-        assert workloads == ["peerd"], run.stderr
+        assert [name for name, _ in pod_specs(template(CHART, *arguments))] == ["peerd"]
 
     def test_hooks_can_be_disabled(self, rendered: Rendered) -> None:
         assert not [one for one in rendered("without uninstall hooks") if is_hook(one)]

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.containerd.folders import write_files
 from tests.docs.markdown import ROOT, Page, pages
 from tests.helm.chart import CHART, SCHEMA, VALUES, environment, render
 from tests.support import yaml_texts
@@ -61,12 +62,8 @@ def test_documented_memory() -> None:
 
 def test_restore_backup_of_azure_peerd(tmp_path: Path) -> None:
     """Azure/peerd moves all existing files to `_backup`, and writes its own files next to it."""
-    (tmp_path / "_backup" / "docker.io").mkdir(parents=True)
-    (tmp_path / "_backup" / "docker.io" / "hosts.toml").write_text("mine")
-    (tmp_path / "_backup" / ".hidden").write_text("mine too")
-    for registry in ("docker.io", "ghcr.io"):
-        (tmp_path / registry).mkdir()
-        (tmp_path / registry / "hosts.toml").write_text("https://localhost:30001")
+    write_files(tmp_path / "_backup", {"docker.io/hosts.toml": "mine", ".hidden": "mine too"})
+    write_files(tmp_path, dict.fromkeys(("docker.io/hosts.toml", "ghcr.io/hosts.toml"), "https://localhost:30001"))
     (block,) = Page.named("docs/migrating.md").blocks("sh")
     for _ in range(2):  # The second run must change nothing.
         subprocess.run(["sh", "-eu", "-c", block], check=True, env={"CERTS_D": str(tmp_path), "PATH": "/usr/bin:/bin"})

@@ -8,11 +8,13 @@ from functools import partial
 from pathlib import Path
 
 import click
+import pytest
 
 from app.cli import main
+from tests.containerd.folders import write_files
 from tests.helm.api_server import ADMINISTRATOR, Key
 from tests.helm.chart import CHART
-from tests.helm.cluster import MISSING_NODE, NODE_URL, Cluster, members, running_cluster
+from tests.helm.cluster import MISSING_NODE, NODE_URL, Cluster, check_members, running_cluster
 from tests.helm.values import DEFAULT_HOSTS
 from tests.support.needs import installed
 from tests.support.waiting import becomes_true
@@ -35,11 +37,8 @@ def test_install_upgrade_uninstall(tmp_path: Path) -> None:
     with running_cluster(tmp_path) as cluster:
         before = cluster.api.keys()
         for node in cluster.hosts:
-            original = cluster.node(node).path("/etc/containerd/certs.d/ghcr.io/hosts.toml")
-            original.parent.mkdir(parents=True)
-            original.write_text(ORIGINAL_FILE)
-            config = cluster.node(node).path("/etc/containerd/config.toml")
-            config.write_text(CONTAINERD_CONFIG)
+            files = {"certs.d/ghcr.io/hosts.toml": ORIGINAL_FILE, "config.toml": CONTAINERD_CONFIG}
+            write_files(cluster.node(node).path("/etc/containerd"), files)
 
         check_install(cluster)
         check_upgrade(cluster)
@@ -57,21 +56,15 @@ def check_install(cluster: Cluster) -> None:
         assert cluster.ask(name, f"http://{host.address}:5004/readyz")[0] == 200
         status = cluster.ask(name, f"{NODE_URL}/api/v1/status")[1]
         assert (status["node"]["name"], status["node"]["membership"]) == (name, "serf")
-        assert becomes_true(lambda name=name: members(cluster, name) == set(cluster.hosts)), (
-            f"{name} does not see all members"
-        )  # type: ignore[misc]
         files = cluster.mirror_files(name)
         assert set(files) == DEFAULT_HOSTS
         assert all(NODE_URL in text for text in files.values())
         assert "# my own" in files["ghcr.io"]
+    check_members(cluster)
     check_doctor(cluster)
     one, other = cluster.hosts
-    try:
+    with pytest.raises(ConnectionRefusedError):  # Another node must not reach the client endpoint.
         cluster.ask(one, f"http://{cluster.hosts[other].address}:30000/v2/")
-    except ConnectionRefusedError:
-        pass
-    else:
-        raise AssertionError("another node can reach the client endpoint")
     certificates = cluster.node(one).root / "pods" / "peerd" / "tls"
     assert {path.name: path.stat().st_mode & 0o777 for path in certificates.rglob("*.*")} == {
         f"{one}.crt": 0o644,
@@ -134,11 +127,9 @@ def check_upgrade(cluster: Cluster) -> None:
     given += ("--set", "peerd.takeOver=true", "--set", "peerd.priorityClassName=")
     assert "UNDER DISK PRESSURE" in cluster.helm("upgrade", "peerd", CHART, "--force", *given).stdout
     assert secrets(cluster) == secrets_before
+    check_members(cluster)
     for name in cluster.hosts:
         assert cluster.programs[name] is not programs[name]
-        assert becomes_true(lambda name=name: members(cluster, name) == set(cluster.hosts)), (
-            f"{name} does not see all members"
-        )  # type: ignore[misc]
         assert not cluster.programs[name].tail().splitlines()[-1].startswith("{")
 
 

@@ -224,23 +224,19 @@ def test_formats_of_hosts(hosts: str | list[str], names: list[str], tmp_path: Pa
     assert [str(one) for one in settings.hosts] == names
 
 
-def test_hosts_on_command_line() -> None:
-    for word, hosts in (
-        ("a.example b.example", "a.example b.example"),
-        ("{a.example,b.example}", "a.example b.example"),
-    ):
-        assert environment(render(None, "--set", f"peerd.hosts={word}"))["PEERD_HOSTS"] == hosts
-
-
-def test_k0s_is_recognised() -> None:
-    """It has a test for the paths in tests/docs, and k3s and RKE2 have theirs in tests/platforms."""
-    documents = render(None, "--kube-version", "v1.33.4+k0s")
-    assert environment(documents)["PEERD_CONTAINERD_CONFIG"] == "/etc/k0s/containerd.toml"
-
-
-def test_log_levels_of_azure_peerd() -> None:
-    assert environment(render({"peerd": {"logLevel": "warn"}}))["PEERD_LOG_LEVEL"] == "warning"
-    assert environment(render({"peerd": {"logLevel": "panic"}}))["PEERD_LOG_LEVEL"] == "error"
+@pytest.mark.parametrize(
+    ("argument", "variable", "value"),
+    [
+        ("--set=peerd.hosts=a.example b.example", "PEERD_HOSTS", "a.example b.example"),
+        ("--set=peerd.hosts={a.example,b.example}", "PEERD_HOSTS", "a.example b.example"),
+        # k0s has a test for the paths in tests/docs, and k3s and RKE2 have theirs in tests/platforms.
+        ("--kube-version=v1.33.4+k0s", "PEERD_CONTAINERD_CONFIG", "/etc/k0s/containerd.toml"),
+        pytest.param("--set=peerd.logLevel=warn", "PEERD_LOG_LEVEL", "warning", id="warn of Azure/peerd"),
+        pytest.param("--set=peerd.logLevel=panic", "PEERD_LOG_LEVEL", "error", id="panic of Azure/peerd"),
+    ],
+)
+def test_arguments_of_helm(argument: str, variable: str, value: str) -> None:
+    assert environment(render(None, argument))[variable] == value
 
 
 def test_registries_without_mirrors(rendered: Rendered, tmp_path: Path) -> None:

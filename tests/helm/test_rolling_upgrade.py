@@ -6,11 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.helm.chart import CHART, ROOT, Document, environment, helm, peerd_of
-from tests.helm.cluster import Cluster, members, running_cluster
+from tests.helm.chart import CHART, ROOT, Document, environment, peerd_of, template
+from tests.helm.cluster import Cluster, check_members, running_cluster
 from tests.support import yaml_texts
 from tests.support.needs import installed
-from tests.support.waiting import becomes_true
 
 RELEASED = "7d9460c"
 WITH_TAKE_OVER = "08c22b8"
@@ -55,9 +54,7 @@ def test_reused_values_of_released_chart(tmp_path: Path, released: Path) -> None
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
     shutil.copy(released / "deploy/helm/values.yaml", chart)
-    run = helm("template", "peerd", chart, values={"peerd": {"serf": {"rpcAddr": "127.0.0.1:7373"}}})
-    assert run.returncode == 0, run.stderr
-    daemon_set = peerd_of(yaml_texts.parse_all(run.stdout))
+    daemon_set = peerd_of(template(chart, values={"peerd": {"serf": {"rpcAddr": "127.0.0.1:7373"}}}))
     secrets = [one["secret"] for one in daemon_set["spec"]["template"]["spec"]["volumes"] if "secret" in one]
     assert {secret["secretName"] for secret in secrets} == {"peerd-ca"}
 
@@ -69,26 +66,14 @@ def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> Non
     shutil.copytree(CHART, chart)
     shutil.copy(released / "deploy/helm/values.yaml", chart)
 
-    def documents_of(folder: Path, *arguments: str) -> list[Document]:
-        run = helm("template", "peerd", folder, *arguments)
-        assert run.returncode == 0, run.stderr
-        return yaml_texts.parse_all(run.stdout)
-
-    before = documents_of(released / "deploy/helm")
-    after = documents_of(chart, "--set", "peerd.uninstall.restoreHosts=always")  # The hooks of a real upgrade.
+    before = template(released / "deploy/helm")
+    after = template(chart, "--set", "peerd.uninstall.restoreHosts=always")  # The hooks of a real upgrade.
     # An empty list of kept content is always mounted, so that the first entry needs no restart.
     assert environment(after) == environment(before) | {"PEERD_KEEP_FILE": "/run/peerd/keep/keep.yaml"}
     assert peerd_of(after)["spec"]["updateStrategy"] == peerd_of(before)["spec"]["updateStrategy"]
     assert sorted(one["kind"] for one in after) == sorted(["ConfigMap", *(one["kind"] for one in before)])
-    new = documents_of(chart, "--set", "peerd.startupTaint.key=new,peerd.priorityClassName=system-node-critical")
+    new = template(chart, "--set", "peerd.startupTaint.key=new,peerd.priorityClassName=system-node-critical")
     assert {"CronJob", "ResourceQuota"} <= {one["kind"] for one in new}
-
-
-def check_members(cluster: Cluster) -> None:
-    for name in cluster.hosts:
-        assert becomes_true(lambda name=name: members(cluster, name) == set(cluster.hosts)), (
-            f"{name} does not see all members"
-        )  # type: ignore[misc]
 
 
 def serf_port(cluster: Cluster, name: str) -> int:

@@ -2,12 +2,13 @@
 
 import os
 import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import CHART, Document
 from tests.support.commands import completed
+from tests.support.waiting import becomes_true
 
 SCRIPT = CHART / "files" / "uninstall.py"
 NODES = 250
@@ -41,8 +42,8 @@ def add_daemon_set(api: ApiServer, name: str, pods: int) -> None:
     api.store(daemon_set, status=status)
 
 
-def run(api: ApiServer, folder: Path, step: str, daemon_set: str, *, seconds: float) -> tuple[int, str]:
-    """Run the script. Returns its exit code and its log."""
+def run(api: ApiServer, folder: Path, step: str, daemon_set: str, *, seconds: float, code: int) -> str:
+    """Run the script, which must exit with `code`. Returns its log."""
     kubeconfig = api.kubeconfig(folder / "kubeconfig", ADMINISTRATOR)
     arguments = (
         step,
@@ -54,7 +55,8 @@ def run(api: ApiServer, folder: Path, step: str, daemon_set: str, *, seconds: fl
     result = completed(
         [sys.executable, SCRIPT, *arguments], timeout=60, env={"PATH": os.defpath, "KUBECONFIG": str(kubeconfig)}
     )
-    return result.returncode, result.stderr
+    assert result.returncode == code, result.stderr
+    return result.stderr
 
 
 def test_unfinished_nodes_are_named(api: ApiServer, tmp_path: Path) -> None:
@@ -62,8 +64,7 @@ def test_unfinished_nodes_are_named(api: ApiServer, tmp_path: Path) -> None:
         add_node(api, name)
         add_pod(api, name, app="restore", is_ready=name == "done")
     add_daemon_set(api, "restore", pods=3)
-    code, output = run(api, tmp_path, "wait", "restore", seconds=0)
-    assert code == 1
+    output = run(api, tmp_path, "wait", "restore", seconds=0, code=1)
     assert output.splitlines()[-1] == "after 0 s, nodes whose files are not restored yet: (1 without a pod) stuck"
 
 
@@ -72,16 +73,14 @@ def test_full_node_is_tried_and_then_skipped(api: ApiServer, tmp_path: Path) -> 
         add_node(api, name, is_full=True)
         add_pod(api, name, app="restore", is_ready=name == "restored")
     add_daemon_set(api, "restore", pods=2)
-    code, output = run(api, tmp_path, "wait", "restore", seconds=4)
-    assert code == 0, output
+    output = run(api, tmp_path, "wait", "restore", seconds=4, code=0)
     assert [line for line in output.splitlines() if "skipped" in line] == [
         "skipped stuck, because its disk is full: run `peerd hosts restore` there"
     ]
 
 
 def test_stop_without_daemon_set(api: ApiServer, tmp_path: Path) -> None:
-    code, output = run(api, tmp_path, "stop", "peerd", seconds=0)
-    assert code == 0, output
+    run(api, tmp_path, "stop", "peerd", seconds=0, code=0)
 
 
 def test_stop_waits_for_last_pod(api: ApiServer, tmp_path: Path) -> None:
@@ -89,22 +88,12 @@ def test_stop_waits_for_last_pod(api: ApiServer, tmp_path: Path) -> None:
     add_pod(api, "slow", app="peerd")
     add_daemon_set(api, "peerd", pods=1)
 
-    def drain() -> None:
-        """End the pod after the script has listed it."""
-        while not [one for one in api.requests if one[1] == "list" and one[2].endswith("/pods")]:
-            if deleted.wait(0.05):
-                return
+    with ThreadPoolExecutor(1) as thread:
+        script = thread.submit(run, api, tmp_path, "stop", "peerd", seconds=30, code=0)
+        # End the pod after the script has listed it.
+        assert becomes_true(lambda: any(one[1] == "list" and one[2].endswith("/pods") for one in api.requests), 60)
         api.remove(("pods", "peerd-ns", "peerd-slow"))
-
-    deleted = threading.Event()
-    kubelet = threading.Thread(target=drain)
-    kubelet.start()
-    try:
-        code, output = run(api, tmp_path, "stop", "peerd", seconds=30)
-    finally:
-        deleted.set()
-        kubelet.join()
-    assert code == 0, output
+    output = script.result()
     assert api.keys() == {("nodes", "", "slow")}
     assert output.splitlines() == [
         "nodes on which peerd still runs: slow",
@@ -117,16 +106,14 @@ def test_nodes_are_listed_in_pages(api: ApiServer, tmp_path: Path) -> None:
         add_node(api, f"node-{number}", is_ready=number != NODES - 1)
         add_pod(api, f"node-{number}", app="restore", is_ready=number != NODES - 1)
     add_daemon_set(api, "restore", pods=NODES)
-    code, output = run(api, tmp_path, "wait", "restore", seconds=30)
-    assert code == 0, output
+    output = run(api, tmp_path, "wait", "restore", seconds=30, code=0)
     assert f"skipped node-{NODES - 1}, because it is not ready" in output
     asked = [path for _, _, path in api.requests if path.endswith("/nodes")]
     assert len(asked) >= 3
 
 
 def test_failing_requests_are_retried_until_timeout(api: ApiServer, tmp_path: Path) -> None:
-    code, output = run(api, tmp_path, "wait", "restore", seconds=0)
-    assert code == 1
+    output = run(api, tmp_path, "wait", "restore", seconds=0, code=1)
     assert "404" in output
     assert "trying again" in output
     assert output.splitlines()[-1] == "after 0 s, nodes whose files are not restored yet: unknown"

@@ -84,8 +84,12 @@ class Run:
         assert self.server.counts() == self.added
 
 
-def test_recurring_event_has_count() -> None:
-    run = Run()
+@pytest.fixture
+def run() -> Run:
+    return Run()
+
+
+def test_recurring_event_has_count(run: Run) -> None:
     for _ in range(3):
         run.add(Reason.CONNECTED, Reason.DISCONNECTED)
         run.pass_seconds(5.0)
@@ -96,8 +100,7 @@ def test_recurring_event_has_count() -> None:
 
 
 @pytest.mark.parametrize("fault", ["down", "response lost", "busy"])
-def test_events_survive_a_minute_of_faults(fault: str) -> None:
-    run = Run()
+def test_events_survive_a_minute_of_faults(fault: str, run: Run) -> None:
     run.add(Reason.INITIALIZING)
     run.pass_seconds(1.0)
     run.pass_seconds(1.0, fault)
@@ -116,8 +119,7 @@ def test_events_survive_a_minute_of_faults(fault: str) -> None:
     run.write_all()
 
 
-def test_events_are_written_in_order_of_latest_occurrence() -> None:
-    run = Run()
+def test_events_are_written_in_order_of_latest_occurrence(run: Run) -> None:
     run.add(Reason.INITIALIZING, Reason.CONNECTED, Reason.ACTIVE, Reason.DISCONNECTED, Reason.CONNECTED)
     run.pass_seconds(1.0)
     assert [event.occurrence.reason for event in run.server.events.values()] == [
@@ -128,8 +130,7 @@ def test_events_are_written_in_order_of_latest_occurrence() -> None:
     ]
 
 
-def test_unstable_node_is_rate_limited() -> None:
-    run = Run()
+def test_unstable_node_is_rate_limited(run: Run) -> None:
     for _ in range(2000):
         run.add(Reason.DISCONNECTED, Reason.CONNECTED)
         run.pass_seconds(2.0)
@@ -138,8 +139,7 @@ def test_unstable_node_is_rate_limited() -> None:
     assert run.added[Reason.CONNECTED] == 2000
 
 
-def test_forbidden_event_is_retried_every_few_minutes() -> None:
-    run = Run()
+def test_forbidden_event_is_retried_every_few_minutes(run: Run) -> None:
     run.add(Reason.INITIALIZING)
     run.pass_seconds(3000.0, "forbidden")
     assert 10 <= run.attempts <= 21
@@ -161,8 +161,7 @@ async def test_invalid_event_is_dropped_and_later_ones_are_written(caplog: pytes
     assert "cannot write the Kubernetes event P2PInitializing: 422; this event is dropped" in caplog.messages
 
 
-def test_event_during_attempt_is_written_afterwards() -> None:
-    run = Run()
+def test_event_during_attempt_is_written_afterwards(run: Run) -> None:
     run.add(Reason.CONNECTED)
     (event,) = run.queue.pending
     run.add(Reason.CONNECTED)
@@ -172,23 +171,20 @@ def test_event_during_attempt_is_written_afterwards() -> None:
 
 
 @pytest.mark.parametrize(("retry_after_seconds", "deadline"), [(20.0, 20.0), (1e9, 300.0)])
-def test_retry_after(retry_after_seconds: float, deadline: float) -> None:
-    run = Run()
+def test_retry_after(retry_after_seconds: float, deadline: float, run: Run) -> None:
     run.add(Reason.CONNECTED)
     run.queue.failed(Unavailable("429", retry_after_seconds), now=0.0)
     assert run.queue.due_at == deadline
 
 
-def test_clock_set_back() -> None:
-    run = Run()
+def test_clock_set_back(run: Run) -> None:
     run.add(Reason.CONNECTED)
     run.queue.add(Occurrence(Reason.CONNECTED, "Normal", ""), wall=MONDAY - timedelta(days=1))
     (event,) = run.queue.pending
     assert (event.first, event.last) == (MONDAY, MONDAY)
 
 
-def test_close_ignores_rate_limit_and_backoff() -> None:
-    run = Run()
+def test_close_ignores_rate_limit_and_backoff(run: Run) -> None:
     for _ in range(WRITES_BURST * 2):
         run.add(Reason.CONNECTED)
         run.pass_seconds(0.1)

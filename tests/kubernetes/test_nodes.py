@@ -15,7 +15,6 @@ from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.blob_store import BlobStore
 from tests.support.commands import output_of
-from tests.support.made import content
 from tests.support.nodes import INSECURE, Node, end_node, start_node
 
 TAINT = "example.com/peerd"
@@ -62,9 +61,12 @@ def two_nodes(start: Start) -> tuple[Node, Node]:
     """Two connected nodes."""
     first = start(1, *INSECURE)
     second = start(2, *INSECURE, "--join", f"{first.host}:{first.gossip_port}", "--log-level", "debug")
-    for node in (first, second):
-        node.program.wait_until_ready()
-    return first, second
+    return ready(first), ready(second)
+
+
+def ready(node: Node) -> Node:
+    node.program.wait_until_ready()
+    return node
 
 
 def reasons(server: Server, pod: str) -> list[tuple[str, int]]:
@@ -87,13 +89,6 @@ def wait_for_log(node: Node, text: str, count: int = 1) -> None:
     node.program.wait_until(lambda: node.program.log.read_text().count(text) >= count, f"logging {text!r}, x{count}")
 
 
-def create_file(blob_store: BlobStore, name: str, size: int) -> tuple[bytes, str]:
-    """Create a file in the blob store. Returns its content and URL."""
-    data = content(name, size)
-    (blob_store.files / name).write_bytes(data)
-    return data, f"{blob_store.url}/{name}"
-
-
 def fetch(node: Node, url: str) -> bytes:
     reply = node.ask(f"/blobs/{url}")
     assert reply.status == 200, reply
@@ -105,7 +100,7 @@ def test_events_of_two_nodes(server: Server, two_nodes: tuple[Node, Node], blob_
     first, second = two_nodes
     for node in two_nodes:
         wait_for(server, node, "P2PInitializing", "P2PConnected")
-    data, url = create_file(blob_store, "shared", 3 << 20)
+    url, data = blob_store.publish("shared", 3 << 20)
     assert fetch(first, url) == data
     assert fetch(second, url) == data
     wait_for(server, second, "P2PActive")
@@ -173,7 +168,7 @@ def test_events_during_outage_are_written_once(
         fake_server.stop()
     else:
         fake_server.faults.drops_responses = True
-    data, url = create_file(blob_store, "meanwhile", 2 << 20)
+    url, data = blob_store.publish("meanwhile", 2 << 20)
     assert fetch(first, url) == data
     assert fetch(second, url) == data, "downloads do not need the API server"
     wait_for_log(second, "queued the Kubernetes event P2PActive")
@@ -201,15 +196,13 @@ class TestZone:
         assert zones == {"node-1": "zone-1", "node-2": "zone-2"}
 
     def test_zone_option(self, fake_server: FakeApiServer, start: Start) -> None:
-        node = start(1, *INSECURE, "--zone", "mine")
-        node.program.wait_until_ready()
+        node = ready(start(1, *INSECURE, "--zone", "mine"))
         assert node.members()["node-1"]["zone"] == "mine"
         assert [path for _, path, _ in fake_server.asked if "/nodes/" in path] == []
 
     def test_zone_times_out(self, fake_server: FakeApiServer, start: Start) -> None:
         fake_server.faults.delay_seconds = 3600.0
-        node = start(1, *INSECURE)
-        node.program.wait_until_ready()
+        node = ready(start(1, *INSECURE))
         assert node.members()["node-1"]["zone"] in ("", None)
         assert "no zone: Kubernetes did not answer within 5 s" in node.program.log.read_text()
 
@@ -217,8 +210,7 @@ class TestZone:
 class TestStartupTaint:
     @pytest.mark.parametrize("server", ["fake_server", "kube_apiserver"], indirect=True)
     def test_removed_when_other_nodes_are_known(self, server: Server, start: Start) -> None:
-        first = start(3, *INSECURE)
-        first.program.wait_until_ready()
+        first = ready(start(3, *INSECURE))
         new = start(4, *INSECURE, "--join", f"{first.host}:{first.gossip_port}", "--startup-taint", TAINT)
         new.program.wait_until(lambda: server.taints("worker-4") == ["gpu"], "without its taint")
         assert new.sees_alive(2)
@@ -246,9 +238,8 @@ class TestFaults:
         self, fake_server: FakeApiServer, start: Start, blob_store: BlobStore
     ) -> None:
         fake_server.faults.forbidden = {("create", "events"), ("get", "nodes"), ("get", "pods")}
-        node = start(1, *INSECURE, POD_UID="")
-        node.program.wait_until_ready()
-        data, url = create_file(blob_store, "alone", 1 << 20)
+        node = ready(start(1, *INSECURE, POD_UID=""))
+        url, data = blob_store.publish("alone", 1 << 20)
         assert fetch(node, url) == data
         node.program.wait_until(lambda: ("POST", EVENTS, 403) in fake_server.asked, "refused")
         end_node(node)
@@ -259,15 +250,13 @@ class TestFaults:
         assert fake_server.writes == []
 
     def test_silent_server_does_not_delay_shutdown(self, fake_server: FakeApiServer, start: Start) -> None:
-        node = start(1, *INSECURE, "--zone", "mine")
-        node.program.wait_until_ready()
+        node = ready(start(1, *INSECURE, "--zone", "mine"))
         wait_for(fake_server, node, "P2PInitializing")
         fake_server.faults.delay_seconds = 3600.0
         end_node(node)
 
     def test_pod_without_service_account(self, fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
-        node = start(1, *INSECURE, KUBERNETES_SERVICE_PORT="")
-        node.program.wait_until_ready()
+        node = ready(start(1, *INSECURE, KUBERNETES_SERVICE_PORT=""))
         assert "this pod has no service account" in node.program.log.read_text()
         assert fake_server.asked == []
 
