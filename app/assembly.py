@@ -127,7 +127,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     _warn(settings, metrics)
     threads, advertiser, held = await enter(Threads()), Advertiser(), stored_holdings(Layout(settings.cache_dir))
     cache = await enter(
-        ChunkCache.open(
+        ChunkCache(
             settings.cache_dir,
             quota=settings.cache_size,
             min_free=settings.cache_min_free,
@@ -137,7 +137,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
             corrupt=metrics.corrupt.labels("cache").inc,
             listener=advertiser.holder(),
             kept=frozenset(parts_of(held.values())),
-        )
+        ).open()
     )
     upstream = await enter(opened_upstream(settings, environ, threads.upstream, on_refused=metrics.refused))
     until_handover = await enter(AsyncExitStack())

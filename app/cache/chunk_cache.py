@@ -86,13 +86,12 @@ class ChunkCache:
     """Entries by key, each with its cached chunks.
 
     `quota` is the configured limit for `disk_bytes`, and `limit` the current one. `used_bytes` are those of all chunks,
-    and `kept_bytes` the part of them that is never evicted (`keep`).
+    and `kept_bytes` the part of them that is never evicted (`keep`, and at first `kept`).
     """
 
     def __init__(
         self,
-        layout: Layout,
-        ownership: Ownership,
+        root: Path,
         *,
         quota: int,
         chunk_size: int,
@@ -104,8 +103,7 @@ class ChunkCache:
         listener: HeldListener = NO_LISTENER,
         kept: frozenset[str] = frozenset(),
     ) -> None:
-        self.layout = layout
-        self._ownership = ownership
+        self.layout = Layout(root)
         self.quota = quota
         self.room = room_on(Disk(quota, quota), NO_RESERVE, used=0)
         self._min_free = min_free
@@ -133,54 +131,27 @@ class ChunkCache:
         self._tasks = Tasks()
         self._is_handed_over = False
 
-    @classmethod
     @asynccontextmanager
-    async def open(
-        cls,
-        root: Path,
-        *,
-        quota: int,
-        chunk_size: int,
-        threads: Threads,
-        min_free: Reserve = NO_RESERVE,
-        clock: Callable[[], float] = time.monotonic,
-        evicted: Callable[[int], None] = lambda _count: None,
-        corrupt: Callable[[], None] = lambda: None,
-        listener: HeldListener = NO_LISTENER,
-        kept: frozenset[str] = frozenset(),
-    ) -> "AsyncIterator[ChunkCache]":
-        """Open the cache in `root`, with everything that earlier runs left there. `kept` is as in `keep`.
+    async def open(self) -> "AsyncIterator[ChunkCache]":
+        """Own the folder within this block, and load everything that earlier runs left there.
 
         Raises:
             CacheRefused: another node uses the folder, it cannot be created or written, or its kept content has
                 another chunk size.
             OSError: the cached content cannot be read.
         """
-        layout = Layout(root)
-        with owned(layout) as ownership:
-            cache = cls(
-                layout,
-                ownership,
-                quota=quota,
-                chunk_size=chunk_size,
-                threads=threads,
-                min_free=min_free,
-                clock=clock,
-                evicted=evicted,
-                corrupt=corrupt,
-                listener=listener,
-                kept=kept,
-            )
-            await threads.disk(cache._load)
-            if len(cache) >= _FREEZE_ENTRIES:
+        with owned(self.layout) as ownership:
+            self._ownership: Ownership = ownership
+            await self._threads.disk(self._load)
+            if len(self) >= _FREEZE_ENTRIES:
                 gc.freeze()
-            cache.make_room(0)
-            listener.held(cache.advertised())
-            async with cache._tasks:
-                cache._tasks.create_task(cache._wait_for_former_owner(), name="former owner of the cache")
-                cache._tasks.create_task(cache._watch_disk(), name="free space of the cache's disk")
-                yield cache
-            for entry in cache:
+            self.make_room(0)
+            self._listener.held(self.advertised())
+            async with self._tasks:
+                self._tasks.create_task(self._wait_for_former_owner(), name="former owner of the cache")
+                self._tasks.create_task(self._watch_disk(), name="free space of the cache's disk")
+                yield self
+            for entry in self:
                 entry.close()
 
     def _load(self) -> None:

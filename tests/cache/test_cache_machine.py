@@ -103,9 +103,9 @@ class CacheMachine(RuleBasedStateMachine):
     async def _open(self) -> None:
         threads = await self.stack.enter_async_context(Threads())
         self.listener = Listener()
-        opened = ChunkCache.open(
+        opened = ChunkCache(
             self.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock, listener=self.listener
-        )
+        ).open()
         self.cache = await self.stack.enter_async_context(opened)
         self.pinned = {}
 

@@ -108,7 +108,7 @@ async def test_kept_bytes_follow_the_set_and_a_purge(tmp_path: Path) -> None:
 async def restarted(root: Path, chunk_size: int = CHUNK, kept: frozenset[str] = KEPT) -> AsyncIterator[ChunkCache]:
     async with (
         Threads() as threads,
-        ChunkCache.open(root, quota=1 << 20, chunk_size=chunk_size, threads=threads, kept=kept) as cache,
+        ChunkCache(root, quota=1 << 20, chunk_size=chunk_size, threads=threads, kept=kept).open() as cache,
     ):
         yield cache
 

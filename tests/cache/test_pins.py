@@ -20,7 +20,7 @@ CHUNK = 1 << 20
 async def test_pinned_chunk_is_evicted_only_after_its_release(tmp_path: Path, readers: int) -> None:
     async with (
         Threads() as threads,
-        ChunkCache.open(tmp_path, quota=8 * CHUNK, chunk_size=CHUNK, threads=threads) as cache,
+        ChunkCache(tmp_path, quota=8 * CHUNK, chunk_size=CHUNK, threads=threads).open() as cache,
     ):
         pinned, other = (store(cache, Meta(ContentKey(f"url:{name}"), CHUNK, CHUNK), bytes(CHUNK)) for name in "ab")
         pinned.readers = readers

@@ -162,7 +162,9 @@ class Gates:
     async def node(self, mode: Mode = Mode.AUTO) -> GatedNode:
         """Add a node."""
         self.started += 1
-        opening = ChunkCache.open(self.folder / str(self.started), quota=1 << 20, chunk_size=4096, threads=self.threads)
+        opening = ChunkCache(
+            self.folder / str(self.started), quota=1 << 20, chunk_size=4096, threads=self.threads
+        ).open()
         self.nodes.append(GatedNode(self, await self.stack.enter_async_context(opening), mode))
         return self.nodes[-1]
 

@@ -36,7 +36,7 @@ async def test_a_copy_needs_a_proof(tmp_path: Path, report: Report, is_trusted: 
         async def reports(self, *_: object, **__: object) -> list[Report]:
             return [report]
 
-    async with Threads() as threads, ChunkCache.open(tmp_path, quota=1, chunk_size=1, threads=threads) as cache:
+    async with Threads() as threads, ChunkCache(tmp_path, quota=1, chunk_size=1, threads=threads).open() as cache:
         records = Records(cache, dict)
         ledger = Ledger(records, Witnesses(), Fingerprints())
         for _ in range(2):

@@ -26,7 +26,7 @@ PRIVATE, SCOPE = Record(is_private=True, grants={"alice": 4}), Name.of_scope("re
 async def cache(tmp_path: Path) -> AsyncIterator[ChunkCache]:
     async with (
         Threads() as threads,
-        ChunkCache.open(tmp_path, quota=1 << 20, chunk_size=4096, threads=threads) as cache,
+        ChunkCache(tmp_path, quota=1 << 20, chunk_size=4096, threads=threads).open() as cache,
     ):
         yield cache
 

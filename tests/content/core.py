@@ -162,9 +162,9 @@ async def running_core(
     counts = Counts()
     async with (
         Threads() as threads,
-        ChunkCache.open(
+        ChunkCache(
             root, quota=quota, min_free=min_free, chunk_size=chunk_size, threads=threads, clock=clock, listener=listener
-        ) as cache,
+        ).open() as cache,
         Tasks() as tasks,
     ):
         flights = Flights(

@@ -87,7 +87,7 @@ class PowerLoss(RuleBasedStateMachine):
 
     async def _open(self) -> None:
         threads = await self.stack.enter_async_context(Threads())
-        open_cache = ChunkCache.open(self.disk.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock)
+        open_cache = ChunkCache(self.disk.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock).open()
         self.cache = await self.stack.enter_async_context(open_cache)
         self.names = NameTable(self.cache.layout)
 
@@ -290,7 +290,7 @@ def _correct_checksum(text: str, index: int) -> bytes:
 
 @asynccontextmanager
 async def open_cache(root: Path) -> AsyncIterator[ChunkCache]:
-    async with Threads() as threads, ChunkCache.open(root, quota=QUOTA, chunk_size=CHUNK, threads=threads) as cache:
+    async with Threads() as threads, ChunkCache(root, quota=QUOTA, chunk_size=CHUNK, threads=threads).open() as cache:
         yield cache
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout, Meta
-from app.cache.ownership import owned
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.key import ContentKey
@@ -46,11 +45,9 @@ class NeverReady:
 @asynccontextmanager
 async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool) -> AsyncIterator[NeverReady]:
     source, meta = NeverReady(), Meta(ContentKey("url:test"), 64 * CHUNK, CHUNK)
-    layout = Layout(tmp_path)
-    layout.prepare()
+    Layout(tmp_path).prepare()
     clock = asyncio.get_running_loop().time
-    with owned(layout) as ownership:
-        cache = ChunkCache(layout, ownership, quota=1 << 20, chunk_size=CHUNK, threads=Threads(), clock=clock)
+    cache = ChunkCache(tmp_path, quota=1 << 20, chunk_size=CHUNK, threads=Threads(), clock=clock)
     entry = cache.create(meta)
     entry.readers = 1
     async with Tasks() as tasks:

@@ -98,7 +98,7 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
     images, facts = Images(), Facts("a", None, NO_LISTENER)
     async with (
         Threads() as threads,
-        ChunkCache.open(folder / "cache", quota=MIB, chunk_size=MIB, threads=threads) as cache,
+        ChunkCache(folder / "cache", quota=MIB, chunk_size=MIB, threads=threads).open() as cache,
         Tasks() as tasks,
     ):
         source = cast("Any", images)

@@ -128,7 +128,7 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
     now, data = 0.0, b"x" * 4000
     async with (
         Threads() as threads,
-        ChunkCache.open(tmp_path, quota=1 << 20, chunk_size=4096, threads=threads, clock=lambda: now) as cache,
+        ChunkCache(tmp_path, quota=1 << 20, chunk_size=4096, threads=threads, clock=lambda: now).open() as cache,
     ):
         entries = []
         for letter in "ab":
