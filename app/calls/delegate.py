@@ -31,7 +31,7 @@ from starlette.responses import Response
 
 from app.calls import table
 from app.concurrency.single_flight import mark_retrieved
-from app.consent import Access
+from app.consent.access import Access
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution

@@ -4,9 +4,14 @@ import time
 from collections.abc import Callable
 
 from app.concurrency.tasks import Tasks
-from app.consent import Access, Gate, Ledger, Mode, Outages, Records, StrictGate
-from app.consent.ledger import Witnesses
+from app.consent.access import Access
+from app.consent.gate import Gate
+from app.consent.ledger import Ledger, Witnesses
+from app.consent.outages import Outages
 from app.consent.pulled import PulledImages
+from app.consent.records import Records
+from app.consent.rule import Mode
+from app.consent.strict import StrictGate
 from app.consent.subject import Kept
 from app.containerd.store import ContainerdStore
 from app.observability.labels import Labels

@@ -3,7 +3,9 @@
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from app.consent import ANONYMOUS, Authority, Gate, Identity, Inconclusive, Standing, Version
+from app.consent.gate import Gate
+from app.consent.rule import ANONYMOUS, Identity, Standing
+from app.consent.subject import Authority, Inconclusive, Version
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.hub.files import HubFile

@@ -10,7 +10,7 @@ from cachetools import LRUCache
 
 from app.cache.hashing import pieces_of
 from app.cache.open_file import Slice
-from app.consent import Access
+from app.consent.access import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey

@@ -14,8 +14,10 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from app.consent import ANONYMOUS, Access, Identity, Subject, Version
+from app.consent.access import Access
 from app.consent.outages import SILENT_SECONDS
+from app.consent.rule import ANONYMOUS, Identity
+from app.consent.subject import Subject, Version
 from app.content.json_text import parsed
 from app.content.location import FileAtUrl
 from app.content.names import Name

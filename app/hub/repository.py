@@ -6,7 +6,7 @@ Answers requests from the listing, in any spelling.
 from contextlib import suppress
 from dataclasses import dataclass
 
-from app.consent import Access
+from app.consent.access import Access
 from app.consent.outages import NoAnswer, Substitute
 from app.content.location import FileAtUrl
 from app.content.names import Resolution

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from app.consent import Inconclusive
+from app.consent.subject import Inconclusive
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.errors import PeerdError, SourceLied, UpstreamUnavailable

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from app.calls.documents import PullInstruction
-from app.consent import Access, Staleness
+from app.consent.access import Access, Staleness
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.reference import FileReference, ImageReference, ModelReference, full_text

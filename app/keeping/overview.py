@@ -11,7 +11,7 @@ from app.calls.documents import GoalQuestion, GoalReport, GoalReports, GoalState
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
 from app.concurrency.single_flight import SingleFlight
-from app.consent import Records
+from app.consent.records import Records
 from app.consent.rule import PUBLIC
 from app.content.digest import Digest
 from app.content.key import ContentKey

@@ -19,7 +19,7 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
 from app.calls.documents import PullInstruction
-from app.consent import Access
+from app.consent.access import Access
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
 from app.content.byte_range import ByteRange

@@ -16,7 +16,7 @@ from functools import partial
 from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
 from app.calls.documents import PullInstruction, PullProgress, PullState
-from app.consent import Access
+from app.consent.access import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.image_walk import ImageWalk, skipped_layer

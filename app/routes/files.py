@@ -12,7 +12,7 @@ from urllib.parse import unquote, urlsplit
 from fastapi import Request
 from starlette.responses import Response
 
-from app.consent import Access
+from app.consent.access import Access
 from app.content.location import FileAtUrl
 from app.content.url_digest import digest_in_url
 from app.errors import BadRequest, RangeNotSatisfiable

@@ -16,7 +16,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from app import docker_hub
-from app.consent import Staleness
+from app.consent.access import Staleness
 from app.consent.logins import Turn
 from app.containerd.mirrors import RegistryName
 from app.content.digest import Digest

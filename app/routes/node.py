@@ -8,7 +8,7 @@ from typing import Literal
 from fastapi import Request
 
 from app.cache.chunk_cache import ChunkCache
-from app.consent import Access
+from app.consent.access import Access
 from app.consent.logins import Logins
 from app.containerd.store import ContainerdStore
 from app.doctor.watch import MirroringFaults

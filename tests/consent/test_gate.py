@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from app.consent import ANONYMOUS, Identity, Mode
 from app.consent.gate import REFUSED_SECONDS
+from app.consent.rule import ANONYMOUS, Identity, Mode
 from app.consent.strict import PUBLIC_SECONDS
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates

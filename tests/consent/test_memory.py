@@ -1,7 +1,7 @@
 """How long answers of upstream are remembered."""
 
-from app.consent import Identity
 from app.consent.memory import ConsentMemory, Granted
+from app.consent.rule import Identity
 from tests.consent.gates import ALICE, BOB, LAYER, subject
 
 YES, ASKED = Granted(None, 7), subject(LAYER)

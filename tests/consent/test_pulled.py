@@ -4,8 +4,8 @@ import pytest
 
 from app.cache.layout import Meta
 from app.cache.small import store
-from app.consent import ANONYMOUS
 from app.consent.pulled import PulledImages
+from app.consent.rule import ANONYMOUS
 from app.containerd.store.inventory import HeldBlob, Image, Inventory, ShareRule, difference, take_inventory
 from app.content.digest import Digest
 from app.content.key import ContentKey

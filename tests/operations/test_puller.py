@@ -11,7 +11,7 @@ import pytest
 
 from app.cache.layout import Meta
 from app.calls.documents import PullInstruction
-from app.consent import Access
+from app.consent.access import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey

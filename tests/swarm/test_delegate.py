@@ -15,7 +15,7 @@ from app.cache.small import store
 from app.calls import delegate
 from app.calls.delegate import NameDelegate, NameRoutes
 from app.concurrency.threads import Threads
-from app.consent import Access
+from app.consent.access import Access
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested

@@ -15,7 +15,7 @@ from typing import Any, Literal
 from starlette.responses import Response
 
 from app.cache.open_file import Slice
-from app.consent import Access
+from app.consent.access import Access
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
