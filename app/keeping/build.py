@@ -27,7 +27,6 @@ from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller
 from app.settings import Settings
 from app.upstream import UpstreamSource
-from app.upstream.auth.credentials import CredentialFile
 
 
 class Keeping:
@@ -65,14 +64,7 @@ class Keeping:
         """Pursue this node's goals until `tasks` end."""
         settings, kept, access = self._settings, self.versions.list, consent.own_access
         sources: list[GoalSource] = [self._next] if settings.prepare else []
-        fetcher = Fetcher(
-            puller,
-            self.versions,
-            access,
-            upstream=self._upstream,
-            pull_through=settings.pull_through,
-            credentials=CredentialFile(settings.registry_auth),
-        )
+        fetcher = Fetcher(settings, puller, self.versions, access, self._upstream)
         if settings.keep_file is None:
             kept.holdings.give_up(set(kept.holdings))
         else:

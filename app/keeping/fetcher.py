@@ -22,6 +22,7 @@ from app.keeping.holdings import Holding
 from app.keeping.rules import Sighting, version_to_keep
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller, PullJob, Via
+from app.settings import Settings
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
 
@@ -38,31 +39,23 @@ class Fetcher:
     """Checks and downloads kept goals.
 
     Args:
+        settings: the password of a hub's host in `--registry-auth` is this node's token for it.
         puller: downloads.
         versions: what this node and others keep.
         access: with this node's credentials.
         upstream: is asked directly where a remembered answer will not do.
-        pull_through: whether this node fetches from registries.
-        credentials: the password of a hub's host is this node's token for it.
     """
 
     def __init__(
-        self,
-        puller: Puller,
-        versions: KeptVersions,
-        access: Access,
-        *,
-        upstream: UpstreamSource,
-        pull_through: bool,
-        credentials: CredentialFile,
+        self, settings: Settings, puller: Puller, versions: KeptVersions, access: Access, upstream: UpstreamSource
     ) -> None:
         self._puller = puller
         self._versions = versions
         self._holdings = versions.list.holdings
         self._access = access
         self._upstream = upstream
-        self._pull_through = pull_through
-        self._credentials = credentials
+        self._pull_through = settings.pull_through
+        self._credentials = CredentialFile(settings.registry_auth)
         self._slots = asyncio.Semaphore(PARALLEL_GOALS)
 
     async def fetch(self, progress: Progress) -> None:
