@@ -20,7 +20,8 @@ from app.fetching.in_order import InOrder
 from app.fetching.limit import Limit, Limits, OwnSchedule, Scheduler
 from app.hub.hub import Hub
 from app.observability.metrics import Metrics
-from app.reading.build import Core, Sources
+from app.reading.build import Core
+from app.reading.library import Sources
 from app.server.messages import App
 from app.settings import Settings
 from app.swarm.client import PeerClient, Peers

@@ -228,7 +228,6 @@ def open_hubs(
 ) -> dict[str, Hub]:
     """The hubs of `--hub`, by name."""
     documents = Documents(
-        core.cache,
         core.reader,
         core.sources.catalogues,
         kind="file",

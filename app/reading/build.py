@@ -1,7 +1,6 @@
 """Builds the core: the objects between a request and its bytes."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable
 
 from app.cache.advertised import HeldListener
 from app.cache.chunk_cache import ChunkCache
@@ -9,36 +8,19 @@ from app.cache.table import NameTable
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
-from app.content.key import ContentKey
-from app.content.names import Name
-from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDelegate, Upstream
+from app.content.source import Content
 from app.fetching.fetch import FetchCounter
 from app.fetching.flights import Flights
-from app.fetching.limit import Limits
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.scattered import Scattered
-from app.fetching.uncached import Uncached
-from app.reading.library import Library
+from app.reading.library import Library, Sources
 from app.reading.manifests import Manifests
 from app.reading.reader import Reader
 from app.reading.replaced import Replaced
 from app.reading.resolver import Resolver
 from app.settings import Settings
-
-
-@dataclass(frozen=True, slots=True)
-class Sources:
-    """What the core knows of containerd, other nodes and upstream. The defaults are for a node without peers."""
-
-    upstream: Upstream
-    asker: Asker
-    catalogues: Sequence[Catalogue]
-    limits: Limits
-    delegate: Delegate = field(default_factory=NoDelegate)
-    announce_replaced: Callable[[Name, ContentKey], Awaitable[None]] | None = None
-    find_guide: Callable[[Content], Awaitable[Guide | None]] | None = None
 
 
 class Core:
@@ -83,13 +65,11 @@ class Core:
             cache, flights, sources.asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
         )
         self.reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
-        parts = (cache, self.reader, self.resolver, sources.catalogues, sources.upstream)
-        self.manifests = Manifests(*parts, delegate=sources.delegate, pull_through=settings.pull_through)
+        parts, pull_through = (self.reader, self.resolver, sources), settings.pull_through
+        self.manifests = Manifests(*parts, pull_through=pull_through)
         self.library = Library(
             *parts,
-            delegate=sources.delegate,
-            known_sizes=self.manifests.blob_sizes,
-            pull_through=settings.pull_through,
-            uncached=Uncached(cache, sources.upstream, flights.supply),
+            self.manifests.blob_sizes,
+            pull_through=pull_through,
             checks_signatures=settings.consent != "cluster",
         )

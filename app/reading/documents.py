@@ -11,7 +11,6 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from typing import Literal
 
-from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.cache.small import store, store_aside
@@ -31,8 +30,7 @@ class Documents:
     """Documents of one kind.
 
     Args:
-        cache: stores them.
-        reader: fetches them from other nodes.
+        reader: fetches them from other nodes into its cache.
         catalogues: other nodes, and containerd.
         kind: distinguishes them from other content in the cache.
         size_max: in bytes; larger content is not read.
@@ -41,7 +39,6 @@ class Documents:
 
     def __init__(
         self,
-        cache: ChunkCache,
         reader: Reader,
         catalogues: Sequence[Catalogue],
         *,
@@ -49,7 +46,7 @@ class Documents:
         size_max: int,
         is_type: Callable[[str | None], bool],
     ) -> None:
-        self._cache = cache
+        self._cache = reader.cache
         self._reader = reader
         self._catalogues = catalogues
         self._kind: Literal["manifest", "file"] = kind

@@ -6,12 +6,11 @@ node's cache, then other nodes and containerd, then upstream. The chosen key dec
 """
 
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import CHUNKS_MAX, Meta
 from app.cache.open_file import Slice
@@ -23,14 +22,28 @@ from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.signatures import is_signed
-from app.content.source import Catalogue, Content, Delegate, NoDelegate, Stat, Upstream
+from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDelegate, Stat, Upstream
 from app.errors import ContentUnknown
+from app.fetching.limit import Limits
 from app.fetching.uncached import Uncached
 from app.reading.fingerprints import Fingerprints
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """What the core knows of containerd, other nodes and upstream. The defaults are for a node without peers."""
+
+    upstream: Upstream
+    asker: Asker
+    catalogues: Sequence[Catalogue]
+    limits: Limits
+    delegate: Delegate = field(default_factory=NoDelegate)
+    announce_replaced: Callable[[Name, ContentKey], Awaitable[None]] | None = None
+    find_guide: Callable[[Content], Awaitable[Guide | None]] | None = None
 
 
 class Readable(Protocol):
@@ -74,28 +87,22 @@ class Library:
 
     def __init__(
         self,
-        cache: ChunkCache,
         reader: Reader,
         resolver: Resolver,
-        catalogues: Sequence[Catalogue],
-        upstream: Upstream,
-        *,
-        delegate: Delegate,
+        sources: Sources,
         known_sizes: Mapping[tuple[str, str, Digest], int],
+        *,
         pull_through: bool,
-        uncached: Uncached,
         checks_signatures: bool = True,
     ) -> None:
         self.fingerprints = Fingerprints()
         self._checks_signatures = checks_signatures
-        self._delegate = delegate
-        self._uncached = uncached
+        self._sources = sources
+        self._uncached = Uncached(reader.cache, sources.upstream, reader.flights.supply)
         self._known_sizes = known_sizes
-        self.cache = cache
+        self.cache = reader.cache
         self.resolver = resolver
         self._reader = reader
-        self._catalogues = catalogues
-        self._upstream = upstream
         self._pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], Stat] = SingleFlight()
 
@@ -151,7 +158,7 @@ class Library:
             if stat is not None and isinstance(location, BlobInRegistry) and is_document_type(stat.media_type):
                 stat = None
         if stat is None and self._may_ask(location):
-            stat = reported or await self._upstream.stat(location)
+            stat = reported or await self._sources.upstream.stat(location)
         if stat is None:
             raise at_no_node(digest, pull_through=self._pull_through)
         # The digest identifies the content better than the host's validator, which can change with each redirect of a
@@ -180,7 +187,7 @@ class Library:
 
         async def ask_upstream() -> Resolution:
             is_restless = replaced.is_restless(name)
-            stat = await self._upstream.stat(location)
+            stat = await self._sources.upstream.stat(location)
             found = Resolution(
                 stat.size,
                 media_type=stat.media_type,
@@ -202,7 +209,7 @@ class Library:
             name,
             location,
             ask_upstream,
-            delegate=NoDelegate() if is_personal or replaced.is_restless(name) else delegate or self._delegate,
+            delegate=NoDelegate() if is_personal or replaced.is_restless(name) else delegate or self._sources.delegate,
             credential=repr((location.authorization, signature)) if is_personal or signature else None,
             usable=is_current,
             ttl_seconds=ttl_seconds,
@@ -235,7 +242,7 @@ class Library:
         return self.file(location, version, await self.key_of(location, version))
 
     async def _ask_others(self, keys: Sequence[ContentKey]) -> Stat | None:
-        for catalogue in self._catalogues:
+        for catalogue in self._sources.catalogues:
             stat = await catalogue.find(keys)
             if stat is not None:
                 return stat

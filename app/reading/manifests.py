@@ -9,13 +9,11 @@ returned, from this node or from the registry. A digest without a manifest would
 """
 
 import logging
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 from cachetools import LRUCache
 
-from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
@@ -29,10 +27,10 @@ from app.content.manifest_document import (
     manifest_type,
 )
 from app.content.names import Name, Resolution
-from app.content.source import Catalogue, Delegate, ManifestStat, NoDelegate, SourceKind, Upstream
+from app.content.source import Delegate, ManifestStat, NoDelegate, SourceKind
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
 from app.reading.documents import Documents, bytes_of
-from app.reading.library import at_no_node
+from app.reading.library import Sources, at_no_node
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
@@ -55,25 +53,14 @@ class FoundManifest:
 class Manifests:
     """Finds, verifies and stores manifests and image indexes."""
 
-    def __init__(
-        self,
-        cache: ChunkCache,
-        reader: Reader,
-        resolver: Resolver,
-        catalogues: Sequence[Catalogue],
-        upstream: Upstream,
-        *,
-        delegate: Delegate,
-        pull_through: bool,
-    ) -> None:
-        self._delegate = delegate
+    def __init__(self, reader: Reader, resolver: Resolver, sources: Sources, *, pull_through: bool) -> None:
+        self._sources = sources
         # By repository, because a manifest can claim a wrong size for a blob that other repositories have too.
         self.blob_sizes: LRUCache[tuple[str, str, Digest], int] = LRUCache(SIZES_MAX)
         self._documents = Documents(
-            cache, reader, catalogues, kind="manifest", size_max=DOCUMENT_SIZE_MAX, is_type=is_document_type
+            reader, sources.catalogues, kind="manifest", size_max=DOCUMENT_SIZE_MAX, is_type=is_document_type
         )
         self._resolver = resolver
-        self._upstream = upstream
         self.pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
@@ -93,7 +80,7 @@ class Manifests:
             delegate = NoDelegate()
 
         async def ask_upstream() -> Resolution:
-            stat = await self._upstream.manifest_stat(location)
+            stat = await self._sources.upstream.manifest_stat(location)
             found = await self.find(by_digest(location, stat.digest), reported=stat)
             return Resolution(len(found.data), digest=found.digest, media_type=found.media_type)
 
@@ -101,7 +88,7 @@ class Manifests:
             name,
             location,
             ask_upstream,
-            delegate=delegate or self._delegate,
+            delegate=delegate or self._sources.delegate,
             credential=location.authorization,
             usable=partial(self._is_usable, location, may_ask=True),
         )
@@ -150,7 +137,7 @@ class Manifests:
         if reported is not None and reported.data is not None:
             return self._keep(location, digest, reported.data, reported.media_type)
         try:
-            return await self._find(location, digest, delegate or self._delegate)
+            return await self._find(location, digest, delegate or self._sources.delegate)
         except PeerdError:
             if location.tag is not None:  # The tag may refer to another manifest by now.
                 await self._resolver.expire(_name(replace(location, reference=location.tag)))
@@ -210,13 +197,15 @@ class Manifests:
 
     async def _from_upstream(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest:
         try:
-            return self._keep(location, digest, *await self._upstream.manifest(location))
+            return self._keep(location, digest, *await self._sources.upstream.manifest(location))
         except PeerdError as error:
             is_busy = isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is not None
             if location.tag is None or is_busy:
                 raise
             log.info("%s; requesting its tag %s instead", error, location.tag)
-        return self._keep(location, digest, *await self._upstream.manifest(replace(location, reference=location.tag)))
+        return self._keep(
+            location, digest, *await self._sources.upstream.manifest(replace(location, reference=location.tag))
+        )
 
     def _keep(self, location: ManifestInRegistry, digest: Digest, data: bytes, media_type: str) -> FoundManifest:
         """Store a manifest that was received whole. Raises DigestMismatch, NotAnImage."""

@@ -10,13 +10,13 @@ import pytest
 from app.containerd.store.inventory import Inventory
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry
-from app.content.source import Content, NoDelegate, SourceKind, Stat, Upstream
+from app.content.source import Content, SourceKind, Stat, Upstream
 from app.errors import Unobtainable
-from app.fetching.uncached import Uncached
 from app.reading.library import Library
+from app.reading.library import Sources as CoreSources
 from app.reading.resolver import Resolver
 from tests.containerd.sharing import shared
-from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, Sources, pattern
+from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, Sources, no_limits, pattern
 from tests.content.faults import consistent_liar
 
 
@@ -68,17 +68,9 @@ async def test_deleted_blob_is_looked_up_anew(tmp_path: Path) -> None:
     data = pattern(5 * CHUNK)
     async with shared(tmp_path, data, verified=False) as (core, _, entry, file):
         location = BlobInRegistry("registry.test", "app", Digest.of(data))
-        library = Library(
-            core.cache,
-            core.reader,
-            cast("Resolver", None),
-            [],
-            cast("Upstream", None),
-            delegate=NoDelegate(),
-            known_sizes={(location.registry, location.repository, location.digest): len(data)},
-            pull_through=True,
-            uncached=cast("Uncached", None),
-        )
+        sizes = {(location.registry, location.repository, location.digest): len(data)}
+        sources = CoreSources(cast("Upstream", None), Sources([]), [], no_limits(core.tasks))
+        library = Library(core.reader, cast("Resolver", None), sources, sizes, pull_through=True)
         assert (await library.find(location)).entry is entry
         file.unlink()
         found = (await library.find(location)).entry
