@@ -40,8 +40,7 @@ from app.cache.layout import (
     write_whole,
 )
 from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
-from app.cache.parts import Parts
-from app.cache.read_order import ReadOrder
+from app.cache.parts import Parts, ReadOrder
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import SourceKind
 

@@ -11,7 +11,7 @@
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
-        v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/refusals.py`)
+        v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/records.py`)
         v2/kept.json                which content is never evicted (`app/keeping/holdings.py`)
         v2/trash/                   what is being deleted; emptied at start
 

@@ -4,12 +4,12 @@ import hashlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.table import Table
-from app.consent.refusals import Refusals
 from app.consent.rule import BEFORE_RECORDS, PUBLIC, Record, Report, opened_in
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
@@ -27,6 +27,10 @@ IN_MEMORY_MAX = 1024
 """How many of the latest records are in memory, and how many wait there for a disk that refuses them."""
 
 _OWN_DOCUMENTS = "application/vnd.peerd."
+
+REFUSALS_MAX = 20_000
+"""Beyond this, the oldest are forgotten. Any client can cause refusals, so those of credentials that this node has seen
+accepted have a separate limit."""
 
 
 class Records:
@@ -120,6 +124,49 @@ class Records:
         digests = {entry.meta.digest for entry in self._cache}.union(*blobs)
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
         return {_identity(one) for one in keys} | {_identity(one) for one in repositories}
+
+
+class Refusals:
+    """The credentials that upstream has refused at this node, until it accepts them again. Other nodes do not get them.
+
+    Each refusal is an empty file in `folder`, named by its hexadecimal mark (`rule.mark_of`). Even a full disk usually
+    takes that, and a power loss cannot leave it half-written.
+    """
+
+    def __init__(self, folder: Path, limit: int = REFUSALS_MAX) -> None:
+        self._limit = limit
+        self._others, self._accepted = folder / "others", folder / "accepted"
+        self._oldest_first: dict[Path, dict[str, None]] = {self._others: {}, self._accepted: {}}
+        for place, marks in self._oldest_first.items():
+            with suppress(OSError):
+                place.mkdir(parents=True, exist_ok=True)
+                marks |= {path.name: None for path in sorted(place.iterdir(), key=lambda one: one.stat().st_mtime)}
+
+    def __contains__(self, mark: object) -> bool:
+        return any(mark in marks for marks in self._oldest_first.values())
+
+    def add(self, mark: str, *, was_accepted: bool) -> None:
+        """Add a mark. If the disk refuses it, it lasts until the next start."""
+        marks = self._oldest_first[place := self._accepted if was_accepted else self._others]
+        marks[mark] = marks.pop(mark, None)
+        try:
+            place.mkdir(parents=True, exist_ok=True)
+            (place / mark).touch()
+        except OSError as error:
+            log.warning("could not save upstream's refusal: %s", error)
+        if len(marks) > self._limit:
+            self._remove(place, next(iter(marks)))
+
+    def discard(self, mark: str) -> None:
+        """Remove a mark, if it is there."""
+        for place, marks in self._oldest_first.items():
+            if mark in marks:
+                self._remove(place, mark)
+
+    def _remove(self, place: Path, mark: str) -> None:
+        del self._oldest_first[place][mark]
+        with suppress(OSError):
+            (place / mark).unlink()
 
 
 def _identity(subject: ContentKey | Name) -> str:

@@ -21,8 +21,7 @@ from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
 from app.cache.layout import CHECKSUM_SIZE
 from app.cache.open_file import Slice
-from app.cache.parts import PART_BYTES
-from app.cache.read_order import parse_parts
+from app.cache.parts import PART_BYTES, parse_parts
 from app.concurrency.threads import Threads
 from app.content.byte_range import chunk_range
 from app.content.key import ContentKey, common_name

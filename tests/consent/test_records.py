@@ -9,8 +9,7 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small import store
 from app.concurrency.threads import Threads
-from app.consent.records import Records
-from app.consent.refusals import Refusals
+from app.consent.records import Records, Refusals
 from app.consent.rule import Record
 from app.content.digest import Digest
 from app.content.key import ContentKey
