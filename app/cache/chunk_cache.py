@@ -23,16 +23,7 @@ from pathlib import Path
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.entry import Entry
-from app.cache.eviction import (
-    EVICT_AHEAD,
-    IDLE_SECONDS,
-    MEASURE_SECONDS,
-    OLDEST_COUNT,
-    STEP_BYTES,
-    STEP_ENTRIES,
-    excess_of_removed,
-    victims,
-)
+from app.cache.eviction import excess_of_removed, victims
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
 from app.cache.open_file import OpenFile
@@ -71,6 +62,21 @@ UNUSED_SECONDS = 15.0
 
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
+
+MEASURE_SECONDS = 0.1
+"""How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
+
+IDLE_SECONDS = 1.0
+"""How long a disk that is below the kubelet's threshold anyway keeps the chunks of transfers, for slower nodes."""
+
+STEP_BYTES, STEP_ENTRIES = 64 << 20, 64
+"""The bytes beyond what a fetch needs, and the entries, that are evicted at once, because it blocks the event loop."""
+
+OLDEST_COUNT = 32 * STEP_ENTRIES
+"""How many of the oldest entries are remembered, so that not every step has to sort all of them."""
+
+EVICT_AHEAD = 0.01
+"""Share of the quota that is freed in addition, so that not every new chunk has to search for chunks to evict."""
 
 _ENTRIES_PER_TURN = 500
 
@@ -326,7 +332,7 @@ class ChunkCache:
                 self.kept_bytes += entry.held_bytes if self.is_kept(entry) else -entry.held_bytes
                 self._count(entry, 0)
             else:
-                self._remove(entry)
+                self.forget(entry)
 
     def is_kept(self, entry: Entry) -> bool:
         """Whether an entry is never evicted."""
@@ -379,7 +385,7 @@ class ChunkCache:
             oldest = next(iter(self._empty))
             self._empty.move_to_end(oldest)
             if not oldest.readers:
-                self._remove(oldest)
+                self.forget(oldest)
         return entry
 
     def scratch(self, meta: Meta) -> Entry:
@@ -411,7 +417,7 @@ class ChunkCache:
         if self.is_kept(entry):
             return
         for known in self.replaced_by(entry):
-            self._remove(known)
+            self.forget(known)
         self._add(entry)
         self._listener.held(list(advertised.of(entry)))
 
@@ -463,7 +469,7 @@ class ChunkCache:
                 continue
             # The latest entries that never had a chunk stay, because their clients are about to read them.
             if before or is_surplus or (len(self._empty) > ENTRIES_UNCOUNTED and not entry.is_in_use):
-                self._remove(entry)
+                self.forget(entry)
         return self.disk_bytes < used or len(self._evictable) < entries
 
     def _candidates(self) -> Iterable[Entry]:
@@ -562,12 +568,8 @@ class ChunkCache:
     def forget(self, entry: Entry) -> int:
         """Delete an entry; clients that are reading it can finish. Returns the number of freed bytes."""
         freed = entry.held_bytes
-        self._remove(entry)
-        return freed
-
-    def _remove(self, entry: Entry) -> None:
         if self._entries.get(entry.meta.key) is not entry:
-            return
+            return freed
         self._listener.gone(list(advertised.of(entry)))
         del self._entries[entry.meta.key]
         self._by_content[content_id := entry.meta.content_id].remove(entry)
@@ -587,6 +589,7 @@ class ChunkCache:
                 task = self._tasks.create_task(self._threads.disk(shutil.rmtree, trash, True), name=f"delete {trash}")
                 self._deleting.add(task)
                 task.add_done_callback(self._deleting.discard)
+        return freed
 
     def is_fresh(self, entry: Entry, index: int) -> bool:
         """Whether chunk `index` was hashed recently and was correct."""

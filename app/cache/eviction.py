@@ -21,21 +21,6 @@ from app.cache.entry import Entry
 from app.cache.folios import is_even
 from app.cache.layout import PRESENT
 
-MEASURE_SECONDS = 0.1
-"""How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
-
-IDLE_SECONDS = 1.0
-"""How long a disk that is below the kubelet's threshold anyway keeps the chunks of transfers, for slower nodes."""
-
-STEP_BYTES, STEP_ENTRIES = 64 << 20, 64
-"""The bytes beyond what a fetch needs, and the entries, that are evicted at once, because it blocks the event loop."""
-
-OLDEST_COUNT = 32 * STEP_ENTRIES
-"""How many of the oldest entries are remembered, so that not every step has to sort all of them."""
-
-EVICT_AHEAD = 0.01
-"""Share of the quota that is freed in addition, so that not every new chunk has to search for chunks to evict."""
-
 
 def victims(entries: Iterable[Entry]) -> Iterator[tuple[Entry, range]]:
     """Groups of chunks that may be evicted, in order. Never a group with a pinned chunk.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.eviction import IDLE_SECONDS
+from app.cache.chunk_cache import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
 from app.cache.room import CHUNKS_MIN, WRITE_RATE, Disk, room_on, surplus_entries
 from app.cache.small import store

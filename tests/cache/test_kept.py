@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
+from app.cache.chunk_cache import IDLE_SECONDS, TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
 from app.cache.entry import Entry
-from app.cache.eviction import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
 from app.cache.ownership import CacheRefused
 from app.cache.room import CHUNKS_MIN, Disk

@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.chunk_cache import ChunkCache
+from app.cache.chunk_cache import STEP_ENTRIES, ChunkCache
 from app.cache.entry import Entry
-from app.cache.eviction import STEP_ENTRIES
 from app.cache.layout import Layout, Meta
 from app.cache.room import CHUNKS_MIN, ENTRIES_UNCOUNTED, ENTRY_BYTES, Disk
 from app.cache.small import store
