@@ -75,7 +75,8 @@ async def _serve_until_stopped(settings: Settings, environ: dict[str, str]) -> N
     handover = Handover(stopping.set)
     async with reporting(settings, environ) as reports:
         settings = await reports.with_zone(settings)
-        _freeze_imported_objects()
+        gc.collect()
+        gc.freeze()  # The event loop would stop whenever the garbage collector scans the imported modules.
         inherited = Inherited()
         if settings.take_over:
             await check_options(settings, environ)  # The other process continues to serve if this one cannot start.
@@ -109,12 +110,6 @@ def _obstacle(settings: Settings) -> str | None:
     if address is None:
         return None
     return f"another process listens on {address}; if it is not peerd, stop it or set another address"
-
-
-def _freeze_imported_objects() -> None:
-    """Exclude imported modules from garbage collection, because the event loop stops while they are scanned."""
-    gc.collect()
-    gc.freeze()
 
 
 def application(node: Node) -> FastAPI:

@@ -1,8 +1,7 @@
 """Blobs, manifests and files for clients: describes each request to the gate, and finds what the gate admits."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Iterable
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
@@ -14,7 +13,6 @@ from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
 from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, copied_in, reach_of
 from app.consent.subject import Subject, Version
-from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
@@ -33,7 +31,7 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.observability.labels import Label, Labels
-from app.reading.library import Found, Library, Readable
+from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests, by_digest
 from app.upstream import ListPage, UpstreamSource, normal_registry, normal_repository
 
@@ -76,6 +74,8 @@ class Access:
         self._manifests = manifests
         self._upstream = upstream
         self.registry_hosts = upstream.registry_hosts
+        self.reading, self.at_rest = library.reading, library.at_rest  # For content that `find` has admitted.
+        self.last_seen = manifests.last_seen  # It gives no consent.
         self._hash = KeyedHash()
         self._sources = Lookups(gate, library, manifests, upstream)
 
@@ -136,14 +136,6 @@ class Access:
         client_only = location.subject is None or self.gate.mode is Mode.UPSTREAM
         return await self._upstream.list_page(location, client_only=client_only)
 
-    def reading(self, found: Found, wanted: Sequence[ByteRange]) -> AbstractAsyncContextManager[Readable]:
-        """Read ranges of content that `find` has admitted."""
-        return self._library.reading(found, wanted)
-
-    async def at_rest(self, found: Found) -> None:
-        """As `Library.at_rest`."""
-        await self._library.at_rest(found)
-
     async def public_size(self, location: Requested, delegate: Delegate) -> int | None:
         """Answer `Delegate.public_size` for another node. `delegate` are the nodes that this node may ask in turn."""
         if isinstance(location, ManifestInRegistry):
@@ -182,10 +174,6 @@ class Access:
         if location.peers_only:
             raise ContentUnknown(f"no node has {digest} as a part of this repository")
         return False
-
-    async def last_seen(self, tag: ManifestInRegistry) -> Resolution | None:
-        """As `Manifests.last_seen`. It gives no consent."""
-        return await self._manifests.last_seen(tag)
 
     async def may_keep(self, image: ManifestInRegistry, *, is_missing: bool) -> bool:
         """Whether this node has a credential for an image with a digest, or needs none by what nodes know.

@@ -46,7 +46,7 @@ class Documents:
         size_max: int,
         is_type: Callable[[str | None], bool],
     ) -> None:
-        self._cache = reader.cache
+        self.cache = reader.cache
         self._reader = reader
         self._catalogues = catalogues
         self._kind: Literal["manifest", "file"] = kind
@@ -65,11 +65,11 @@ class Documents:
         return await self._complete(ContentKey.of_digest(digest))
 
     async def _complete(self, key: ContentKey) -> Entry | None:
-        entry = self._cache.get(key)
+        entry = self.cache.get(key)
         # Other content is not read here, because it can be large, even if its bytes are a document.
         if entry is None or entry.meta.kind != self._kind or not entry.verified or entry.meta.size > self._size_max:
             return None
-        is_right = all([await self._cache.check(entry, index) for index in range(entry.meta.chunks)])
+        is_right = all([await self.cache.check(entry, index) for index in range(entry.meta.chunks)])
         return entry if is_right else None
 
     async def fetched(self, digest: Digest, source: str, *, is_private: bool = False) -> Entry | None:
@@ -80,23 +80,23 @@ class Documents:
             return None
         claimed = key if is_private else ContentKey.of_unverified(digest, source)
         try:
-            entry = self._cache.create(self._meta(claimed, digest, stat.size, stat.media_type, source))
+            entry = self.cache.create(self._meta(claimed, digest, stat.size, stat.media_type, source))
             content = _local(entry)
             with self._reader.reading(content, entry):
                 await self._reader.proofs.prove(content, entry)
         except (PeerdError, OSError) as error:
             log.warning("could not fetch document %s from other nodes: %s", digest, error)
             return None
-        return self._cache.get(key)
+        return self.cache.get(key)
 
     def keep(self, digest: Digest, data: bytes, media_type: str, source: str, *, is_private: bool = False) -> Entry:
         """Store a document whose digest the caller has verified. If the disk refuses it, it is only held in memory."""
         meta = self._meta(_key(digest, source, is_private=is_private), digest, len(data), media_type, source)
         try:
-            return store(self._cache, meta, data)
+            return store(self.cache, meta, data)
         except OSError as error:
             log.warning("document %s is served but not cached: %s", digest, error)
-            return store_aside(self._cache, meta, data)
+            return store_aside(self.cache, meta, data)
 
     async def pieces(self, entry: Entry, start: int) -> AsyncGenerator[bytes, None]:
         """The bytes of a document from `start` on, for clients that may read slowly. Raises PeerdError or OSError."""
@@ -108,10 +108,6 @@ class Documents:
                         for offset in range(part.offset, stop, _PIECE_BYTES):
                             yield os.pread(part.file.fileno(), min(_PIECE_BYTES, stop - offset), offset)
 
-    def drop(self, entry: Entry) -> None:
-        """Delete an entry that is not such a document."""
-        self._cache.forget(entry)
-
     async def _known_to_others(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Size and type of a document that other nodes or containerd have."""
         for catalogue in self._catalogues:
@@ -121,7 +117,7 @@ class Documents:
         return None
 
     def _meta(self, key: ContentKey, digest: Digest, size: int, media_type: str, source: str) -> Meta:
-        return Meta(key, size, self._cache.chunk_size, digest, media_type=media_type, kind=self._kind, source=source)
+        return Meta(key, size, self.cache.chunk_size, digest, media_type=media_type, kind=self._kind, source=source)
 
 
 def bytes_of(entry: Entry, count_max: int = sys.maxsize) -> bytes:

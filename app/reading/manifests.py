@@ -145,10 +145,8 @@ class Manifests:
 
     async def _find(self, location: ManifestInRegistry, digest: Digest, delegate: Delegate) -> FoundManifest:
         entry = await self._documents.cached(digest)
-        if entry is not None:
-            found = self._read(location, digest, entry)
-            if found is not None:
-                return found
+        if entry is not None and (found := self._read(location, digest, entry)) is not None:
+            return found
         # `delegate` is part of the key. Otherwise, if two nodes asked each other for the same manifest, each would wait
         # for the other.
         access = (location, location.authorization, delegate)
@@ -182,7 +180,7 @@ class Manifests:
             log.warning("the manifest %s cannot be read: %s; it is fetched again", digest, error)
         except NotAnImage as error:
             log.warning("%s was cached as a manifest but is not one: %s; it is deleted", digest, error)
-            self._documents.drop(entry)
+            self._documents.cache.forget(entry)
         return None
 
     def _found(
