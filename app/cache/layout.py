@@ -12,6 +12,7 @@
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
         v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/records.py`)
+        v2/labels.json              the names that clients have requested
         v2/kept.json                which content is never evicted (`app/keeping/holdings.py`)
         v2/trash/                   what is being deleted; emptied at start
 
@@ -108,11 +109,17 @@ class Meta:
 
 
 class Layout:
-    """Paths in one cache folder."""
+    """Paths in one cache folder, as drawn above."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         self._base = root / "v2"
+        self.lock = root / "lock"
+        self.readers = root / "readers"
+        self.records = self._base / "consent"
+        self.refusals = self._base / "refused"
+        self.labels = self._base / "labels.json"
+        self.kept = self._base / "kept.json"
         self.trash = self._base / "trash"
 
     def prepare(self) -> None:
@@ -138,31 +145,11 @@ class Layout:
         return Disk(sys.maxsize, sys.maxsize)
 
     @property
-    def lock(self) -> Path:
-        """Locked while a node owns the folder."""
-        return self.root / "lock"
-
-    @property
-    def readers(self) -> Path:
-        """Locked while a former owner still reads from the folder."""
-        return self.root / "readers"
-
-    @property
     def scratch(self) -> Path:
         """Folder for unnamed files and for deletion; it is created again if the cache folder was emptied."""
         with contextlib.suppress(OSError):
             self.trash.mkdir(parents=True, exist_ok=True)
         return self.trash
-
-    @property
-    def labels(self) -> Path:
-        """The file with the names that clients have requested."""
-        return self._base / "labels.json"
-
-    @property
-    def kept(self) -> Path:
-        """The file with what this node keeps."""
-        return self._base / "kept.json"
 
     def content(self, key: ContentKey) -> Path:
         """The folder of one entry."""
@@ -172,16 +159,6 @@ class Layout:
     def name(self, identity: str) -> Path:
         """The file of one name; `identity` is hexadecimal."""
         return self._base / "names" / identity[:2] / f"{identity}.json"
-
-    @property
-    def records(self) -> Path:
-        """The folder with the records of consent."""
-        return self._base / "consent"
-
-    @property
-    def refusals(self) -> Path:
-        """The folder with the marks of refused credentials."""
-        return self._base / "refused"
 
     def consent(self, identity: str) -> Path:
         """The file of one record of consent; `identity` is hexadecimal."""
