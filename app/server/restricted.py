@@ -41,8 +41,14 @@ def hubs_only(app: App, names: Iterable[str], networks: Sequence[IPv4Network | I
 
 
 def _restricted(app: App, is_served: Callable[[str], bool], served: str) -> App:
-    refusal: App = PlainTextResponse(f"only {served} are served here\n", 404)
-    return lambda scope, receive, send: (app if is_served(scope["path"]) else refusal)(scope, receive, send)
+    async def listener(scope: Message, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http" and not is_served(scope["path"]):
+            response = PlainTextResponse(f"only {served} are served here\n", 404)
+            await response(scope, receive, send)
+            return
+        await app(scope, receive, send)
+
+    return listener
 
 
 class LimitedBody:
