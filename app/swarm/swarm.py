@@ -84,7 +84,6 @@ class Swarm:
             others=lambda: self.others(content),
             is_occupied=self._peers.ranking.is_occupied,
             timeout_min=self._peers.delays.timeout,
-            chunk_seconds=self._peers.ranking.usual_seconds(len(want.block or range(self._chunk_size))) or 0.0,
         )
         while True:
             began = time.perf_counter()

@@ -196,7 +196,6 @@ class Node:
             others=lambda: self._others(holding),
             is_occupied=self.ranking.is_occupied,
             timeout_min=self._delays.timeout,
-            chunk_seconds=self.ranking.usual_seconds(CHUNK_SIZE_BYTES) or 0.0,
         )
         for planned in range(chunk, stop):
             self._flights[name, planned] = flight

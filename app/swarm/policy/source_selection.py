@@ -65,9 +65,6 @@ CRAWL_SECONDS, CRAWL_BYTES_PER_S = 10.0, 8 << 10
 """A node that fetches more slowly than this counts as failed too, but only one for each chunk: if the next is as slow,
 upstream is the cause, and more copies would not help."""
 
-PAUSE_SHARE, PAUSE_SECONDS_MAX = 0.125, 1.0
-"""On slow links, the pause between two rounds is this share of the usual time for a chunk."""
-
 
 class Role(Enum):
     """The role in which a node is asked."""
@@ -204,7 +201,7 @@ class SourceSelector:
 
     `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
     asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
-    than a second copy. `timeout_min` returns `Delays.timeout`, and `chunk_seconds` is the usual time for a chunk.
+    than a second copy. `timeout_min` returns `Delays.timeout`.
     `others` returns how many other nodes fetch the blob. See `Ranking` for `is_occupied`, `Roster` for `by_cells`.
     """
 
@@ -216,7 +213,6 @@ class SourceSelector:
     is_thorough: bool = True
     by_cells: bool = True
     timeout_min: Callable[[], float] = float
-    chunk_seconds: float = 0.0
     others: Callable[[], int] = int
     is_occupied: Callable[[str], bool] = lambda _member: False
     _leases_of: set[str] = field(default_factory=set)
@@ -366,8 +362,6 @@ class SourceSelector:
     def _begin_round(self) -> None:
         pause_max = BUSY_ROUND_SECONDS_MAX if self._is_held else COMING_ROUND_SECONDS_MAX
         self._pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
-        if self._rounds:
-            self._pause = max(self._pause, min(PAUSE_SHARE * self.chunk_seconds, PAUSE_SECONDS_MAX))
         self._paused += self._pause
         self._rounds += 1
         self._asked.clear()
