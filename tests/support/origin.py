@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from tests.support.made import digest_of
 from tests.support.oci import MANIFEST, Descriptor, descriptor
 from tests.upstream.conversation import Asked, Script, Upstream, Wire, part, response, upstream
 
@@ -33,6 +34,12 @@ class Origin:
         """Answer requests for `path` with `script` from now on. Returns the URL."""
         self._scripts[path] = script
         return f"{self.url}{path}"
+
+    def blob(self, data: bytes, script: Script | None = None) -> str:
+        """Serve a blob of team/app, correctly or with `script`. Returns its path."""
+        path = f"/v2/team/app/blobs/{digest_of(data)}"
+        self.at(path, script or file(data))
+        return path
 
     def manifest(self, repository: str, data: bytes, *tags: str) -> Descriptor:
         """Serve a manifest as a registry does, by its digest and by these tags."""
@@ -99,10 +106,7 @@ def file(data: bytes, **headers: str) -> Script:
 def always(answer: bytes) -> Script:
     """A script that sends the same response to each request."""
 
-    async def script(_asked: Asked, wire: Wire) -> None:
-        await wire.send(answer)
-
-    return script
+    return lambda _asked, wire: wire.send(answer)
 
 
 def then_close(answer: bytes) -> Script:

@@ -80,6 +80,12 @@ class Registry:
         assert put.status == 201, (put.status, put.body)
         return digest
 
+    def push_manifest(self, repository: str, tag: str, data: bytes, media_type: str) -> None:
+        headers = {"Authorization": AUTHORIZATION, "Content-Type": media_type}
+        with Wire("127.0.0.1", self.port) as wire:
+            put = wire.ask(f"/v2/{repository}/manifests/{tag}", method="PUT", headers=headers, body=data)
+        assert put.status == 201, (put.status, put.body)
+
 
 @contextmanager
 def running_registry(

@@ -8,9 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from app.content.location import FileAtUrl
 from app.upstream.config import UpstreamConfig
 from app.upstream.source import UpstreamSource
+from tests.upstream.certificates import Authority
+from tests.upstream.conversation import Script, Upstream, upstream
 from tests.upstream.reading import LOOPBACK, VirtualTime
+from tests.upstream.registry import Registry, basic, configured, write_auths
 
 
 def is_this_machine(host: str) -> bool:
@@ -85,3 +89,54 @@ async def open_source(executor: ThreadPoolExecutor, time: VirtualTime) -> AsyncI
 async def source(open_source: Callable) -> UpstreamSource:
     """A source that may send requests to loopback, with a virtual clock for its pauses."""
     return await open_source()
+
+
+@pytest.fixture
+async def serve(open_source: Callable) -> AsyncIterator[Callable]:
+    """`await serve(script)` starts a server. It stops after the test, before the sources are closed."""
+    async with AsyncExitStack() as stack:
+        yield lambda script: stack.enter_async_context(upstream(script))
+
+
+@pytest.fixture
+def open_registry(open_source: Callable, serve: Callable) -> Callable:
+    """Starts the registry example.local. Returns a source that may ask no other host, and the server."""
+
+    async def start(script: Script, auth: Path | None = None) -> tuple[UpstreamSource, Upstream]:
+        store = await serve(script)
+        return await open_source(UpstreamConfig({"example.local": store.url}, auth_file=auth)), store
+
+    return start
+
+
+@pytest.fixture
+def with_tokens(open_source: Callable, serve: Callable) -> Callable:
+    """Starts example.local with a token server. Returns a source, the registry's server and the token server."""
+
+    async def start(tokens: Script, registry: Registry, auth: Path | None = None, parameters: str = "") -> tuple:
+        server, store = await serve(tokens), await serve(registry)
+        registry.challenge = f'Bearer realm="{server.url}/token"{parameters}'
+        return await open_source(configured(store.port, auth)), store, server
+
+    return start
+
+
+@pytest.fixture
+def auth(tmp_path: Path) -> Path:
+    """A file with the node's password for example.local."""
+    return write_auths(tmp_path, {"example.local": {"auth": basic("me").removeprefix("Basic ")}})
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path / "authority")
+
+
+@pytest.fixture
+def file_at(serve: Callable) -> Callable:
+    """`await file_at(script)`: a file at a new server."""
+
+    async def start(script: Script) -> FileAtUrl:
+        return FileAtUrl(f"{(await serve(script)).url}/x")
+
+    return start

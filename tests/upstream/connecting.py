@@ -8,15 +8,12 @@ import pytest
 
 from app.errors import SourceUnavailable, UpstreamUnavailable
 from app.upstream.policy.url import Address
-from tests.upstream.conversation import Asked, Wire, part
+from tests.upstream.conversation import serving
 from tests.upstream.reading import content, etag, fetch, file
 
 DATA = random.Random(2).randbytes(700_000)
 ETAG = etag('"e"')
-
-
-async def honest(asked: Asked, wire: Wire) -> None:
-    await wire.send(part(DATA, asked, ETag='"e"'))
+honest = serving(DATA, ETag='"e"')
 
 
 class FakeDns:
@@ -37,10 +34,10 @@ async def stat_and_fetch(source, url: str) -> None:
     assert await fetch(source, content(file(url), stat.size, ETAG), 5, 600_000) == DATA[5:600_000]
 
 
-async def failures(source, url: str) -> list[BaseException]:
+async def failures(source, url: str, match: str | None = None) -> list[BaseException]:
     """The errors of a short request and of a transfer."""
-    with pytest.raises(UpstreamUnavailable) as of_request:
+    with pytest.raises(UpstreamUnavailable, match=match) as of_request:
         await source.stat(file(url))
-    with pytest.raises(SourceUnavailable) as of_transfer:
+    with pytest.raises(SourceUnavailable, match=match) as of_transfer:
         await fetch(source, content(file(url), len(DATA)), 0, 5)
     return [of_request.value, of_transfer.value.__cause__]

@@ -95,6 +95,30 @@ def part(data: bytes, asked: Asked, **headers: str) -> bytes:
     return response(206, data[start:stop], Content_Range=f"bytes {start}-{stop - 1}/{len(data)}", **headers)
 
 
+def serving(data: bytes, **headers: str) -> Script:
+    """A script that sends `data`, or the requested range of it."""
+    return lambda asked, wire: wire.send(part(data, asked, **headers))
+
+
+def in_turn(*scripts: Script) -> Script:
+    """Each request goes to the next script. The last one answers the rest."""
+    remaining = iter(scripts)
+
+    async def script(asked: Asked, wire: Wire) -> None:
+        await next(remaining, scripts[-1])(asked, wire)
+
+    return script
+
+
+async def reset(_asked: Asked, wire: Wire) -> None:
+    wire.reset()
+
+
+async def silent(_asked: Asked, wire: Wire) -> None:
+    """Accept the request, but send no response until the client closes the connection."""
+    await wire.gone()
+
+
 @asynccontextmanager
 async def listening(serve: Serve, *, ssl=None) -> AsyncIterator[int]:
     """Run a server on loopback; yields its port. At the end, aborts its connections and waits for their handlers."""

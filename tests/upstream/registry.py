@@ -1,10 +1,13 @@
 """A registry and a token server with adjustable responses."""
 
 import json
+from base64 import b64encode
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.upstream.config import UpstreamConfig
 from tests.upstream.conversation import Asked, Wire, part, response
 
 BLOB = bytes(range(256)) * 64
@@ -19,6 +22,20 @@ def blob(registry: str, repository: str = "test/app", authorization: str | None 
 
 def manifest(registry: str, reference: Digest | str = "v1", authorization: str | None = None) -> ManifestInRegistry:
     return ManifestInRegistry(registry, "test/app", reference, authorization)
+
+
+def configured(port: int, auth: Path | None = None) -> UpstreamConfig:
+    return UpstreamConfig({"example.local": f"http://127.0.0.1:{port}"}, allow=("127.0.0.1:*",), auth_file=auth)
+
+
+def basic(name: str, password: str = "password") -> str:
+    return "Basic " + b64encode(f"{name}:{password}".encode()).decode()
+
+
+def write_auths(folder: Path, auths: dict) -> Path:
+    """Write a Docker configuration with these entries."""
+    (folder / "config.json").write_text(json.dumps({"auths": auths}))
+    return folder / "config.json"
 
 
 @dataclass

@@ -1,5 +1,6 @@
 """`--registry NAME=https://host/prefix`, for registries below a path and for pull-through projects."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from unittest.mock import AsyncMock
 
@@ -26,8 +27,15 @@ def mounted_at(path: str, registry: Script, other_response: bytes = PAGE) -> Scr
     return script
 
 
-def registry_at(url: str) -> UpstreamConfig:
-    return UpstreamConfig(registries={"example.local": url}, allow=("127.0.0.1:*",))
+@pytest.fixture
+def open_hub(open_source, serve) -> Callable:
+    """Starts a server. Returns a source for which example.local is at its path /hub, and the server."""
+
+    async def start(script: Script) -> tuple:
+        store = await serve(script)
+        return await open_source(UpstreamConfig({"example.local": f"{store.url}/hub"}, allow=("127.0.0.1:*",))), store
+
+    return start
 
 
 @pytest.mark.parametrize(
@@ -52,87 +60,80 @@ def test_candidate_roots(base: str, roots: tuple[str, ...]) -> None:
 )
 @pytest.mark.parametrize("path", ["/hub/v2", "/v2/hub"], ids=["below a path", "a project"])
 async def test_root_is_found_for_registry_below_path_and_for_project(
-    open_source, path: str, other_response: bytes
+    open_hub, path: str, other_response: bytes
 ) -> None:
-    async with upstream(mounted_at(path, Registry(), other_response)) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
-        assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
-        before = len(store.asked)
-        stat = await source.stat(blob("example.local"))
-        assert await fetch(source, content(blob("example.local"), stat.size), 5, 9) == BLOB[5:9]
-        assert {asked.target for asked in store.asked[before:]} == {f"{path}/test/app/blobs/{blob('').digest}"}
+    source, store = await open_hub(mounted_at(path, Registry(), other_response))
+    assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
+    before = len(store.asked)
+    stat = await source.stat(blob("example.local"))
+    assert await fetch(source, content(blob("example.local"), stat.size), 5, 9) == BLOB[5:9]
+    assert {asked.target for asked in store.asked[before:]} == {f"{path}/test/app/blobs/{blob('').digest}"}
 
 
 @pytest.mark.parametrize("path", ["/hub/v2", "/v2/hub"], ids=["below a path", "a project"])
-async def test_root_is_found_by_first_blob(open_source, path: str) -> None:
-    async with upstream(mounted_at(path, Registry())) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
-        assert await fetch(source, content(blob("example.local"), len(BLOB)), 5, 9) == BLOB[5:9]
+async def test_root_is_found_by_first_blob(open_hub, path: str) -> None:
+    source, _ = await open_hub(mounted_at(path, Registry()))
+    assert await fetch(source, content(blob("example.local"), len(BLOB)), 5, 9) == BLOB[5:9]
 
 
-async def test_refusal_at_the_wrong_root_is_not_reported(open_source) -> None:
+async def test_refusal_at_the_wrong_root_is_not_reported(open_hub) -> None:
     on_refusal = AsyncMock()
     asked = replace(manifest("example.local"), authorization="Basic YTpi", on_refusal=on_refusal)
-    async with upstream(mounted_at("/v2/hub", Registry(), response(403))) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
-        assert (await source.manifest(asked))[0] == MANIFEST
+    source, _ = await open_hub(mounted_at("/v2/hub", Registry(), response(403)))
+    assert (await source.manifest(asked))[0] == MANIFEST
     on_refusal.assert_not_called()
 
 
-async def test_root_is_found_if_manifests_have_no_ranges(open_source) -> None:
+async def test_root_is_found_if_manifests_have_no_ranges(open_hub) -> None:
     """As in Artifactory."""
     registry = Registry()
 
     async def script(asked: Asked, wire: Wire) -> None:
         await (wire.send(response(400)) if "range" in asked.headers else registry(asked, wire))
 
-    async with upstream(mounted_at("/v2/hub", script, MISSING)) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
-        assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
+    source, _ = await open_hub(mounted_at("/v2/hub", script, MISSING))
+    assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
 
 
-async def test_token_scope_includes_project(open_source) -> None:
+async def test_token_scope_includes_project(open_hub) -> None:
     registry = Registry(accepts={"Bearer token-1"})
-    async with upstream(TokenServer()) as server, upstream(mounted_at("/v2/hub", registry)) as store:
+    async with upstream(TokenServer()) as server:
         registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(registry_at(f"{store.url}/hub"))
+        source, _ = await open_hub(mounted_at("/v2/hub", registry))
         assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
         assert [asked.target for asked in server.asked] == ["/token?scope=repository%3Ahub%2Ftest%2Fapp%3Apull"]
 
 
-async def test_moved_api_is_found_again(open_source, time: VirtualTime) -> None:
+async def test_moved_api_is_found_again(open_hub, time: VirtualTime) -> None:
     scripts = [mounted_at("/hub/v2", Registry())]
 
     async def script(asked: Asked, wire: Wire) -> None:
         await scripts[-1](asked, wire)
 
-    async with upstream(script) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
+    source, _ = await open_hub(script)
+    await source.manifest(manifest("example.local"))
+    scripts.append(mounted_at("/v2/hub", Registry(), MISSING))
+    time.now += 11
+    with pytest.raises(PeerdError):
         await source.manifest(manifest("example.local"))
-        scripts.append(mounted_at("/v2/hub", Registry(), MISSING))
-        time.now += 11
+    assert (await source.manifest(manifest("example.local", "v2")))[0] == MANIFEST
+
+
+async def test_missing_blobs_cost_one_request_each(open_hub, time: VirtualTime) -> None:
+    source, store = await open_hub(mounted_at("/v2/hub", Registry(), MISSING))
+    await source.manifest(manifest("example.local"))
+    before = len(store.asked)
+    for number in range(50):
         with pytest.raises(PeerdError):
-            await source.manifest(manifest("example.local"))
-        assert (await source.manifest(manifest("example.local", "v2")))[0] == MANIFEST
-
-
-async def test_missing_blobs_cost_one_request_each(open_source, time: VirtualTime) -> None:
-    async with upstream(mounted_at("/v2/hub", Registry(), MISSING)) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
-        await source.manifest(manifest("example.local"))
-        before = len(store.asked)
-        for number in range(50):
-            with pytest.raises(PeerdError):
-                await source.stat(blob("example.local", f"missing/{number}"))
-        assert len(store.asked) == before + 50
+            await source.stat(blob("example.local", f"missing/{number}"))
+    assert len(store.asked) == before + 50
 
 
 @pytest.mark.parametrize("busy", [response(503, Retry_After="60"), response(502)], ids=["503", "502"])
-async def test_busy_project_is_not_reported_as_missing(open_source, busy: bytes) -> None:
+async def test_busy_project_is_not_reported_as_missing(open_hub, busy: bytes) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(busy if asked.target.startswith("/v2/hub/") else MISSING)
 
-    async with upstream(script) as store:
-        source = await open_source(registry_at(f"{store.url}/hub"))
-        with pytest.raises(UpstreamUnavailable):
-            await source.manifest(manifest("example.local"))
+    source, _ = await open_hub(script)
+    with pytest.raises(UpstreamUnavailable):
+        await source.manifest(manifest("example.local"))

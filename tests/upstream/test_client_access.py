@@ -3,93 +3,64 @@
 They use neither the node's credential nor remembered responses.
 """
 
-import json
-from base64 import b64encode
 from pathlib import Path
 
 import pytest
 
 from app.content.location import FileAtUrl
 from app.errors import UpstreamRefused
-from app.upstream.config import UpstreamConfig
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
-from tests.upstream.registry import BLOB, MANIFEST, Registry, TokenServer, blob, manifest
+from tests.upstream.conversation import Asked, Wire, part, response, serving, upstream
+from tests.upstream.registry import BLOB, MANIFEST, Registry, TokenServer, basic, blob, configured, manifest
 
-NODE = "Basic " + b64encode(b"node:password").decode()
-CLIENT = "Basic " + b64encode(b"client:secret").decode()
-
-
-@pytest.fixture
-def auth(tmp_path: Path) -> Path:
-    path = tmp_path / "config.json"
-    path.write_text(json.dumps({"auths": {"example.local": {"auth": NODE.removeprefix("Basic ")}}}))
-    return path
+NODE = basic("me")
+CLIENT = basic("client", "secret")
 
 
-def configured(port: int, auth: Path | None = None) -> UpstreamConfig:
-    return UpstreamConfig(
-        registries={"example.local": f"http://127.0.0.1:{port}"}, allow=("127.0.0.1:*",), auth_file=auth
-    )
-
-
-async def test_credential_of_node_is_not_used(open_source, auth: Path) -> None:
-    registry = Registry('Basic realm="x"', accepts={NODE})
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port, auth))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
-        count_before = len(store.asked)
-        for authorization in (None, CLIENT, "Bearer made-up"):
-            with pytest.raises(UpstreamRefused):
-                await source.stat(blob("example.local", authorization=authorization), client_only=True)
-            with pytest.raises(UpstreamRefused):
-                await source.manifest_stat(manifest("example.local", "v1", authorization), client_only=True)
-        assert NODE not in [asked.authorization for asked in store.asked[count_before:]]
-
-
-async def test_token_of_node_is_not_used(open_source, auth: Path) -> None:
-    tokens, registry = TokenServer(accepts=NODE), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
-        for authorization in (None, CLIENT, "Bearer made-up"):
-            with pytest.raises(UpstreamRefused):
-                await source.stat(blob("example.local", authorization=authorization), client_only=True)
-        assert [asked.authorization for asked in store.asked].count("Bearer token-1") == 1
-
-
-async def test_public_content_needs_no_credential(open_source, auth: Path) -> None:
-    tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        for _ in range(2):
-            assert (await source.stat(blob("example.local"), client_only=True)).size == len(BLOB)
-            assert (await source.manifest_stat(manifest("example.local"), client_only=True)).size == len(MANIFEST)
-        assert [asked.authorization for asked in server.asked] == [None], "an anonymous token is remembered"
-
-
-async def test_revoked_password_is_noticed(open_source) -> None:
-    tokens, registry = TokenServer(accepts=CLIENT), Registry(accepts={f"Bearer token-{n}" for n in range(9)})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        assert (await source.stat(blob("example.local", authorization=CLIENT))).size == len(BLOB)
-        assert (await source.stat(blob("example.local", authorization=CLIENT), client_only=True)).size == len(BLOB)
-        assert [asked.authorization for asked in server.asked] == [CLIENT, CLIENT]
-        tokens.accepts = None
+async def test_credential_of_node_is_not_used(open_registry, auth: Path) -> None:
+    source, store = await open_registry(Registry('Basic realm="x"', accepts={NODE}), auth)
+    assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    count_before = len(store.asked)
+    for authorization in (None, CLIENT, "Bearer made-up"):
         with pytest.raises(UpstreamRefused):
-            await source.stat(blob("example.local", authorization=CLIENT), client_only=True)
+            await source.stat(blob("example.local", authorization=authorization), client_only=True)
+        with pytest.raises(UpstreamRefused):
+            await source.manifest_stat(manifest("example.local", "v1", authorization), client_only=True)
+    assert NODE not in [asked.authorization for asked in store.asked[count_before:]]
+
+
+async def test_token_of_node_is_not_used(with_tokens, auth: Path) -> None:
+    source, store, _ = await with_tokens(TokenServer(accepts=NODE), Registry(accepts={"Bearer token-1"}), auth)
+    assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    for authorization in (None, CLIENT, "Bearer made-up"):
+        with pytest.raises(UpstreamRefused):
+            await source.stat(blob("example.local", authorization=authorization), client_only=True)
+    assert [asked.authorization for asked in store.asked].count("Bearer token-1") == 1
+
+
+async def test_public_content_needs_no_credential(with_tokens, auth: Path) -> None:
+    source, _, server = await with_tokens(TokenServer(), Registry(accepts={"Bearer token-1"}), auth)
+    for _ in range(2):
+        assert (await source.stat(blob("example.local"), client_only=True)).size == len(BLOB)
+        assert (await source.manifest_stat(manifest("example.local"), client_only=True)).size == len(MANIFEST)
+    assert [asked.authorization for asked in server.asked] == [None], "an anonymous token is remembered"
+
+
+async def test_revoked_password_is_noticed(with_tokens) -> None:
+    tokens, registry = TokenServer(accepts=CLIENT), Registry(accepts={f"Bearer token-{n}" for n in range(9)})
+    source, _, server = await with_tokens(tokens, registry)
+    assert (await source.stat(blob("example.local", authorization=CLIENT))).size == len(BLOB)
+    assert (await source.stat(blob("example.local", authorization=CLIENT), client_only=True)).size == len(BLOB)
+    assert [asked.authorization for asked in server.asked] == [CLIENT, CLIENT]
+    tokens.accepts = None
+    with pytest.raises(UpstreamRefused):
+        await source.stat(blob("example.local", authorization=CLIENT), client_only=True)
 
 
 async def test_remembered_redirect_is_not_used(open_source) -> None:
     """A signed URL from an earlier redirect does not prove that the registry still accepts the client."""
 
-    async def storage(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(BLOB, asked, ETag='"1"'))
-
     registry = Registry('Basic realm="x"', accepts={CLIENT})
-    async with upstream(storage) as blob_store, upstream(registry) as store:
+    async with upstream(serving(BLOB, ETag='"1"')) as blob_store, upstream(registry) as store:
         registry.redirect = f"{blob_store.url}/signed?sig=x"
         source = await open_source(configured(store.port))
         for client_only in (False, False, True):

@@ -8,12 +8,14 @@ import pytest
 
 from app.errors import PeerdError
 from app.upstream.config import UpstreamConfig
-from tests.upstream.conversation import Asked, Wire, response, upstream
+from tests.support.origin import always
+from tests.upstream.conversation import response, upstream
 from tests.upstream.reading import content, fetch
 from tests.upstream.registry import BLOB, Registry, TokenServer, blob, manifest
 
 SECRET = "a-clients-secret"
 BASIC = "Basic " + b64encode(f"me:{SECRET}".encode()).decode()
+BUSY = response(429, Retry_After="100")
 
 
 def reachable_texts(root: object) -> Iterator[str]:
@@ -39,15 +41,11 @@ def reachable_texts(root: object) -> Iterator[str]:
                 pending.append(child)
 
 
-async def busy(_asked: Asked, wire: Wire) -> None:
-    await wire.send(response(429, Retry_After="100"))
-
-
 @pytest.mark.parametrize("authorization", [BASIC, f"Bearer {SECRET}"], ids=["Basic", "Bearer"])
 @pytest.mark.parametrize("tokens", [True, False], ids=["with a token server", "without"])
 async def test_client_credential_is_not_kept_after_request(open_source, authorization: str, *, tokens: bool) -> None:
     server, registry = TokenServer(accepts=authorization), Registry(accepts={authorization, "Bearer token-1"})
-    async with upstream(server) as token_server, upstream(registry) as store, upstream(busy) as busy_store:
+    async with upstream(server) as token_server, upstream(registry) as store, upstream(always(BUSY)) as busy_store:
         registry.challenge = f'Bearer realm="{token_server.url}/token"' if tokens else 'Basic realm="x"'
         names = {"open.test": store.port, "busy.test": busy_store.port}
         registries = {name: f"http://127.0.0.1:{port}" for name, port in names.items()}

@@ -11,29 +11,34 @@ import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 
 from app.content.byte_range import ByteRange
-from app.errors import SourceUnavailable, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
+from app.errors import UpstreamDown, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
 from app.upstream.policy.proxies import Proxies
 from app.upstream.policy.url import Address
 from tests.upstream.certificates import Authority
 from tests.upstream.connecting import DATA, ETAG, FakeDns, failures, honest, stat_and_fetch
-from tests.upstream.conversation import Asked, Serve, Wire, listening, part, response, upstream
+from tests.upstream.conversation import Asked, Serve, Upstream, Wire, listening, part, response, upstream
 from tests.upstream.reading import BytesSink, content, fetch, file
 
 
-async def test_checked_address_is_used_and_host_header_has_the_name(open_source) -> None:
-    dns = FakeDns(["127.0.0.1"])
-    async with upstream(honest) as store:
-        source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns)
-        await stat_and_fetch(source, f"http://store.test:{store.port}/x")
-        assert {asked.headers["host"] for asked in store.asked} == {f"store.test:{store.port}"}
+@pytest.fixture
+async def store(serve) -> Upstream:
+    return await serve(honest)
+
+
+@pytest.mark.parametrize("before", [[], ["127.0.0.9"]], ids=["one address", "the first refuses"])
+async def test_checked_address_is_used_and_host_header_has_the_name(open_source, store: Upstream, before: list) -> None:
+    dns = FakeDns([*before, "127.0.0.1"])
+    source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns)
+    await stat_and_fetch(source, f"http://store.test:{store.port}/x")
+    assert {asked.headers["host"] for asked in store.asked} == {f"store.test:{store.port}"}
     assert dns.asked == ["store.test"]
 
 
@@ -71,56 +76,38 @@ async def test_silent_address_does_not_hold_up_the_next(open_source, dead: str) 
             await stat_and_fetch(source, f"http://store.test:{store.port}/x")
 
 
-async def test_silent_addresses_are_an_outage(open_source) -> None:
-    async with upstream(honest) as store:
-        with black_hole("127.0.0.2", store.port):
-            dns = FakeDns(["127.0.0.2"])
-            source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns, connect_timeout_seconds=0.1)
-            for error in await failures(source, f"http://store.test:{store.port}/x"):
-                assert type(error) is UpstreamDown
-                assert "timed out" in str(error)
+async def test_silent_addresses_are_an_outage(open_source, store: Upstream) -> None:
+    with black_hole("127.0.0.2", store.port):
+        dns = FakeDns(["127.0.0.2"])
+        source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns, connect_timeout_seconds=0.1)
+        for error in await failures(source, f"http://store.test:{store.port}/x"):
+            assert type(error) is UpstreamDown
+            assert "timed out" in str(error)
 
 
-async def test_next_address_is_tried_if_one_refuses(open_source) -> None:
-    async with upstream(honest) as store:
-        # No server listens on 127.0.0.9.
-        source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=FakeDns(["127.0.0.9", "127.0.0.1"]))
-        await stat_and_fetch(source, f"http://store.test:{store.port}/x")
-
-
-async def test_dns_may_take_longer_than_connecting(open_source) -> None:
+async def test_dns_may_take_longer_than_connecting(open_source, store: Upstream) -> None:
     async def slow(host: str, port: int) -> Sequence[Address]:
         await asyncio.sleep(0.3)
         return [ip_address("127.0.0.1")]
 
-    async with upstream(honest) as store:
-        source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=slow, connect_timeout_seconds=0.2)
-        await stat_and_fetch(source, f"http://store.test:{store.port}/x")
+    source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=slow, connect_timeout_seconds=0.2)
+    await stat_and_fetch(source, f"http://store.test:{store.port}/x")
 
 
 async def test_all_addresses_refuse(open_source) -> None:
     async with upstream(honest) as store:
         port = store.port
     source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=FakeDns(["127.0.0.9", "127.0.0.1"]))
-    with pytest.raises(UpstreamUnavailable, match="refused"):
-        await source.stat(file(f"http://store.test:{port}/x"))
-    with pytest.raises(SourceUnavailable, match="refused"):
-        await fetch(source, content(file(f"http://store.test:{port}/x"), len(DATA)), 0, 5)
+    await failures(source, f"http://store.test:{port}/x", match="refused")
 
 
-async def test_reused_connection_needs_no_dns(open_source) -> None:
+async def test_reused_connection_needs_no_dns(open_source, store: Upstream) -> None:
     dns = FakeDns(["127.0.0.1"])
-    async with upstream(honest) as store:
-        source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns)
-        what = content(file(f"http://store.test:{store.port}/x"), len(DATA), ETAG)
-        for _ in range(5):
-            await fetch(source, what, 0, 5)
-        assert len(dns.asked) == store.connections == 1
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path)
+    source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=dns)
+    what = content(file(f"http://store.test:{store.port}/x"), len(DATA), ETAG)
+    for _ in range(5):
+        await fetch(source, what, 0, 5)
+    assert len(dns.asked) == store.connections == 1
 
 
 async def test_tls_checks_name_at_checked_address(open_source, authority: Authority) -> None:
@@ -132,16 +119,11 @@ async def test_tls_checks_name_at_checked_address(open_source, authority: Author
 
 @pytest.mark.parametrize("host", ["other.test", "store.test"], ids=["another name", "unknown CA"])
 async def test_untrusted_certificate(open_source, authority: Authority, tmp_path: Path, host: str) -> None:
-    other_folder = tmp_path / "other"
-    other_folder.mkdir()
-    issuer = authority if host == "other.test" else Authority(other_folder)
+    issuer = authority if host == "other.test" else Authority(tmp_path / "other")
     async with upstream(honest, ssl=issuer.server(host)) as store:
         source = await open_source(UpstreamConfig(allow=("*.test",), ca=authority.ca), resolve=FakeDns(["127.0.0.1"]))
-        url = file(f"https://store.test:{store.port}/x")
-        with pytest.raises(UpstreamUnavailable, match="--upstream-ca"):
-            await source.stat(url)
-        with pytest.raises(SourceUnavailable, match="--upstream-ca"):
-            await fetch(source, content(url, len(DATA)), 0, 5)
+        url = f"https://store.test:{store.port}/x"
+        await failures(source, url, match="--upstream-ca")
         assert store.asked == []
 
 
@@ -149,10 +131,7 @@ async def test_names_at_one_address_share_no_connection(open_source, authority: 
     async with upstream(honest, ssl=authority.server("store.test")) as store:
         source = await open_source(UpstreamConfig(allow=("*.test",), ca=authority.ca), resolve=FakeDns(["127.0.0.1"]))
         await stat_and_fetch(source, f"https://store.test:{store.port}/x")
-        with pytest.raises(UpstreamUnavailable, match="certificate"):
-            await source.stat(file(f"https://other.test:{store.port}/x"))
-        with pytest.raises(SourceUnavailable, match="certificate"):
-            await fetch(source, content(file(f"https://other.test:{store.port}/x"), len(DATA)), 0, 5)
+        await failures(source, f"https://other.test:{store.port}/x", match="certificate")
 
 
 async def test_cancelled_tls_transfer_writes_no_ciphertext(open_source, authority: Authority) -> None:
@@ -240,8 +219,7 @@ async def test_https_through_a_proxy(open_source, authority: Authority, scheme: 
         upstream(honest, ssl=authority.server("store.example")) as store,
         proxy(store.port, tls=tls) as proxy_server,
     ):
-        url = f"{scheme}://me:secret@127.0.0.1:{proxy_server.port}"
-        proxies = Proxies.from_environment({"HTTPS_PROXY": url})
+        proxies = replace(proxies_at(proxy_server.port, scheme), http=None)
         source = await open_source(UpstreamConfig(proxies=proxies, ca=authority.ca), resolve=no_dns)
         await stat_and_fetch(source, "https://store.example//x%2b?sig=%2f")
         assert [head.split(" ")[:2] for head in proxy_server.heads] == [["CONNECT", "store.example:443"]]
@@ -412,10 +390,7 @@ async def test_error_names_unreachable_proxy(open_source) -> None:
         pass
     source = await open_source(UpstreamConfig(proxies=proxies_at(port)), resolve=no_dns)
     named = f"the proxy http://127.0.0.1:{port}: Connection refused"
-    with pytest.raises(UpstreamUnavailable, match=named):
-        await source.stat(file("https://store.example/x"))
-    with pytest.raises(SourceUnavailable, match=named):
-        await fetch(source, content(file("https://store.example/x"), len(DATA)), 0, 5)
+    await failures(source, "https://store.example/x", match=named)
 
 
 async def test_server_without_tls_is_reported_with_advice(open_source) -> None:

@@ -13,8 +13,9 @@ from app.upstream.messages import Answer, Hop
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.transport import async_client
 from app.upstream.transport.async_client import ControlClient
+from tests.support.origin import always
 from tests.upstream.connecting import FakeDns
-from tests.upstream.conversation import Asked, Script, Wire, response, upstream
+from tests.upstream.conversation import Asked, Wire, response, upstream
 
 TIMEOUT_SECONDS = 1.0
 
@@ -31,10 +32,6 @@ async def client(open_source, monkeypatch: pytest.MonkeyPatch) -> ControlClient:
 
 def hop(url: str, authorization: str | None = None) -> Hop:
     return Hop(UpstreamUrl.parse(url), authorization)
-
-
-def always(reply: bytes) -> Script:
-    return lambda asked, wire: wire.send(reply)
 
 
 async def get(client: ControlClient, url: str, authorization: str | None = None, **arguments) -> Answer:

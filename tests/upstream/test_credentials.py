@@ -6,15 +6,14 @@ from pathlib import Path
 import pytest
 
 from app.upstream.auth.credentials import Credential, CredentialFile, read_docker_config
+from tests.upstream.registry import write_auths
 
 AUTH = b64encode(b"me:pass:word").decode()
 ME = Credential("me", "pass:word")
 
 
-def config(tmp_path: Path, auths: dict, **rest) -> CredentialFile:
-    path = tmp_path / "config.json"
-    path.write_text(json.dumps({"auths": auths, **rest}))
-    return CredentialFile(path)
+def config(tmp_path: Path, auths: dict) -> CredentialFile:
+    return CredentialFile(write_auths(tmp_path, auths))
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,8 @@
 """Requests to a real registry: Debian's package of distribution."""
 
-import json
 import random
 from pathlib import Path
 
-import httpx
 import pytest
 
 from app.content.digest import Digest
@@ -12,8 +10,10 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.source import ManifestStat
 from app.errors import ContentUnknown, UpstreamRefused
 from app.upstream.config import UpstreamConfig
+from tests.support.oci import CONFIG, descriptor, document
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.reading import content, fetch
+from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
 
@@ -28,22 +28,9 @@ def pushed_blob(registry: Registry, data: bytes = DATA, algorithm: str = "sha256
 
 def pushed_manifest(registry: Registry) -> bytes:
     """Push a manifest with a configuration and no layers as tag v1."""
-    config = registry.push_blob("test/app", b"{}")
-    body = json.dumps(
-        {
-            "schemaVersion": 2,
-            "mediaType": MEDIA_TYPE,
-            "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": config, "size": 2},
-            "layers": [],
-        }
-    ).encode()
-    put = httpx.put(
-        f"{registry.url}/v2/test/app/manifests/v1",
-        content=body,
-        headers={"Content-Type": MEDIA_TYPE, "Authorization": AUTHORIZATION},
-        trust_env=False,
-    )
-    assert put.status_code == 201, put.text
+    registry.push_blob("test/app", b"{}")
+    body = document(config=descriptor(CONFIG, b"{}"), layers=[])
+    registry.push_manifest("test/app", "v1", body, MEDIA_TYPE)
     return body
 
 
@@ -103,10 +90,7 @@ async def test_password_is_required(open_source, htpasswd_registry: Registry) ->
 async def test_password_of_node(open_source, htpasswd_registry: Registry, tmp_path: Path) -> None:
     body = pushed_manifest(htpasswd_registry)
     location = pushed_blob(htpasswd_registry)
-    auth_file = tmp_path / "config.json"
-    auth_file.write_text(
-        json.dumps({"auths": {"http://example.local/v2/": {"username": "tester", "password": "secret"}}})
-    )
+    auth_file = write_auths(tmp_path, {"http://example.local/v2/": {"username": "tester", "password": "secret"}})
     source = await open_source(configured(htpasswd_registry, auth_file))
     stat = await source.stat(location)
     assert await fetch(source, content(location, stat.size, stat.validator), 5, 99) == DATA[5:99]

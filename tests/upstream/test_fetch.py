@@ -23,26 +23,23 @@ from app.errors import (
 from app.upstream.config import UpstreamConfig
 from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
+from tests.support.origin import always, then_close
+from tests.upstream.conversation import Asked, Wire, in_turn, part, response, serving, silent, upstream
 from tests.upstream.reading import LOOPBACK, BytesSink, content, etag, fetch, file
 from tests.upstream.registry import blob
 
 DATA = random.Random(1).randbytes(3 * 1024 * 1024 + 17)
 SIZE = len(DATA)
 DAY, OTHER_DAY = "Tue, 01 Jul 2025 00:00:00 GMT", "Wed, 02 Jul 2025 00:00:00 GMT"
-
-
-async def honest(asked: Asked, wire: Wire) -> None:
-    await wire.send(part(DATA, asked, ETag='"e"'))
+honest = serving(DATA, ETag='"e"')
 
 
 @pytest.mark.parametrize(
     ("start", "stop"), [(0, 1), (0, 1024 * 1024), (SIZE - 1, SIZE), (17, 2 * 1024 * 1024), (1, SIZE), (0, SIZE)]
 )
-async def test_ranges(source: UpstreamSource, start: int, stop: int) -> None:
-    async with upstream(honest) as store:
-        what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
-        assert await fetch(source, what, start, stop) == DATA[start:stop]
+async def test_ranges(source, file_at, start: int, stop: int) -> None:
+    what = content(await file_at(honest), SIZE, etag('"e"'))
+    assert await fetch(source, what, start, stop) == DATA[start:stop]
 
 
 async def test_request_target_is_unchanged(source: UpstreamSource) -> None:
@@ -67,36 +64,30 @@ async def test_range_header_of_part_and_whole(source: UpstreamSource) -> None:
     assert "range" not in whole.headers
 
 
-async def test_server_that_ignores_ranges_with_if_range(source: UpstreamSource) -> None:
+async def test_server_that_ignores_ranges_with_if_range(source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         whole = "if-range" in asked.headers
         await wire.send(response(200, DATA, ETag='"e"') if whole else part(DATA, asked, ETag='"e"'))
 
-    async with upstream(script) as store:
-        assert await fetch(source, content(file(f"{store.url}/x"), SIZE, etag('"e"')), 5, 9) == DATA[5:9]
+    assert await fetch(source, content(await file_at(script), SIZE, etag('"e"')), 5, 9) == DATA[5:9]
 
 
 HONEST_PART = {"Content_Range": f"bytes 5-8/{SIZE}", "ETag": '"e"'}
+CHUNKED = {"framed": False, "Transfer_Encoding": "chunked"}
+
+
+def ranged(start: int, stop: int, total: int = SIZE, tag: str = '"e"') -> bytes:
+    return response(206, DATA[start:stop], Content_Range=f"bytes {start}-{stop - 1}/{total}", ETag=tag)
 
 
 @pytest.mark.parametrize(
     ("answer", "error"),
     [
         pytest.param(response(206, DATA[5:9], ETag='"e"'), SourceLied, id="206 without Content-Range"),
-        pytest.param(
-            response(206, DATA[6:10], Content_Range=f"bytes 6-9/{SIZE}", ETag='"e"'), SourceLied, id="another start"
-        ),
-        pytest.param(
-            response(206, DATA[5:10], Content_Range=f"bytes 5-9/{SIZE}", ETag='"e"'), SourceLied, id="another end"
-        ),
-        pytest.param(
-            response(206, DATA[5:8], Content_Range=f"bytes 5-7/{SIZE}", ETag='"e"'),
-            SourceUnavailable,
-            id="an earlier end",
-        ),
-        pytest.param(
-            response(206, DATA[5:9], Content_Range="bytes 5-8/100", ETag='"e"'), SourceLied, id="another total"
-        ),
+        pytest.param(ranged(6, 10), SourceLied, id="another start"),
+        pytest.param(ranged(5, 10), SourceLied, id="another end"),
+        pytest.param(ranged(5, 8), SourceUnavailable, id="an earlier end"),
+        pytest.param(ranged(5, 9, total=100), SourceLied, id="another total"),
         pytest.param(response(206, DATA[5:10], **HONEST_PART), SourceLied, id="body longer than Content-Range"),
         pytest.param(
             response(206, DATA[5:8], **HONEST_PART), SourceLied, id="Content-Length shorter than Content-Range"
@@ -108,16 +99,8 @@ HONEST_PART = {"Content_Range": f"bytes 5-8/{SIZE}", "ETag": '"e"'}
             id="multipart",
         ),
         pytest.param(response(206, DATA[5:9], Content_Range=f"bytes 5-8/{SIZE}"), SourceLied, id="validator missing"),
-        pytest.param(
-            response(206, DATA[5:9], Content_Range=f"bytes 5-8/{SIZE}", ETag='"f"'),
-            ContentChanged,
-            id="another version",
-        ),
-        pytest.param(
-            response(206, DATA[5:9], Content_Range=f"bytes 5-8/{SIZE}", ETag='W/"e"'),
-            ContentChanged,
-            id="weak ETag",
-        ),
+        pytest.param(ranged(5, 9, tag='"f"'), ContentChanged, id="another version"),
+        pytest.param(ranged(5, 9, tag='W/"e"'), ContentChanged, id="weak ETag"),
         pytest.param(response(200, DATA, ETag='"e"'), RangesUnsupported, id="whole file, same version"),
         pytest.param(response(200, DATA, ETag='"f"'), ContentChanged, id="whole file, another version"),
         pytest.param(response(416, Content_Range="bytes */3"), ContentChanged, id="file is shorter now"),
@@ -129,14 +112,12 @@ HONEST_PART = {"Content_Range": f"bytes 5-8/{SIZE}", "ETag": '"e"'}
         pytest.param(b"SSH-2.0-OpenSSH_9.2\r\n\r\n", SourceUnavailable, id="another protocol"),
         pytest.param(response(206, DATA[5:7], length=4, **HONEST_PART), SourceUnavailable, id="ends early"),
         pytest.param(
-            response(206, b"2\r\n" + DATA[5:7] + b"\r\n", framed=False, Transfer_Encoding="chunked", **HONEST_PART),
+            response(206, b"2\r\n" + DATA[5:7] + b"\r\n", **CHUNKED, **HONEST_PART),
             SourceUnavailable,
             id="ends early, chunked",
         ),
         pytest.param(
-            response(
-                206, b"5\r\n" + DATA[5:10] + b"\r\n0\r\n\r\n", framed=False, Transfer_Encoding="chunked", **HONEST_PART
-            ),
+            response(206, b"5\r\n" + DATA[5:10] + b"\r\n0\r\n\r\n", **CHUNKED, **HONEST_PART),
             SourceLied,
             id="too long, chunked",
         ),
@@ -147,11 +128,7 @@ HONEST_PART = {"Content_Range": f"bytes 5-8/{SIZE}", "ETag": '"e"'}
     ],
 )
 async def test_invalid_responses_to_range(source: UpstreamSource, answer: bytes, error: type[Exception]) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(answer)
-        wire.close()
-
-    async with upstream(script) as store:
+    async with upstream(then_close(answer)) as store:
         with pytest.raises(error) as error_info:
             await fetch(source, content(file(f"{store.url}/x?sig=SECRET"), SIZE, etag('"e"')), 5, 9)
     assert DATA[5:9].startswith(error_info.value.received)
@@ -166,23 +143,14 @@ async def test_invalid_responses_to_range(source: UpstreamSource, answer: bytes,
         pytest.param(response(200, DATA, ETag='"f"'), ContentChanged, id="another version"),
         pytest.param(response(200, DATA), SourceLied, id="validator missing"),
         pytest.param(response(200, DATA, ETag='"e"', Content_Encoding="br"), SourceLied, id="encoded"),
-        pytest.param(
-            response(206, DATA[:99], ETag='"e"', Content_Range=f"bytes 0-98/{SIZE}"),
-            SourceLied,
-            id="a part without a range request",
-        ),
+        pytest.param(ranged(0, 99), SourceLied, id="a part without a range request"),
         pytest.param(response(404), ContentUnknown, id="404"),
         pytest.param(response(204), SourceUnavailable, id="204"),
     ],
 )
-async def test_invalid_responses_to_whole_file(source: UpstreamSource, answer: bytes, error: type[Exception]) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(answer)
-        wire.close()
-
-    async with upstream(script) as store:
-        with pytest.raises(error) as error_info:
-            await fetch(source, content(file(f"{store.url}/x"), SIZE, etag('"e"')), 0, SIZE)
+async def test_invalid_responses_to_whole_file(source, file_at, answer: bytes, error: type[Exception]) -> None:
+    with pytest.raises(error) as error_info:
+        await fetch(source, content(await file_at(then_close(answer)), SIZE, etag('"e"')), 0, SIZE)
     assert DATA.startswith(error_info.value.received)
 
 
@@ -194,125 +162,83 @@ async def test_invalid_responses_to_whole_file(source: UpstreamSource, answer: b
         pytest.param(response(206, DATA[5:9]), id="206 without Content-Range"),
     ],
 )
-async def test_registry_that_cannot_handle_ranges(open_source, answer: bytes) -> None:
+async def test_registry_that_cannot_handle_ranges(open_registry, answer: bytes) -> None:
     """The manifest names the size of a blob, so the first request is already for a range."""
 
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(answer if "range" in asked.headers else response(200, DATA))
 
-    async with upstream(script) as store:
-        source = await open_source(UpstreamConfig(registries={"example.local": store.url}))
-        what = content(blob("example.local"), SIZE)
+    source, _ = await open_registry(script)
+    what = content(blob("example.local"), SIZE)
+    with pytest.raises(RangesUnsupported):
+        await fetch(source, what, 5, 9)
+    assert await fetch(source, what, 0, SIZE) == DATA
+
+
+async def test_registry_that_sends_ranges_only_of_cached_blobs(open_registry, time) -> None:
+    """As in Harbor's proxy projects, where each request makes it download the whole blob."""
+    source, store = await open_registry(in_turn(always(response(200, DATA)), serving(DATA)))
+    what = content(blob("example.local"), SIZE)
+    for _ in range(5):
         with pytest.raises(RangesUnsupported):
             await fetch(source, what, 5, 9)
-        assert await fetch(source, what, 0, SIZE) == DATA
+    assert len(store.asked) == 1
+    time.now += 61
+    assert await fetch(source, what, 5, 9) == DATA[5:9]
 
 
-async def test_registry_that_sends_ranges_only_of_cached_blobs(open_source, time) -> None:
-    """As in Harbor's proxy projects, where each request makes it download the whole blob."""
-    cached = False
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(DATA, asked) if cached else response(200, DATA))
-
-    async with upstream(script) as store:
-        source = await open_source(UpstreamConfig(registries={"example.local": store.url}))
-        what = content(blob("example.local"), SIZE)
-        for _ in range(5):
-            with pytest.raises(RangesUnsupported):
-                await fetch(source, what, 5, 9)
-        assert len(store.asked) == 1
-        time.now += 61
-        cached = True
-        assert await fetch(source, what, 5, 9) == DATA[5:9]
-
-
-async def test_single_response_without_range(open_source) -> None:
+async def test_single_response_without_range(open_registry) -> None:
     """As from one of several replicas. The other chunks must not wait until the blob was read from its beginning."""
 
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(200, DATA) if len(store.asked) == 2 else part(DATA, asked))
-
-    async with upstream(script) as store:
-        source = await open_source(UpstreamConfig(registries={"example.local": store.url}))
-        what = content(blob("example.local"), SIZE)
-        assert await fetch(source, what, 5, 9) == DATA[5:9]
-        with pytest.raises(RangesUnsupported):
-            await fetch(source, what, 9, 12)
-        assert await fetch(source, what, 12, 15) == DATA[12:15]
+    source, _ = await open_registry(in_turn(serving(DATA), always(response(200, DATA)), serving(DATA)))
+    what = content(blob("example.local"), SIZE)
+    assert await fetch(source, what, 5, 9) == DATA[5:9]
+    with pytest.raises(RangesUnsupported):
+        await fetch(source, what, 9, 12)
+    assert await fetch(source, what, 12, 15) == DATA[12:15]
 
 
-async def test_temporary_400_is_retried(open_source) -> None:
+async def test_temporary_400_is_retried(open_registry) -> None:
     """The source would otherwise send the whole blob again from its beginning."""
-    ranges: list[str] = []
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        ranges.append(asked.headers["range"])
-        await wire.send(response(400) if len(ranges) == 2 else part(DATA, asked))
-
-    async with upstream(script) as store:
-        source = await open_source(UpstreamConfig(registries={"example.local": store.url}))
-        what = content(blob("example.local"), SIZE)
-        assert await fetch(source, what, 0, 5) == DATA[:5]
-        with pytest.raises(SourceUnavailable, match="400"):
-            await fetch(source, what, 5, 9)
-        assert await fetch(source, what, 5, 9) == DATA[5:9]
+    source, _ = await open_registry(in_turn(serving(DATA), always(response(400)), serving(DATA)))
+    what = content(blob("example.local"), SIZE)
+    assert await fetch(source, what, 0, 5) == DATA[:5]
+    with pytest.raises(SourceUnavailable, match="400"):
+        await fetch(source, what, 5, 9)
+    assert await fetch(source, what, 5, 9) == DATA[5:9]
 
 
 async def test_new_last_modified_is_new_version(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(DATA, asked, Last_Modified=OTHER_DAY))
-
-    async with upstream(script) as store:
+    async with upstream(serving(DATA, Last_Modified=OTHER_DAY)) as store:
         with pytest.raises(ContentChanged):
             await fetch(source, content(file(f"{store.url}/x"), SIZE, Validator(None, DAY, SIZE)), 5, 9)
 
 
-async def test_added_etag_is_same_version(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(DATA, asked, Last_Modified=DAY, ETag='"another replica has one"'))
-
-    async with upstream(script) as store:
-        assert await fetch(source, content(file(f"{store.url}/x"), SIZE, Validator(None, DAY, SIZE)), 5, 9) == DATA[5:9]
-
-
 @pytest.mark.parametrize(("last_modified", "is_same"), [(DAY, True), (OTHER_DAY, False)])
-async def test_replica_without_etag(source: UpstreamSource, last_modified: str, is_same: bool) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(DATA, asked, Last_Modified=last_modified))
-
-    async with upstream(script) as store:
-        what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
-        what = replace(what, stat=replace(what.stat, last_modified=DAY))
-        for start, stop in ((5, 9), (0, SIZE)):
-            with contextlib.nullcontext() if is_same else pytest.raises(SourceLied):
-                assert await fetch(source, what, start, stop) == DATA[start:stop]
+async def test_replica_without_etag(source, file_at, last_modified: str, is_same: bool) -> None:
+    what = content(await file_at(serving(DATA, Last_Modified=last_modified)), SIZE, etag('"e"'))
+    what = replace(what, stat=replace(what.stat, last_modified=DAY))
+    for start, stop in ((5, 9), (0, SIZE)):
+        with contextlib.nullcontext() if is_same else pytest.raises(SourceLied):
+            assert await fetch(source, what, start, stop) == DATA[start:stop]
 
 
-async def test_range_without_validator(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(DATA, asked))
-
-    async with upstream(script) as store:
-        assert await fetch(source, content(file(f"{store.url}/x"), SIZE), 5, 9) == DATA[5:9]
-
-
-async def test_error_has_number_of_received_bytes(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(206, DATA[5:805], length=1000, Content_Range=f"bytes 5-1004/{SIZE}", ETag='"e"'))
-        wire.close()
-
-    async with upstream(script) as store:
-        with pytest.raises(SourceUnavailable, match=r"ended after [0-9]+ of 1000 bytes"):
-            await fetch(source, content(file(f"{store.url}/x"), SIZE, etag('"e"')), 5, 1005)
+@pytest.mark.parametrize(
+    ("headers", "validator"), [({}, None), ({"Last_Modified": DAY, "ETag": '"added"'}, Validator(None, DAY, SIZE))]
+)
+async def test_range_without_known_etag(source, file_at, headers: dict, validator: Validator | None) -> None:
+    """Another replica may add an ETag to the same version."""
+    assert await fetch(source, content(await file_at(serving(DATA, **headers)), SIZE, validator), 5, 9) == DATA[5:9]
 
 
-async def without_ranges(asked: Asked, wire: Wire) -> None:
-    await wire.send(response(200, DATA, ETag='"e"'))
+async def test_error_has_number_of_received_bytes(source, file_at) -> None:
+    script = then_close(response(206, DATA[5:805], length=1000, Content_Range=f"bytes 5-1004/{SIZE}", ETag='"e"'))
+    with pytest.raises(SourceUnavailable, match=r"ended after [0-9]+ of 1000 bytes"):
+        await fetch(source, content(await file_at(script), SIZE, etag('"e"')), 5, 1005)
 
 
 async def test_without_ranges_only_the_wanted_beginning_is_read(source: UpstreamSource) -> None:
-    async with upstream(without_ranges) as store:
+    async with upstream(always(response(200, DATA, ETag='"e"'))) as store:
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'), ranged=False)
         assert await fetch(source, what, 0, 1000) == DATA[:1000]
         assert await fetch(source, what, 0, SIZE) == DATA
@@ -320,29 +246,25 @@ async def test_without_ranges_only_the_wanted_beginning_is_read(source: Upstream
 
 
 async def test_without_ranges_no_later_part_is_requested(source: UpstreamSource) -> None:
-    async with upstream(without_ranges) as store:
+    async with upstream(always(response(200, DATA, ETag='"e"'))) as store:
         with pytest.raises(RangesUnsupported):
             await fetch(source, content(file(f"{store.url}/x"), SIZE, ranged=False), 1, 10)
         assert store.asked == []
 
 
-async def test_stalled_body_times_out(open_source) -> None:
+async def test_stalled_body_times_out(open_source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(response(206, DATA[5:8], length=4, **HONEST_PART))
         await wire.gone()
 
     source = await open_source(read_timeout_seconds=0.2)
-    async with upstream(script) as store:
-        with pytest.raises(SourceUnavailable, match="timed out"):
-            await fetch(source, content(file(f"{store.url}/x"), SIZE, etag('"e"')), 5, 9)
+    with pytest.raises(SourceUnavailable, match="timed out"):
+        await fetch(source, content(await file_at(script), SIZE, etag('"e"')), 5, 9)
 
 
 async def test_silent_upstream_times_out(open_source) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.gone()
-
     source = await open_source(read_timeout_seconds=0.2, answer_timeout_seconds=1.1, retries=RetryPolicy())
-    async with upstream(script) as store:
+    async with upstream(silent) as store:
         with pytest.raises(SourceUnavailable, match="timed out"):
             await fetch(source, content(file(f"{store.url}/x"), SIZE), 5, 9)
         with pytest.raises(UpstreamUnavailable, match=r"no complete response within 1\.1 s"):
@@ -350,19 +272,18 @@ async def test_silent_upstream_times_out(open_source) -> None:
         assert len(store.asked) == 2, "a time-out is not retried"
 
 
-async def test_slow_upstream_gets_more_time_at_next_attempt(open_source) -> None:
+async def test_slow_upstream_gets_more_time_at_next_attempt(open_source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await asyncio.sleep(1.2)
         with contextlib.suppress(OSError):
             await wire.send(part(DATA, asked, ETag='"e"'))
 
     source = await open_source(read_timeout_seconds=0.8)
-    async with upstream(script) as store:
-        what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
-        with pytest.raises(SourceUnavailable, match="timed out"):
-            await fetch(source, what, 5, 9)
-        assert await fetch(source, what, 5, 9) == DATA[5:9]
-        assert await fetch(source, what, 0, SIZE) == DATA
+    what = content(await file_at(script), SIZE, etag('"e"'))
+    with pytest.raises(SourceUnavailable, match="timed out"):
+        await fetch(source, what, 5, 9)
+    assert await fetch(source, what, 5, 9) == DATA[5:9]
+    assert await fetch(source, what, 0, SIZE) == DATA
 
 
 async def test_long_transfers_of_slow_upstream_leave_room_for_others() -> None:
@@ -397,14 +318,13 @@ async def test_long_transfers_of_slow_upstream_leave_room_for_others() -> None:
                 await asyncio.wait(transfers)
 
 
-async def test_whole_file_of_unknown_size_from_slow_upstream(open_source) -> None:
+async def test_whole_file_of_unknown_size_from_slow_upstream(open_source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await asyncio.sleep(0.8)
         await wire.send(response(200, DATA))
 
     source, sink = await open_source(read_timeout_seconds=0.4), BytesSink()
-    async with upstream(script) as store:
-        await source.fetch_all(file(f"{store.url}/x"), sink)
+    await source.fetch_all(await file_at(script), sink)
     assert sink.data == DATA
 
 
@@ -486,16 +406,10 @@ async def test_only_retries_back_off(source: UpstreamSource, time) -> None:
 
 
 async def test_offer_does_not_retry(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(500))
-
-    async with upstream(script) as store:
+    async with upstream(always(response(500))) as store:
         with pytest.raises(SourceUnavailable):
             await fetch(source, content(file(f"{store.url}/x"), SIZE), 0, 1)
         assert len(store.asked) == 1
-
-
-CHUNKED = {"framed": False, "Transfer_Encoding": "chunked"}
 
 
 @pytest.mark.parametrize(
@@ -506,16 +420,15 @@ CHUNKED = {"framed": False, "Transfer_Encoding": "chunked"}
         pytest.param(response(200, b"0123456789", framed=False), id="until the connection is closed"),
     ],
 )
-async def test_file_of_unknown_size(source: UpstreamSource, answer: bytes) -> None:
+async def test_file_of_unknown_size(source, file_at, answer: bytes) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         assert "range" not in asked.headers
         await wire.send(answer)
         wire.close()
 
-    async with upstream(script) as store:
-        sink = BytesSink()
-        await source.fetch_all(file(f"{store.url}/x"), sink)
-        assert sink.data == b"0123456789"
+    sink = BytesSink()
+    await source.fetch_all(await file_at(script), sink)
+    assert sink.data == b"0123456789"
 
 
 @pytest.mark.parametrize(
@@ -530,14 +443,9 @@ async def test_file_of_unknown_size(source: UpstreamSource, answer: bytes) -> No
         pytest.param(response(403), UpstreamRefused, id="403"),
     ],
 )
-async def test_failed_file_of_unknown_size(source: UpstreamSource, answer: bytes, error: type[Exception]) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(answer)
-        wire.close()
-
-    async with upstream(script) as store:
-        with pytest.raises(error):
-            await source.fetch_all(file(f"{store.url}/x"), BytesSink())
+async def test_failed_file_of_unknown_size(source, file_at, answer: bytes, error: type[Exception]) -> None:
+    with pytest.raises(error):
+        await source.fetch_all(await file_at(then_close(answer)), BytesSink())
 
 
 async def test_unlisted_loopback_is_forbidden(open_source) -> None:

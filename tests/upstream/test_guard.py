@@ -8,23 +8,11 @@ from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.policy.guard import Guard, HostPattern, Policy, resolve
 from app.upstream.policy.proxies import Proxies, Proxy
 from app.upstream.policy.url import Address, UpstreamUrl
+from tests.upstream.connecting import FakeDns
 
 
 def patterns(*texts: str) -> tuple[HostPattern, ...]:
     return tuple(HostPattern.parse(text) for text in texts)
-
-
-class FakeDns:
-    """A resolver with these answers, in this order. It repeats the last one, and records the requested names."""
-
-    def __init__(self, *answers: Sequence[str]) -> None:
-        self.answers = list(answers)
-        self.asked: list[str] = []
-
-    async def __call__(self, host: str, port: int) -> Sequence[Address]:
-        self.asked.append(host)
-        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
-        return [ip_address(address) for address in answer]
 
 
 def guard(policy: Policy, dns: FakeDns | None = None, proxies: Proxies | None = None) -> tuple[Guard, list[str]]:
@@ -119,9 +107,22 @@ def test_hosts_forbidden_before_dns(policy: Policy, host: str, port: int, reason
     assert refusal.value.reason == reason
 
 
-async def test_private_addresses_of_public_name_are_dropped() -> None:
-    guard_under_test, _ = guard(Policy(), FakeDns(["10.0.0.1", "1.1.1.1", "::1", "2606:4700::1111"]))
-    assert await guard_under_test.addresses("a.example", 443) == (ip_address("1.1.1.1"), ip_address("2606:4700::1111"))
+SIXES, FOURS = ([f"{start}{last}" for last in range(1, 100)] for start in ("2606:4700::", "1.1.1."))
+
+
+@pytest.mark.parametrize(
+    ("allow", "host", "found", "tried"),
+    [
+        pytest.param([], "a.example", ["10.0.0.1", FOURS[0], "::1", SIXES[0]], [FOURS[0], SIXES[0]], id="only public"),
+        pytest.param(["169.254.169.254"], "169.254.169.254", FOURS, ["169.254.169.254"], id="listed metadata address"),
+        pytest.param(["10.0.0.0/8"], "a.corp", ["192.168.0.1", "10.0.0.1", "127.0.0.1"], ["10.0.0.1"], id="a network"),
+        pytest.param([], "a.example", FOURS, FOURS[:4], id="at most four"),
+        pytest.param([], "a.example", SIXES + FOURS, SIXES[:4] + FOURS[:4], id="four of each family"),
+    ],
+)
+async def test_allowed_addresses(allow: list[str], host: str, found: list[str], tried: list[str]) -> None:
+    guard_under_test, _ = guard(Policy(allow=patterns(*allow)), FakeDns(found))
+    assert await guard_under_test.addresses(host, 443) == tuple(map(ip_address, tried))
 
 
 @pytest.mark.parametrize(
@@ -142,16 +143,6 @@ async def test_listed_name_may_have_private_but_not_metadata_address() -> None:
     with pytest.raises(UpstreamForbidden):
         await guard_under_test.addresses("a.corp", 443)
     assert refused == ["address"]
-
-
-async def test_listed_metadata_address_is_allowed() -> None:
-    guard_under_test, _ = guard(Policy(allow=patterns("169.254.169.254")))
-    assert await guard_under_test.addresses("169.254.169.254", 80) == (ip_address("169.254.169.254"),)
-
-
-async def test_name_may_resolve_into_allowed_network() -> None:
-    guard_under_test, _ = guard(Policy(allow=patterns("10.0.0.0/8")), FakeDns(["192.168.0.1", "10.0.0.1", "127.0.0.1"]))
-    assert await guard_under_test.addresses("a.corp", 443) == (ip_address("10.0.0.1"),)
 
 
 async def test_network_lists_only_addresses_with_deny_unlisted() -> None:
@@ -195,25 +186,6 @@ async def test_forbidden_host_is_not_resolved() -> None:
     assert refused == ["host", "host"]
 
 
-async def test_at_most_four_addresses_are_tried() -> None:
-    guard_under_test, _ = guard(Policy(), FakeDns([f"1.1.1.{last}" for last in range(1, 100)]))
-    assert len(await guard_under_test.addresses("a.example", 443)) == 4
-
-
-async def test_addresses_of_one_family_do_not_displace_the_other() -> None:
-    sixes, fours = [f"2606:4700::{last}" for last in range(1, 7)], [f"1.1.1.{last}" for last in range(1, 7)]
-    guard_under_test, _ = guard(Policy(), FakeDns(sixes + fours))
-    assert [str(one) for one in await guard_under_test.addresses("a.example", 443)] == sixes[:4] + fours[:4]
-
-
-@pytest.mark.parametrize("proxy", ["http://proxy.example", "socks5://proxy.example", "socks5h://proxy.example"])
-@pytest.mark.parametrize("host", ["169.254.169.254", "metadata.google.internal", "[fd00:ec2::254]", "10.0.0.1"])
-def test_private_hosts_are_forbidden_behind_any_proxy(proxy: str, host: str) -> None:
-    guard_under_test, _ = guard(Policy(), proxies=Proxies.from_environment({"HTTP_PROXY": proxy}))
-    with pytest.raises(UpstreamForbidden):
-        guard_under_test.url(f"http://{host}/")
-
-
 @pytest.mark.parametrize(
     ("location", "error", "counted"),
     [
@@ -244,19 +216,17 @@ async def test_failing_empty_and_silent_dns() -> None:
     async def failing(host: str, port: int) -> Sequence[Address]:
         raise OSError(-2, "Name or service not known")
 
-    async def empty(host: str, port: int) -> Sequence[Address]:
-        return []
-
     async def silent(host: str, port: int) -> Sequence[Address]:
         await asyncio.Event().wait()
         return []
 
-    for dns in (failing, empty, silent):
+    for dns in (failing, FakeDns([]), silent):
         guard_under_test = Guard(Policy(), Proxies(), on_refused=lambda _: None, resolve=dns, timeout_seconds=0.05)
         with pytest.raises(UpstreamUnavailable, match=r"a\.example"):
             await guard_under_test.addresses("a.example", 443)
 
 
+@pytest.mark.parametrize("scheme", ["http", "socks5", "socks5h"])
 @pytest.mark.parametrize(
     ("url", "reason"),
     [
@@ -265,10 +235,12 @@ async def test_failing_empty_and_silent_dns() -> None:
         ("http://kubernetes/", "host"),
         ("http://printer.local/", "host"),
         ("http://10.0.0.1/", "address"),
+        ("http://169.254.169.254/", "address"),
+        ("http://[fd00:ec2::254]/", "address"),
     ],
 )
-def test_private_names_and_addresses_are_forbidden_behind_proxy(url: str, reason: str) -> None:
-    proxy = Proxy.parse("http://proxy.example:3128")
+def test_private_names_and_addresses_are_forbidden_behind_proxy(url: str, reason: str, scheme: str) -> None:
+    proxy = Proxy.parse(f"{scheme}://proxy.example:3128")
     guard_under_test, refused = guard(Policy(), proxies=Proxies(http=proxy, https=proxy))
     with pytest.raises(UpstreamForbidden):
         guard_under_test.url(url)

@@ -10,6 +10,7 @@ from app.content.digest import Digest
 from app.errors import ContentUnknown, PeerdError, SourceUnavailable
 from app.upstream.source import UpstreamSource
 from tests.content.core import CHUNK, pattern, running_core
+from tests.support.origin import always, then_close
 from tests.upstream.conversation import Asked, Script, Wire, part, response, upstream
 from tests.upstream.reading import BytesSink, content, etag, file
 
@@ -52,12 +53,7 @@ def flaky() -> Script:
 
 def truncated_without_ranges(kept: int) -> Script:
     """A server without ranges that closes the connection after `kept` bytes."""
-
-    async def script(_asked: Asked, wire: Wire) -> None:
-        await wire.send(response(200, DATA[:kept], length=len(DATA), ETag='"e"'))
-        wire.close()
-
-    return script
+    return then_close(response(200, DATA[:kept], length=len(DATA), ETag='"e"'))
 
 
 @pytest.mark.parametrize(
@@ -80,10 +76,7 @@ async def test_truncated_responses_are_resumed(source: UpstreamSource, script: S
 
 @pytest.mark.parametrize(("chunk", "status", "attempts"), [(0, 500, 3), (1, 500, 6), (1, 404, 3)])
 async def test_later_chunks_have_more_attempts(source: UpstreamSource, chunk: int, status: int, attempts: int) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(status))
-
-    async with upstream(script) as store:
+    async with upstream(always(response(status))) as store:
         what = content(file(f"{store.url}/x"), len(DATA), etag('"e"'))
         for offer in source.offers(what, chunk):
             with pytest.raises(SourceUnavailable if status == 500 else ContentUnknown):

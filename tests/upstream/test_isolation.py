@@ -4,8 +4,9 @@ import pytest
 
 from app.errors import UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
+from tests.support.origin import always
 from tests.upstream import conftest
-from tests.upstream.conversation import Asked, Wire, response, upstream
+from tests.upstream.conversation import response, upstream
 from tests.upstream.reading import file
 
 
@@ -15,11 +16,8 @@ async def test_other_host_is_recorded_and_not_reached(
 ) -> None:
     """A server of the test stands for the other host, so that nothing leaves this machine if the fixture breaks."""
 
-    async def script(_asked: Asked, wire: Wire) -> None:
-        await wire.send(response(200))
-
     source = await open_source(UpstreamConfig(allow=("*",)))
-    async with upstream(script) as store:
+    async with upstream(always(response(200))) as store:
         monkeypatch.setattr(conftest, "is_this_machine", lambda _host: False)
         with pytest.raises(UpstreamUnavailable):
             await source.stat(file(f"http://{host}:{store.port}/x"))

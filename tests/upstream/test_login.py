@@ -1,8 +1,6 @@
 """Logins at registries and at the targets of redirects, with a credential file."""
 
 import contextlib
-import json
-from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,13 +8,10 @@ import pytest
 
 from app.errors import UpstreamRefused
 from app.upstream.config import UpstreamConfig
+from tests.support.origin import always
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import content, fetch, file
-from tests.upstream.registry import BLOB, Registry, TokenServer, blob, manifest
-
-
-def basic(name: str) -> str:
-    return "Basic " + b64encode(f"{name}:password".encode()).decode()
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, manifest, write_auths
 
 
 def entry(name: str) -> dict[str, str]:
@@ -28,10 +23,7 @@ def config_with(tmp_path: Path) -> Callable[..., UpstreamConfig]:
     """`config_with(port, {key: name})`: a configuration with example.local at this port, and these credentials."""
 
     def make(port: int, names: dict[str, str]) -> UpstreamConfig:
-        path = tmp_path / "config.json"
-        path.write_text(json.dumps({"auths": {key: entry(name) for key, name in names.items()}}))
-        registries = {"example.local": f"http://127.0.0.1:{port}"}
-        return UpstreamConfig(registries=registries, allow=("127.0.0.1:*",), auth_file=path)
+        return configured(port, write_auths(tmp_path, {key: entry(name) for key, name in names.items()}))
 
     return make
 
@@ -179,10 +171,7 @@ async def test_node_logs_in_after_a_redirect_only_for_pulls(
     async def target(asked: Asked, wire: Wire) -> None:
         await wire.send(part(BLOB, asked) if asked.authorization else response(401, WWW_Authenticate="Basic"))
 
-    async def redirect(_asked: Asked, wire: Wire) -> None:
-        await wire.send(response(307, Location=f"{store.url}{path}"))
-
-    async with upstream(target) as store, upstream(redirect) as origin:
+    async with upstream(target) as store, upstream(always(response(307, Location=f"{store.url}{path}"))) as origin:
         source = await open_source(config_with(origin.port, {store.netloc: "target"}))
         what = file(f"{origin.url}/x") if kind == "file" else blob("example.local")
         with contextlib.nullcontext() if logs_in else pytest.raises(UpstreamRefused):

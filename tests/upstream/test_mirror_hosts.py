@@ -18,9 +18,9 @@ from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always
 from tests.upstream.certificates import Authority
-from tests.upstream.conversation import Asked, Script, Upstream, Wire, response, upstream
+from tests.upstream.conversation import Asked, Script, Upstream, Wire, in_turn, reset, response, upstream
 from tests.upstream.reading import content, fetch
-from tests.upstream.registry import BLOB, DIGEST, Registry, blob, manifest
+from tests.upstream.registry import BLOB, DIGEST, Registry, blob, manifest, write_auths
 
 NAME = "reg.test"
 NODE = Address("127.0.0.1", 5000)
@@ -128,10 +128,7 @@ async def test_registry_is_asked_after_the_cache_has_failed(hosts: Hosts, status
 
 
 async def test_cache_is_not_skipped_for_an_occasional_429(hosts: Hosts) -> None:
-    async def limits_twice(asked: Asked, wire: Wire) -> None:
-        await (always(response(429)) if len(hosts.cache.asked) <= 2 else Registry())(asked, wire)
-
-    hosts.scripts["cache"] = limits_twice
+    hosts.scripts["cache"] = in_turn(*[always(response(429))] * 2, Registry())
     await pull(await hosts.open())
     assert not hosts.registry.asked
 
@@ -161,19 +158,13 @@ async def test_refusal_does_not_wait_for_a_busy_cache(hosts: Hosts, status: int)
 
 
 async def test_busy_cache_is_waited_for_if_no_other_host_helps(hosts: Hosts) -> None:
-    async def busy_twice(asked: Asked, wire: Wire) -> None:
-        await (always(response(503)) if len(hosts.cache.asked) <= 2 else Registry())(asked, wire)
-
-    hosts.scripts |= {"cache": busy_twice, "registry": always(response(404))}
+    hosts.scripts |= {"cache": in_turn(*[always(response(503))] * 2, Registry()), "registry": always(response(404))}
     assert (await (await hosts.open()).stat(blob(NAME))).size == len(BLOB)
 
 
 @pytest.mark.parametrize("is_needed", [False, True], ids=["after a while", "when the registry fails"])
 async def test_dead_cache_is_skipped_and_asked_again(hosts: Hosts, *, is_needed: bool) -> None:
-    async def hang_up(_asked: Asked, wire: Wire) -> None:
-        wire.reset()
-
-    now, hosts.scripts["cache"] = [0.0], hang_up
+    now, hosts.scripts["cache"] = [0.0], reset
     source = await hosts.open(retries=RetryPolicy(clock=lambda: now[0]))
     await pull(source)
     assert len(hosts.cache.asked) == 1
@@ -252,13 +243,6 @@ async def test_untrusted_cache_is_not_skipped(hosts: Hosts, tmp_path: Path) -> N
     assert not hosts.registry.asked
 
 
-@pytest.fixture
-def auth_file(tmp_path: Path) -> Path:
-    """For `--registry-auth`, without a credential."""
-    (path := tmp_path / "config.json").write_text('{"auths": {}}')
-    return path
-
-
 @pytest.mark.parametrize("status", [401, 403, 404])
 async def test_headers_are_not_used_without_credentials_of_the_node(hosts: Hosts, status: int) -> None:
     """Any process on the machine could read what they open. The registry is not asked in the cache's place."""
@@ -279,9 +263,10 @@ async def test_a_login_in_a_header_that_is_not_used_is_logged_once(hosts: Hosts,
     assert PASSWORD not in caplog.text
 
 
-async def test_headers_are_credentials_of_the_node(hosts: Hosts, auth_file: Path) -> None:
+async def test_headers_are_credentials_of_the_node(hosts: Hosts, tmp_path: Path) -> None:
+    auth = write_auths(tmp_path, {})
     hosts.scripts["cache"] = Registry(accepts={PASSWORD})
-    source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}', auth_file=auth_file)
+    source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}', auth_file=auth)
     await pull(source)
     assert await source.node_secret(blob(NAME)) is not None
     with pytest.raises(UpstreamRefused):
@@ -289,9 +274,10 @@ async def test_headers_are_credentials_of_the_node(hosts: Hosts, auth_file: Path
     assert not hosts.registry.asked
 
 
-async def test_headers_go_to_no_other_host(hosts: Hosts, auth_file: Path) -> None:
+async def test_headers_go_to_no_other_host(hosts: Hosts, tmp_path: Path) -> None:
+    auth = write_auths(tmp_path, {})
     hosts.scripts["cache"] = Registry(redirect=f"{hosts.registry.url}/blobs/{DIGEST}")
-    await pull(await hosts.open('header = { x-key = "secret" }', auth_file=auth_file, allow=(hosts.registry.netloc,)))
+    await pull(await hosts.open('header = { x-key = "secret" }', auth_file=auth, allow=(hosts.registry.netloc,)))
     assert {one.headers.get("x-key") for one in hosts.cache.asked} == {"secret"}
     assert {one.headers.get("x-key") for one in hosts.registry.asked} == {None}
 

@@ -29,11 +29,6 @@ HOST = "127.0.0.1"
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "authority")
-
-
-@pytest.fixture
 def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """Writes the mirror file of reg.test, which applies at once."""
     monkeypatch.setattr(followed, "_FRESH_SECONDS", 0)

@@ -10,7 +10,8 @@ from app.errors import ContentUnknown, SourceLied, UpstreamRefused, UpstreamUnav
 from app.upstream.config import UpstreamConfig
 from app.upstream.source import UpstreamSource
 from tests.containerd.network import network
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
+from tests.support.origin import always, then_close
+from tests.upstream.conversation import Asked, Wire, in_turn, part, reset, response, serving, upstream
 from tests.upstream.reading import content, etag, fetch, file
 
 DAY = "Tue, 01 Jul 2025 00:00:00 GMT"
@@ -53,24 +54,20 @@ DAY = "Tue, 01 Jul 2025 00:00:00 GMT"
     ],
 )
 async def test_stat_from_first_byte(source: UpstreamSource, answer: bytes, want: Stat) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(answer)
-
-    async with upstream(script) as store:
+    async with upstream(always(answer)) as store:
         assert await source.stat(file(f"{store.url}/x")) == want
         assert [(asked.method, asked.headers["range"]) for asked in store.asked] == [("GET", "bytes=0-0")]
         assert store.asked[0].headers["accept-encoding"] == "identity"
 
 
-async def test_empty_file_needs_second_request(source: UpstreamSource) -> None:
+async def test_empty_file_needs_second_request(source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         if "range" in asked.headers:
             await wire.send(response(416, Content_Range="bytes */0"))
         else:
             await wire.send(response(200, ETag='"e"', Content_Type="text/plain"))
 
-    async with upstream(script) as store:
-        assert await source.stat(file(f"{store.url}/x")) == Stat(0, etag('"e"'), "text/plain", ranged=True)
+    assert await source.stat(await file_at(script)) == Stat(0, etag('"e"'), "text/plain", ranged=True)
 
 
 @pytest.mark.parametrize(
@@ -84,16 +81,15 @@ async def test_empty_file_needs_second_request(source: UpstreamSource) -> None:
     ],
 )
 @pytest.mark.parametrize("status", [200, 206])
-async def test_server_that_cannot_handle_ranges(source: UpstreamSource, answer: bytes, status: int) -> None:
+async def test_server_that_cannot_handle_ranges(source, file_at, answer: bytes, status: int) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         whole = response(status, b"0123456789", ETag='"e"', Content_Range="bytes 0-9/10")
         await wire.send(answer if "range" in asked.headers else whole)
 
-    async with upstream(script) as store:
-        location = file(f"{store.url}/x")
-        stat = await source.stat(location)
-        assert stat == Stat(10, etag('"e"'), ranged=False)
-        assert await fetch(source, content(location, 10, stat.validator, ranged=False), 0, 10) == b"0123456789"
+    location = await file_at(script)
+    stat = await source.stat(location)
+    assert stat == Stat(10, etag('"e"'), ranged=False)
+    assert await fetch(source, content(location, 10, stat.validator, ranged=False), 0, 10) == b"0123456789"
 
 
 @pytest.mark.parametrize(
@@ -116,32 +112,20 @@ async def test_server_that_cannot_handle_ranges(source: UpstreamSource, answer: 
         pytest.param(response(206, b"", length=1, Content_Range="bytes 0-0/1"), UpstreamUnavailable, id="ends early"),
     ],
 )
-async def test_invalid_responses(source: UpstreamSource, answer: bytes, error: type[Exception]) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(answer)
-        wire.close()
-
-    async with upstream(script) as store:
-        with pytest.raises(error):
-            await source.stat(file(f"{store.url}/x"))
+async def test_invalid_responses(source, file_at, answer: bytes, error: type[Exception]) -> None:
+    with pytest.raises(error):
+        await source.stat(await file_at(then_close(answer)))
 
 
 @pytest.mark.parametrize("status", [401, 403])
-async def test_refusal_has_challenge(source: UpstreamSource, status: int) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(status, b"no", WWW_Authenticate='Basic realm="x"'))
-
-    async with upstream(script) as store:
-        with pytest.raises(UpstreamRefused) as refusal:
-            await source.stat(file(f"{store.url}/x"))
+async def test_refusal_has_challenge(source, file_at, status: int) -> None:
+    with pytest.raises(UpstreamRefused) as refusal:
+        await source.stat(await file_at(always(response(status, b"no", WWW_Authenticate='Basic realm="x"'))))
     assert (refusal.value.status, refusal.value.challenge) == (status, 'Basic realm="x"')
 
 
 async def test_refused_connection_is_retried_twice(source: UpstreamSource, time) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        raise AssertionError("closed")
-
-    async with upstream(script) as store:
+    async with upstream(always(response())) as store:
         pass
     with pytest.raises(UpstreamUnavailable, match="refused") as error:
         await source.stat(file(f"{store.url}/x?sig=SECRET"))
@@ -150,7 +134,7 @@ async def test_refused_connection_is_retried_twice(source: UpstreamSource, time)
     assert "SECRET" not in str(error.value)
 
 
-async def test_endless_response_times_out(open_source) -> None:
+async def test_endless_response_times_out(open_source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(b"HTTP/1.1 200 OK\r\n")
         while not wire.writer.is_closing():
@@ -158,19 +142,17 @@ async def test_endless_response_times_out(open_source) -> None:
             await asyncio.sleep(0.01)
 
     source = await open_source(answer_timeout_seconds=0.2)
-    async with upstream(script) as store:
-        with pytest.raises(UpstreamUnavailable, match="no complete response"):
-            await source.stat(file(f"{store.url}/x"))
+    with pytest.raises(UpstreamUnavailable, match="no complete response"):
+        await source.stat(await file_at(script))
 
 
-async def test_slow_body_is_not_waited_for(open_source) -> None:
+async def test_slow_body_is_not_waited_for(open_source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(response(200, b"1\r\n0\r\n", framed=False, Transfer_Encoding="chunked"))
         await wire.gone()
 
     source = await open_source(answer_timeout_seconds=2)
-    async with upstream(script) as store:
-        assert await source.stat(file(f"{store.url}/x")) == Stat(None, None, ranged=False)
+    assert await source.stat(await file_at(script)) == Stat(None, None, ranged=False)
 
 
 async def test_slow_response_does_not_time_out(open_source) -> None:
@@ -218,32 +200,13 @@ async def test_disconnected_server_times_out_early() -> None:
                     writer.transport.abort()
 
 
-async def test_reset_is_retried(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        if len(store.asked) == 1:
-            wire.reset()
-        else:
-            await wire.send(part(b"0123456789", asked, ETag='"e"'))
-
-    async with upstream(script) as store:
-        assert (await source.stat(file(f"{store.url}/x"))).size == 10
+async def test_reset_is_retried(source, file_at) -> None:
+    assert (await source.stat(await file_at(in_turn(reset, serving(b"0123456789"))))).size == 10
 
 
-async def test_connection_is_reused(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(b"0123456789", asked))
-
-    async with upstream(script) as store:
+async def test_connection_is_reused_without_cookies(source: UpstreamSource) -> None:
+    async with upstream(serving(b"0123456789", Set_Cookie="session=SECRET")) as store:
         for name in "abc":
             await source.stat(file(f"{store.url}/{name}"))
         assert store.connections == 1
-
-
-async def test_cookies_are_not_kept(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(b"0123456789", asked, Set_Cookie="session=SECRET"))
-
-    async with upstream(script) as store:
-        await source.stat(file(f"{store.url}/a"))
-        await source.stat(file(f"{store.url}/b"))
         assert "cookie" not in store.asked[1].headers

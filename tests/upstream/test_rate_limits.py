@@ -11,37 +11,26 @@ import pytest
 from app.errors import ContentUnknown, UpstreamUnavailable, UpstreamUntrusted
 from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
+from tests.support.origin import always
 from tests.upstream.certificates import Authority
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
+from tests.upstream.conversation import Asked, Wire, in_turn, part, response, serving, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
 
 DATA = bytes(range(256))
+honest = serving(DATA, ETag='"e"')
 
 
 async def test_single_request_tests_host_after_429(open_source, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.upstream.retry._WAIT_SECONDS_MAX", 60.0)  # However slow this machine is.
-    refused = 0
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        nonlocal refused
-        if len(store.asked) <= 22:
-            refused += 1
-            await wire.send(response(429))
-        else:
-            await wire.send(part(DATA, asked, ETag='"e"'))
-
     source = await open_source(retries=RetryPolicy())
-    async with upstream(script) as store:
+    async with upstream(in_turn(*[always(response(429))] * 22, honest)) as store:
         stats = await asyncio.gather(*(source.stat(file(f"{store.url}/{number}")) for number in range(20)))
         assert {stat.size for stat in stats} == {256}
-    assert refused == 22, "20 concurrent requests, then one at a time"
+    assert len(store.asked) == 22 + 20, "20 concurrent requests, then one at a time"
 
 
 async def test_lasting_429_fails_early(source: UpstreamSource, time: VirtualTime) -> None:
-    async def script(_asked: Asked, wire: Wire) -> None:
-        await wire.send(response(429))
-
-    async with upstream(script) as store:
+    async with upstream(always(response(429))) as store:
         for _ in range(50):
             with pytest.raises(UpstreamUnavailable) as error:
                 await source.stat(file(f"{store.url}/x"))
@@ -53,16 +42,8 @@ async def test_lasting_429_fails_early(source: UpstreamSource, time: VirtualTime
 @pytest.mark.parametrize("form", ["seconds", "date"])
 async def test_no_request_before_retry_after_has_passed(source: UpstreamSource, time: VirtualTime, form: str) -> None:
     later = format_datetime(datetime.now(UTC) + timedelta(seconds=60), usegmt=True)
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        is_first = len(store.asked) == 1
-        await wire.send(
-            response(429, Retry_After="60" if form == "seconds" else later)
-            if is_first
-            else part(DATA, asked, ETag='"e"')
-        )
-
-    async with upstream(script) as store:
+    refusal = response(429, Retry_After="60" if form == "seconds" else later)
+    async with upstream(in_turn(always(refusal), honest)) as store:
         what = content(file(f"{store.url}/b"), 256, etag('"e"'))
         for ask in (source.stat(file(f"{store.url}/a")), source.stat(what.location), fetch(source, what, 5, 9)):
             with pytest.raises(UpstreamUnavailable) as error:
@@ -91,12 +72,7 @@ async def test_untrusted_certificate_fails_immediately_and_is_logged_once(
 
 
 async def test_404_is_remembered_briefly(source: UpstreamSource, time: VirtualTime) -> None:
-    exists = False
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(part(DATA, asked, ETag='"e"') if exists else response(404))
-
-    async with upstream(script) as store:
+    async with upstream(in_turn(*[always(response(404))] * 2, honest)) as store:
         for _ in range(20):
             with pytest.raises(ContentUnknown):
                 await source.stat(file(f"{store.url}/x"))
@@ -104,7 +80,6 @@ async def test_404_is_remembered_briefly(source: UpstreamSource, time: VirtualTi
         with pytest.raises(ContentUnknown):
             await source.stat(file(f"{store.url}/x", authorization="Bearer of another client"))
         assert len(store.asked) == 2
-        exists = True
         time.now += 3
         assert (await source.stat(file(f"{store.url}/x"))).size == 256
 

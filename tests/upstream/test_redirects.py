@@ -3,17 +3,15 @@ import pytest
 from app.errors import ContentUnknown, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
 from app.upstream.source import UpstreamSource
+from tests.support.origin import always
 from tests.support.trap import FORBIDDEN_HOST, trap
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
+from tests.upstream.conversation import Asked, Wire, part, response, serving, upstream
 from tests.upstream.reading import content, etag, fetch, file
 from tests.upstream.registry import BLOB, Registry, blob
 
 DATA = bytes(range(256))
 OWN = "Bearer OWN"
-
-
-async def honest(asked: Asked, wire: Wire) -> None:
-    await wire.send(part(DATA, asked, ETag='"e"'))
+honest = serving(DATA, ETag='"e"')
 
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
@@ -28,12 +26,9 @@ async def test_followed_statuses(source: UpstreamSource, status: int) -> None:
         assert [asked.target for asked in store.asked] == ["//signed%2b?sig=%2f"] * 2
 
 
-@pytest.mark.parametrize("status", [300, 304, 305])
-async def test_other_3xx_statuses_are_not_followed(source: UpstreamSource, status: int) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(status, Location="/elsewhere"))
-
-    async with upstream(script) as origin:
+@pytest.mark.parametrize("answer", [response(302), *(response(n, Location="/elsewhere") for n in (300, 304, 305))])
+async def test_other_3xx_or_missing_location_is_not_followed(source: UpstreamSource, answer: bytes) -> None:
+    async with upstream(always(answer)) as origin:
         with pytest.raises(UpstreamUnavailable):
             await source.stat(file(f"{origin.url}/x"))
         assert len(origin.asked) == 1
@@ -55,10 +50,7 @@ async def test_credential_is_not_sent_to_another_origin(source: UpstreamSource) 
 
 
 async def test_redirect_target_is_remembered(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(307, Location=f"{store.url}/signed"))
-
-    async with upstream(honest) as store, upstream(script) as origin:
+    async with upstream(honest) as store, upstream(always(response(307, Location=f"{store.url}/signed"))) as origin:
         location = file(f"{origin.url}/x")
         for start in range(5):
             assert await fetch(source, content(location, 256, etag('"e"')), start, start + 9) == DATA[start : start + 9]
@@ -169,28 +161,18 @@ async def test_unescaped_location_is_followed(source: UpstreamSource, location: 
         assert await fetch(source, content(what, 256, etag('"e"')), 5, 9) == DATA[5:9]
 
 
-async def test_redirect_without_location(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(302))
-
-    async with upstream(script) as origin:
-        with pytest.raises(UpstreamUnavailable):
-            await source.stat(file(f"{origin.url}/x"))
-
-
 @pytest.mark.parametrize(
     "location",
     ["http:///x", "http://[::1/", "http://a:b/", "http://a:99999/", "//", "http:x", "ht\xe9tp://x", "\\\\x\\y"],
 )
-async def test_redirect_to_invalid_url(source: UpstreamSource, location: str) -> None:
+async def test_redirect_to_invalid_url(source, file_at, location: str) -> None:
     """The error must be one of peerd's, whichever library parses the header."""
 
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(response(302, Location=location) if asked.target == "/x" else response(404))
 
-    async with upstream(script) as origin:
-        with pytest.raises((UpstreamUnavailable, UpstreamForbidden, ContentUnknown)):
-            await source.stat(file(f"{origin.url}/x"))
+    with pytest.raises((UpstreamUnavailable, UpstreamForbidden, ContentUnknown)):
+        await source.stat(await file_at(script))
 
 
 async def test_registry_token_is_not_sent_to_blob_store(open_source) -> None:
@@ -237,7 +219,7 @@ async def test_each_client_sends_its_own_credential(source: UpstreamSource) -> N
         assert [asked.authorization for asked in store.asked] == [OWN, "Bearer OTHER", None, OWN]
 
 
-async def test_redirect_within_host_is_not_remembered(source: UpstreamSource) -> None:
+async def test_redirect_within_host_is_not_remembered(source, file_at) -> None:
     """The server may balance load by redirects to itself, so a retry must follow them again."""
     target = "/broken"
 
@@ -249,8 +231,7 @@ async def test_redirect_within_host_is_not_remembered(source: UpstreamSource) ->
         else:
             await honest(asked, wire)
 
-    async with upstream(script) as origin:
-        what = content(file(f"{origin.url}/x"), 256, etag('"e"'))
-        assert await fetch(source, what, 0, 100) == DATA[:100]
-        target = "/well"
-        assert await fetch(source, what, 100, 200) == DATA[100:200]
+    what = content(await file_at(script), 256, etag('"e"'))
+    assert await fetch(source, what, 0, 100) == DATA[:100]
+    target = "/well"
+    assert await fetch(source, what, 100, 200) == DATA[100:200]

@@ -6,7 +6,9 @@ from app.content.manifest_document import DOCUMENT_SIZE_MAX
 from app.content.source import ManifestStat
 from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
-from tests.upstream.conversation import Asked, Script, Wire, response, upstream
+from tests.support.origin import always
+from tests.upstream.connecting import FakeDns
+from tests.upstream.conversation import Asked, Wire, response, upstream
 from tests.upstream.registry import MANIFEST, MEDIA_TYPE, Registry, blob, manifest
 
 DIGEST = Digest.of(MANIFEST)
@@ -16,24 +18,22 @@ def configured(port: int, name: str = "example.local") -> UpstreamConfig:
     return UpstreamConfig(registries={name: f"http://127.0.0.1:{port}"})
 
 
-async def test_manifest_requests(open_source) -> None:
-    async with upstream(Registry()) as store:
-        source = await open_source(configured(store.port))
-        assert await source.manifest(manifest("example.local")) == (MANIFEST, MEDIA_TYPE)
-        assert await source.manifest(manifest("example.local", DIGEST)) == (MANIFEST, MEDIA_TYPE)
-        assert await source.manifest_stat(manifest("example.local")) == ManifestStat(DIGEST, MEDIA_TYPE, len(MANIFEST))
-        assert [(asked.method, asked.target) for asked in store.asked] == [
-            ("GET", "/v2/test/app/manifests/v1"),
-            ("GET", f"/v2/test/app/manifests/{DIGEST}"),
-            ("HEAD", "/v2/test/app/manifests/v1"),
-        ]
+async def test_manifest_requests(open_registry) -> None:
+    source, store = await open_registry(Registry())
+    assert await source.manifest(manifest("example.local")) == (MANIFEST, MEDIA_TYPE)
+    assert await source.manifest(manifest("example.local", DIGEST)) == (MANIFEST, MEDIA_TYPE)
+    assert await source.manifest_stat(manifest("example.local")) == ManifestStat(DIGEST, MEDIA_TYPE, len(MANIFEST))
+    assert [(asked.method, asked.target) for asked in store.asked] == [
+        ("GET", "/v2/test/app/manifests/v1"),
+        ("GET", f"/v2/test/app/manifests/{DIGEST}"),
+        ("HEAD", "/v2/test/app/manifests/v1"),
+    ]
 
 
-async def test_accepted_media_types_exclude_schema_1(open_source) -> None:
-    async with upstream(Registry()) as store:
-        source = await open_source(configured(store.port))
-        await source.manifest(manifest("example.local"))
-        accepted = store.asked[0].headers["accept"].split(", ")
+async def test_accepted_media_types_exclude_schema_1(open_registry) -> None:
+    source, store = await open_registry(Registry())
+    await source.manifest(manifest("example.local"))
+    accepted = store.asked[0].headers["accept"].split(", ")
     assert {
         "application/vnd.oci.image.index.v1+json",
         "application/vnd.oci.image.manifest.v1+json",
@@ -79,33 +79,24 @@ HEAD_OK = {"Content_Type": MEDIA_TYPE, "Docker_Content_Digest": str(DIGEST)}
         pytest.param(response(200, length=DOCUMENT_SIZE_MAX + 1, **HEAD_OK), id="too long"),
     ],
 )
-async def test_get_replaces_incomplete_head(open_source, head: bytes) -> None:
+async def test_get_replaces_incomplete_head(open_registry, head: bytes) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(
             head if asked.method == "HEAD" else response(200, MANIFEST, Content_Type=f"{MEDIA_TYPE}; charset=utf-8")
         )
 
-    async with upstream(script) as store:
-        source = await open_source(configured(store.port))
-        found = await source.manifest_stat(manifest("example.local"))
-        assert found == ManifestStat(DIGEST, MEDIA_TYPE, len(MANIFEST), MANIFEST)
+    source, _ = await open_registry(script)
+    found = await source.manifest_stat(manifest("example.local"))
+    assert found == ManifestStat(DIGEST, MEDIA_TYPE, len(MANIFEST), MANIFEST)
 
 
-async def test_sha512_digest_is_computed_without_head(open_source) -> None:
+async def test_sha512_digest_is_computed_without_head(open_registry) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await wire.send(response(405) if asked.method == "HEAD" else response(200, MANIFEST, Content_Type=MEDIA_TYPE))
 
     digest = Digest.of(MANIFEST, "sha512")
-    async with upstream(script) as store:
-        source = await open_source(configured(store.port))
-        assert (await source.manifest_stat(manifest("example.local", digest))).digest == digest
-
-
-def responding(data: bytes) -> Script:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(data if asked.method == "GET" else data.partition(b"\r\n\r\n")[0] + b"\r\n\r\n")
-
-    return script
+    source, _ = await open_registry(script)
+    assert (await source.manifest_stat(manifest("example.local", digest))).digest == digest
 
 
 @pytest.mark.parametrize(
@@ -141,27 +132,24 @@ def responding(data: bytes) -> Script:
         ),
     ],
 )
-async def test_invalid_manifests(open_source, answer: bytes, error: type[Exception]) -> None:
-    async with upstream(responding(answer)) as store:
-        source = await open_source(configured(store.port))
-        with pytest.raises(error):
-            await source.manifest(manifest("example.local"))
+async def test_invalid_manifests(open_registry, answer: bytes, error: type[Exception]) -> None:
+    source, _ = await open_registry(always(answer))
+    with pytest.raises(error):
+        await source.manifest(manifest("example.local"))
 
 
-async def test_largest_manifest(open_source) -> None:
+async def test_largest_manifest(open_registry) -> None:
     body = MANIFEST.ljust(DOCUMENT_SIZE_MAX)
-    async with upstream(responding(response(200, body, Content_Type="x/y"))) as store:
-        source = await open_source(configured(store.port))
-        assert await source.manifest(manifest("example.local")) == (body, MEDIA_TYPE)
+    source, _ = await open_registry(always(response(200, body, Content_Type="x/y")))
+    assert await source.manifest(manifest("example.local")) == (body, MEDIA_TYPE)
 
 
 @pytest.mark.parametrize(("status", "methods"), [(401, ["HEAD"]), (403, ["HEAD"]), (404, ["HEAD", "GET"])])
-async def test_requests_for_missing_tag(open_source, status: int, methods: list[str]) -> None:
-    async with upstream(responding(response(status))) as store:
-        source = await open_source(configured(store.port))
-        with pytest.raises((ContentUnknown, UpstreamRefused)):
-            await source.manifest_stat(manifest("example.local"))
-        assert [asked.method for asked in store.asked] == methods
+async def test_requests_for_missing_tag(open_registry, status: int, methods: list[str]) -> None:
+    source, store = await open_registry(always(response(status)))
+    with pytest.raises((ContentUnknown, UpstreamRefused)):
+        await source.manifest_stat(manifest("example.local"))
+    assert [asked.method for asked in store.asked] == methods
 
 
 async def test_other_port_of_named_host_is_forbidden(open_source) -> None:
@@ -174,19 +162,14 @@ async def test_other_port_of_named_host_is_forbidden(open_source) -> None:
 
 
 async def test_registry_outside_hosts_option_is_not_resolved(open_source) -> None:
-    asked: list[str] = []
-
-    async def dns(host: str, port: int) -> list:
-        asked.append(host)
-        return []
-
+    dns = FakeDns([])
     refused: list[str] = []
     source = await open_source(UpstreamConfig(hosts=("ghcr.io",)), resolve=dns, on_refused=refused.append)
     with pytest.raises(UpstreamForbidden):
         await source.manifest(manifest("quay.io"))
     with pytest.raises(UpstreamForbidden):
         await source.stat(blob("quay.io"))
-    assert asked == []
+    assert dns.asked == []
     assert refused == ["host", "host"]
 
 

@@ -1,6 +1,7 @@
 """Servers behind one URL that send different validators, for the same file or for two versions of it."""
 
 from dataclasses import replace
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 from app.errors import ContentChanged
 from app.upstream.source import UpstreamSource
 from tests.content.core import CHUNK, pattern, running_core
-from tests.upstream.conversation import Asked, Script, Wire, part, upstream
+from tests.upstream.conversation import Asked, Script, Wire, serving, upstream
 from tests.upstream.reading import content, etag, fetch, file
 
 DATA, OTHER = pattern(12 * CHUNK + 100), pattern(12 * CHUNK + 100, seed=1)
@@ -20,13 +21,10 @@ Server = tuple[bytes, dict[str, str]]
 
 def balanced(*servers: Server) -> Script:
     """A load balancer over servers with their own bytes and headers. Requests go to them in turn."""
-    turn = 0
+    scripts = cycle([serving(data, **headers) for data, headers in (*servers[1:], servers[0])])
 
     async def script(asked: Asked, wire: Wire) -> None:
-        nonlocal turn
-        turn += 1
-        data, headers = servers[turn % len(servers)]
-        await wire.send(part(data, asked, **headers))
+        await next(scripts)(asked, wire)
 
     return script
 

@@ -8,7 +8,8 @@ from app.errors import UpstreamUnavailable
 from app.upstream.messages import Answer, Hop
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.source import UpstreamSource
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
+from tests.support.origin import always
+from tests.upstream.conversation import Asked, Wire, in_turn, part, response, serving, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
 
 DATA = bytes(range(256))
@@ -138,11 +139,8 @@ async def test_slow_failure_is_not_retried(time: VirtualTime) -> None:
 
 
 async def test_stat_and_fetch_after_503(source: UpstreamSource, time: VirtualTime) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        busy = len(store.asked) % 2
-        await wire.send(response(503, b"later", Retry_After="4") if busy else part(DATA, asked, ETag='"e"'))
-
-    async with upstream(script) as store:
+    busy, honest = always(response(503, b"later", Retry_After="4")), serving(DATA, ETag='"e"')
+    async with upstream(in_turn(busy, honest, busy, honest)) as store:
         location = file(f"{store.url}/x")
         stat = await source.stat(location)
         assert await fetch(source, content(location, stat.size, etag('"e"')), 5, 9) == DATA[5:9]
@@ -151,10 +149,7 @@ async def test_stat_and_fetch_after_503(source: UpstreamSource, time: VirtualTim
 
 
 async def test_endless_503_is_reported_with_retry_after(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(503, Retry_After="60"))
-
-    async with upstream(script) as store:
+    async with upstream(always(response(503, Retry_After="60"))) as store:
         for ask in (source.stat(file(f"{store.url}/x")), fetch(source, content(file(f"{store.url}/x"), 256), 5, 9)):
             with pytest.raises(UpstreamUnavailable) as error:
                 await ask

@@ -13,15 +13,13 @@ import pytest
 from app.content.byte_range import ByteRange
 from app.errors import PeerdError, TooManyConnections
 from app.upstream.source import UpstreamSource
-from tests.upstream.conversation import Asked, Wire, part, response, upstream
+from tests.support.origin import always, then_close
+from tests.upstream.conversation import Asked, Wire, in_turn, part, response, serving, upstream
 from tests.upstream.reading import content, etag, fetch, file
 
 DATA = random.Random(1).randbytes(20_017)
 SIZE = len(DATA)
-
-
-async def honest(asked: Asked, wire: Wire) -> None:
-    await wire.send(part(DATA, asked, ETag='"e"'))
+honest = serving(DATA, ETag='"e"')
 
 
 async def test_connection_is_reused(source: UpstreamSource) -> None:
@@ -34,13 +32,7 @@ async def test_connection_is_reused(source: UpstreamSource) -> None:
 
 
 async def test_closed_idle_connection_is_replaced(source: UpstreamSource) -> None:
-    async def script(asked: Asked, wire: Wire) -> None:
-        if len(store.asked) == 2:
-            wire.close()
-        else:
-            await wire.send(part(DATA, asked, ETag='"e"'))
-
-    async with upstream(script) as store:
+    async with upstream(in_turn(honest, then_close(b""), honest)) as store:
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
         assert await fetch(source, what, 0, 9) == DATA[:9]
         assert await fetch(source, what, 9, 20) == DATA[9:20]
@@ -80,15 +72,12 @@ async def test_connection_with_ambiguous_response_is_not_reused(source: Upstream
     """Data after such a response could be mistaken for the next response."""
 
     async def script(asked: Asked, wire: Wire) -> None:
-        if len(store.asked) > 1:
-            await wire.send(part(DATA, asked, ETag='"e"'))
-            return
         await wire.send(f"HTTP/1.1 {head}\r\n\r\n".encode("latin-1"))
         await asyncio.sleep(0.1)
         with contextlib.suppress(ConnectionError):
             await wire.send(response(206, b"evil", Content_Range=f"bytes 0-3/{SIZE}", ETag='"e"'))
 
-    async with upstream(script) as store:
+    async with upstream(in_turn(script, honest)) as store:
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
         with pytest.raises(PeerdError):
             await fetch(source, what, 0, 4)
@@ -144,32 +133,25 @@ async def test_dead_connections_are_no_outage(source: UpstreamSource) -> None:
         assert (await source.stat(file(f"{store.url}/x"))).size == SIZE
 
 
-async def test_closed_connection_leaves_no_reference_to_the_sink(source: UpstreamSource) -> None:
+async def test_closed_connection_leaves_no_reference_to_the_sink(source, file_at) -> None:
     """A sink holds a file of the cache open, which would keep its disk space after a purge."""
 
     class Sink:
         def write(self, data: memoryview) -> None:
             """The bytes do not matter."""
 
-    async def script(asked: Asked, wire: Wire) -> None:
-        if len(store.asked) == 2:
-            wire.close()
-        else:
-            await honest(asked, wire)
-
-    async with upstream(script) as store:
-        what, sink = content(file(f"{store.url}/x"), SIZE, etag('"e"')), Sink()
-        await fetch(source, what, 0, 9)
-        held = weakref.ref(sink)
-        gc.disable()
-        try:
-            await source.fetch(what, what.location, ByteRange(9, 20), sink)
-            del sink
-            async with asyncio.timeout(10):
-                while held() is not None:
-                    await asyncio.sleep(0.001)
-        finally:
-            gc.enable()
+    what, sink = content(await file_at(in_turn(honest, then_close(b""), honest)), SIZE, etag('"e"')), Sink()
+    await fetch(source, what, 0, 9)
+    held = weakref.ref(sink)
+    gc.disable()
+    try:
+        await source.fetch(what, what.location, ByteRange(9, 20), sink)
+        del sink
+        async with asyncio.timeout(10):
+            while held() is not None:
+                await asyncio.sleep(0.001)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("status", [429, 503])
@@ -177,14 +159,11 @@ async def test_refusal_during_another_response_is_about_connections(source: Upst
     may_end = asyncio.Event()
 
     async def script(asked: Asked, wire: Wire) -> None:
-        if len(store.asked) > 1:
-            await wire.send(response(status))
-            return
         await wire.send(part(DATA, asked, ETag='"e"')[:-1])
         await may_end.wait()
         await wire.send(DATA[8:9])
 
-    async with upstream(script) as store, asyncio.timeout(20):
+    async with upstream(in_turn(script, always(response(status)))) as store, asyncio.timeout(20):
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
         first = asyncio.create_task(fetch(source, what, 0, 9))
         while not source._connections._receiving:

@@ -1,121 +1,89 @@
 import asyncio
 import gc
-import json
-from base64 import b64encode
 from pathlib import Path
 from time import sleep
 
 import pytest
 
-from app.content.location import BlobInRegistry
 from app.errors import UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.auth.token import Login
 from app.upstream.config import UpstreamConfig
-from app.upstream.source import UpstreamSource
 from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import Asked, Wire, response, upstream
 from tests.upstream.reading import content, fetch
-from tests.upstream.registry import BLOB, Registry, TokenServer, blob, manifest
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, manifest, write_auths
 
-ME = "Basic " + b64encode(b"me:password").decode()
-BOB = "Basic " + b64encode(b"bob:secret").decode()
-
-
-def configured(port: int, auth: Path | None = None) -> UpstreamConfig:
-    return UpstreamConfig(
-        registries={"example.local": f"http://127.0.0.1:{port}"}, allow=("127.0.0.1:*",), auth_file=auth
-    )
+ME = basic("me")
+BOB = basic("bob", "secret")
 
 
-@pytest.fixture
-def auth(tmp_path: Path) -> Path:
-    path = tmp_path / "config.json"
-    path.write_text(json.dumps({"auths": {"example.local": {"auth": ME.removeprefix("Basic ")}}}))
-    return path
-
-
-async def test_expired_token_leaves_the_memory_without_another_request(open_source, time) -> None:
+async def test_expired_token_leaves_the_memory_without_another_request(with_tokens, time) -> None:
     def is_in_memory() -> bool:
         gc.collect()
         return any(type(one) is Login and one.seconds < 1 for one in gc.get_objects())
 
-    tokens, registry = TokenServer(expires_in=1), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        await source.stat(blob("example.local"))
-        time.now += 1
-        assert is_in_memory()
-        await asyncio.sleep(1)
-        assert not is_in_memory()
+    source, _, _ = await with_tokens(TokenServer(expires_in=1), Registry(accepts={"Bearer token-1"}))
+    await source.stat(blob("example.local"))
+    time.now += 1
+    assert is_in_memory()
+    await asyncio.sleep(1)
+    assert not is_in_memory()
 
 
-async def test_anonymous_token_is_reused(open_source) -> None:
+async def test_anonymous_token_is_reused(with_tokens) -> None:
     tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = (
-            f'Bearer realm="{server.url}/token",service="registry one",scope="repository:test/app:pull"'
-        )
-        source = await open_source(configured(store.port))
-        stat = await source.stat(blob("example.local"))
-        assert await fetch(source, content(blob("example.local"), stat.size), 5, 9) == BLOB[5:9]
-        assert [asked.authorization for asked in store.asked] == [None, "Bearer token-1", "Bearer token-1"]
-        assert [(asked.target, asked.authorization) for asked in server.asked] == [
-            ("/token?service=registry%20one&scope=repository%3Atest%2Fapp%3Apull", None)
-        ]
+    source, store, server = await with_tokens(
+        tokens, registry, parameters=',service="registry one",scope="repository:test/app:pull"'
+    )
+    stat = await source.stat(blob("example.local"))
+    assert await fetch(source, content(blob("example.local"), stat.size), 5, 9) == BLOB[5:9]
+    assert [asked.authorization for asked in store.asked] == [None, "Bearer token-1", "Bearer token-1"]
+    assert [(asked.target, asked.authorization) for asked in server.asked] == [
+        ("/token?service=registry%20one&scope=repository%3Atest%2Fapp%3Apull", None)
+    ]
 
 
 @pytest.mark.parametrize("has_password", [False, True])
 async def test_node_shares_its_token_with_clients_only_if_anonymous(
-    open_source, auth: Path, has_password: bool
+    with_tokens, auth: Path, has_password: bool
 ) -> None:
     tokens, registry = TokenServer(ME if has_password else None), Registry(accepts={"Bearer token-1", "Bearer token-2"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth if has_password else None))
-        await source.stat(blob("example.local"))
-        tokens.accepts = None
-        await source.stat(blob("example.local"), client_only=True)
-        assert [asked.authorization for asked in server.asked] == ([ME, None] if has_password else [None])
+    source, _, server = await with_tokens(tokens, registry, auth if has_password else None)
+    await source.stat(blob("example.local"))
+    tokens.accepts = None
+    await source.stat(blob("example.local"), client_only=True)
+    assert [asked.authorization for asked in server.asked] == ([ME, None] if has_password else [None])
 
 
-async def test_concurrent_readers_share_one_token_request(open_source) -> None:
+async def test_concurrent_readers_share_one_token_request(with_tokens) -> None:
+    source, _, server = await with_tokens(TokenServer(), Registry(accepts={"Bearer token-1"}))
+    await asyncio.gather(*(source.stat(blob("example.local")) for _ in range(100)))
+    assert len(server.asked) == 1
+
+
+async def test_each_repository_gets_its_own_token(with_tokens) -> None:
+    source, _, server = await with_tokens(TokenServer(), Registry(accepts={"Bearer token-1", "Bearer token-2"}))
+    await source.stat(blob("example.local", "a"))
+    await source.stat(blob("example.local", "b"))
+    assert [asked.target.partition("scope=")[2] for asked in server.asked] == [
+        "repository%3Aa%3Apull",
+        "repository%3Ab%3Apull",
+    ]
+
+
+async def test_revoked_token_is_replaced_once(with_tokens) -> None:
     tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        await asyncio.gather(*(source.stat(blob("example.local")) for _ in range(100)))
-        assert len(server.asked) == 1
-
-
-async def test_each_repository_gets_its_own_token(open_source) -> None:
-    tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1", "Bearer token-2"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        await source.stat(blob("example.local", "a"))
-        await source.stat(blob("example.local", "b"))
-        assert [asked.target.partition("scope=")[2] for asked in server.asked] == [
-            "repository%3Aa%3Apull",
-            "repository%3Ab%3Apull",
-        ]
-
-
-async def test_revoked_token_is_replaced_once(open_source) -> None:
-    tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
+    source, _, server = await with_tokens(tokens, registry)
+    await source.stat(blob("example.local"))
+    registry.accepts = {"Bearer token-2"}
+    await asyncio.gather(*(source.stat(blob("example.local")) for _ in range(10)))
+    assert len(server.asked) == 2
+    registry.accepts = set()
+    with pytest.raises(UpstreamRefused) as refusal:
         await source.stat(blob("example.local"))
-        registry.accepts = {"Bearer token-2"}
-        await asyncio.gather(*(source.stat(blob("example.local")) for _ in range(10)))
-        assert len(server.asked) == 2
-        registry.accepts = set()
-        with pytest.raises(UpstreamRefused) as refusal:
-            await source.stat(blob("example.local"))
-        assert refusal.value.status == 401
-        assert len(server.asked) == 3
+    assert refusal.value.status == 401
+    assert len(server.asked) == 3
 
 
 @pytest.mark.parametrize(
@@ -130,64 +98,51 @@ async def test_revoked_token_is_replaced_once(open_source) -> None:
     ],
 )
 async def test_expiry_of_token(
-    open_source, time, expires_in: float | None, seconds_later: int, is_remembered: bool
+    with_tokens, time, expires_in: float | None, seconds_later: int, is_remembered: bool
 ) -> None:
     tokens, registry = TokenServer(expires_in=expires_in), Registry(accepts={"Bearer token-1", "Bearer token-2"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
+    source, _, server = await with_tokens(tokens, registry)
+    await source.stat(blob("example.local"))
+    time.now += seconds_later
+    await source.stat(blob("example.local"))
+    assert len(server.asked) == (1 if is_remembered else 2)
+
+
+async def test_credential_of_node_is_sent_only_to_token_server(with_tokens, auth: Path) -> None:
+    source, store, server = await with_tokens(TokenServer(accepts=ME), Registry(accepts={"Bearer token-1"}), auth)
+    assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    assert [asked.authorization for asked in server.asked] == [ME]
+    assert [asked.authorization for asked in store.asked] == [None, "Bearer token-1"]
+
+
+async def test_basic_login(open_registry, auth: Path) -> None:
+    source, store = await open_registry(Registry(challenge='Basic realm="x"', accepts={ME}), auth)
+    await source.stat(blob("example.local"))
+    await source.stat(blob("example.local"))
+    assert [asked.authorization for asked in store.asked] == [None, ME, ME]
+
+
+async def test_refused_password_is_sent_once(open_registry, auth: Path) -> None:
+    source, store = await open_registry(Registry(challenge='Basic realm="x"', accepts=set()), auth)
+    with pytest.raises(UpstreamRefused):
         await source.stat(blob("example.local"))
-        time.now += seconds_later
+    assert [asked.authorization for asked in store.asked] == [None, ME]
+
+
+@pytest.mark.parametrize("challenge", ['Basic realm="x"', "Negotiate"], ids=["no credential", "unsupported"])
+async def test_challenge_without_login_is_reported(open_registry, challenge: str) -> None:
+    source, _ = await open_registry(Registry(challenge=challenge, accepts={ME}))
+    with pytest.raises(UpstreamRefused) as refusal:
         await source.stat(blob("example.local"))
-        assert len(server.asked) == (1 if is_remembered else 2)
+    assert refusal.value.challenge == challenge
 
 
-async def test_credential_of_node_is_sent_only_to_token_server(open_source, auth: Path) -> None:
-    tokens, registry = TokenServer(accepts=ME), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
-        assert [asked.authorization for asked in server.asked] == [ME]
-        assert [asked.authorization for asked in store.asked] == [None, "Bearer token-1"]
-
-
-async def test_basic_login(open_source, auth: Path) -> None:
-    registry = Registry(challenge='Basic realm="x"', accepts={ME})
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port, auth))
-        await source.stat(blob("example.local"))
-        await source.stat(blob("example.local"))
-        assert [asked.authorization for asked in store.asked] == [None, ME, ME]
-
-
-async def test_refused_password_is_sent_once(open_source, auth: Path) -> None:
-    registry = Registry(challenge='Basic realm="x"', accepts=set())
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port, auth))
-        with pytest.raises(UpstreamRefused):
-            await source.stat(blob("example.local"))
-        assert [asked.authorization for asked in store.asked] == [None, ME]
-
-
-async def test_basic_login_without_credential(open_source) -> None:
-    registry = Registry(challenge='Basic realm="x"', accepts={ME})
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port))
-        with pytest.raises(UpstreamRefused) as refusal:
-            await source.stat(blob("example.local"))
-        assert refusal.value.challenge == 'Basic realm="x"'
-
-
-async def test_identity_token_is_exchanged(open_source, tmp_path: Path) -> None:
-    path = tmp_path / "config.json"
-    path.write_text(json.dumps({"auths": {"example.local": {"identitytoken": "IDENTITY"}}}))
+async def test_identity_token_is_exchanged(with_tokens, tmp_path: Path) -> None:
+    path = write_auths(tmp_path, {"example.local": {"identitytoken": "IDENTITY"}})
     tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token",service="s"'
-        source = await open_source(configured(store.port, path))
-        await source.stat(blob("example.local"))
-        asked = server.asked[0]
+    source, _, server = await with_tokens(tokens, registry, path, parameters=',service="s"')
+    await source.stat(blob("example.local"))
+    asked = server.asked[0]
     assert (asked.method, asked.target, asked.authorization) == ("POST", "/token", None)
     assert sorted(asked.body.decode().split("&")) == [
         "client_id=peerd",
@@ -200,27 +155,23 @@ async def test_identity_token_is_exchanged(open_source, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("entry", [{"identitytoken": "EXPIRED"}, {"username": "me", "password": "EXPIRED"}], ids=str)
 @pytest.mark.parametrize("status", [400, 401, 403, 404])
-async def test_public_image_with_expired_credential(open_source, tmp_path: Path, entry: dict, status: int) -> None:
-    path = tmp_path / "config.json"
-    path.write_text(json.dumps({"auths": {"example.local": entry}}))
+async def test_public_image_with_expired_credential(with_tokens, tmp_path: Path, entry: dict, status: int) -> None:
+    path = write_auths(tmp_path, {"example.local": entry})
 
     async def tokens(asked: Asked, wire: Wire) -> None:
         is_anonymous = asked.method == "GET" and asked.authorization is None
         await wire.send(response(200, b'{"token": "public"}') if is_anonymous else response(status, b"{}"))
 
     registry = Registry(accepts={"Bearer public"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, path))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    source, _, _ = await with_tokens(tokens, registry, path)
+    assert (await source.stat(blob("example.local"))).size == len(BLOB)
 
 
 async def test_mirror_does_not_get_password_for_original_registry(open_source, tmp_path: Path) -> None:
-    path = tmp_path / "config.json"
     registry = Registry(challenge='Basic realm="x"', accepts=set())
     async with upstream(registry) as mirror:
         auths = {mirror.netloc: {"auth": ME.removeprefix("Basic ")}, "docker.io": {"auth": BOB.removeprefix("Basic ")}}
-        path.write_text(json.dumps({"auths": auths}))
+        path = write_auths(tmp_path, auths)
         source = await open_source(UpstreamConfig(registries={"docker.io": mirror.url}, auth_file=path))
         with pytest.raises(UpstreamRefused):
             await source.stat(blob("docker.io"))
@@ -228,7 +179,7 @@ async def test_mirror_does_not_get_password_for_original_registry(open_source, t
 
 
 async def test_slow_credential_helper_leaves_threads_for_dns(
-    open_source, auth: Path, monkeypatch: pytest.MonkeyPatch
+    open_registry, auth: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running: list[int] = [0]
 
@@ -239,72 +190,50 @@ async def test_slow_credential_helper_leaves_threads_for_dns(
         return []
 
     monkeypatch.setattr(CredentialFile, "find", find)
-    registry = Registry(challenge='Basic realm="x"', accepts=set())
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port, auth))
-        async with asyncio.TaskGroup() as tasks:
-            for number in range(10):
-                tasks.create_task(refused(source, blob("example.local", f"test/app{number}")))
+    source, _ = await open_registry(Registry(challenge='Basic realm="x"', accepts=set()), auth)
+    stats = (source.stat(blob("example.local", f"test/app{number}")) for number in range(10))
+    assert all(isinstance(one, UpstreamRefused) for one in await asyncio.gather(*stats, return_exceptions=True))
     assert 0 < max(running) < 4
 
 
-async def refused(source: UpstreamSource, location: BlobInRegistry) -> None:
-    with pytest.raises(UpstreamRefused):
-        await source.stat(location)
-
-
-async def test_refresh_token_as_password(open_source, tmp_path: Path) -> None:
+async def test_refresh_token_as_password(with_tokens, tmp_path: Path) -> None:
     """Azure's registries accept a refresh token as the password of this user name."""
     user = "00000000-0000-0000-0000-000000000000"
-    path = tmp_path / "config.json"
-    path.write_text(json.dumps({"auths": {"example.local": {"username": user, "password": "REFRESH"}}}))
-    authorization = "Basic " + b64encode(f"{user}:REFRESH".encode()).decode()
-    tokens, registry = TokenServer(accepts=authorization), Registry(accepts={"Bearer token-1"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token",service="s"'
-        source = await open_source(configured(store.port, path))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    path = write_auths(tmp_path, {"example.local": {"username": user, "password": "REFRESH"}})
+    tokens, registry = TokenServer(accepts=basic(user, "REFRESH")), Registry(accepts={"Bearer token-1"})
+    source, _, _ = await with_tokens(tokens, registry, path, parameters=',service="s"')
+    assert (await source.stat(blob("example.local"))).size == len(BLOB)
 
 
-async def test_credential_of_client_is_tried_first(open_source, auth: Path) -> None:
-    registry = Registry(challenge='Basic realm="x"', accepts={ME, BOB})
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port, auth))
-        await source.stat(blob("example.local", authorization=BOB))
-        assert [asked.authorization for asked in store.asked] == [BOB]
+async def test_credential_of_client_is_tried_first(open_registry, auth: Path) -> None:
+    source, store = await open_registry(Registry(challenge='Basic realm="x"', accepts={ME, BOB}), auth)
+    await source.stat(blob("example.local", authorization=BOB))
+    assert [asked.authorization for asked in store.asked] == [BOB]
 
 
-async def test_password_of_client_gets_separate_token(open_source, auth: Path) -> None:
+async def test_password_of_client_gets_separate_token(with_tokens, auth: Path) -> None:
     tokens, registry = TokenServer(accepts=BOB), Registry(accepts={"Bearer token-1", "Bearer token-2"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        await source.stat(blob("example.local", authorization=BOB))
-        await source.stat(blob("example.local", authorization=BOB))
-        assert [asked.authorization for asked in server.asked] == [BOB]
-        assert [asked.authorization for asked in store.asked] == [BOB, "Bearer token-1", "Bearer token-1"]
-        tokens.accepts = ME
-        await source.stat(blob("example.local"))
-        assert [asked.authorization for asked in server.asked] == [BOB, ME]
+    source, store, server = await with_tokens(tokens, registry, auth)
+    await source.stat(blob("example.local", authorization=BOB))
+    await source.stat(blob("example.local", authorization=BOB))
+    assert [asked.authorization for asked in server.asked] == [BOB]
+    assert [asked.authorization for asked in store.asked] == [BOB, "Bearer token-1", "Bearer token-1"]
+    tokens.accepts = ME
+    await source.stat(blob("example.local"))
+    assert [asked.authorization for asked in server.asked] == [BOB, ME]
 
 
-async def test_credential_of_node_is_used_if_client_is_refused(open_source, auth: Path) -> None:
-    tokens, registry = TokenServer(accepts=ME), Registry(accepts={"Bearer token-2"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        assert (await source.stat(blob("example.local", authorization=BOB))).size == len(BLOB)
-        assert [asked.authorization for asked in server.asked] == [BOB, ME]
+async def test_credential_of_node_is_used_if_client_is_refused(with_tokens, auth: Path) -> None:
+    source, _, server = await with_tokens(TokenServer(accepts=ME), Registry(accepts={"Bearer token-2"}), auth)
+    assert (await source.stat(blob("example.local", authorization=BOB))).size == len(BLOB)
+    assert [asked.authorization for asked in server.asked] == [BOB, ME]
 
 
-async def test_bearer_token_of_client_is_not_sent_to_token_server(open_source) -> None:
-    tokens, registry = TokenServer(), Registry(accepts={"Bearer token-2"})
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        await source.stat(blob("example.local", authorization="Bearer OWN"))
-        assert store.asked[0].authorization == "Bearer OWN"
-        assert [asked.authorization for asked in server.asked] == [None, None]
+async def test_bearer_token_of_client_is_not_sent_to_token_server(with_tokens) -> None:
+    source, store, server = await with_tokens(TokenServer(), Registry(accepts={"Bearer token-2"}))
+    await source.stat(blob("example.local", authorization="Bearer OWN"))
+    assert store.asked[0].authorization == "Bearer OWN"
+    assert [asked.authorization for asked in server.asked] == [None, None]
 
 
 @pytest.mark.parametrize(
@@ -322,35 +251,26 @@ async def test_bearer_token_of_client_is_not_sent_to_token_server(open_source) -
         pytest.param(response(500), id="500"),
     ],
 )
-async def test_invalid_responses_of_token_server(open_source, answer: bytes) -> None:
-    tokens, registry = TokenServer(answer=answer), Registry(accepts=set())
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        with pytest.raises(UpstreamUnavailable):
-            await source.stat(blob("example.local"))
+async def test_invalid_responses_of_token_server(with_tokens, answer: bytes) -> None:
+    source, _, _ = await with_tokens(TokenServer(answer=answer), Registry(accepts=set()))
+    with pytest.raises(UpstreamUnavailable):
+        await source.stat(blob("example.local"))
 
 
-async def test_token_server_refuses(open_source, auth: Path) -> None:
-    tokens, registry = TokenServer(accepts="nobody"), Registry(accepts=set())
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        with pytest.raises(UpstreamRefused):
-            await source.manifest(manifest("example.local"))
+async def test_token_server_refuses(with_tokens, auth: Path) -> None:
+    source, _, _ = await with_tokens(TokenServer(accepts="nobody"), Registry(accepts=set()), auth)
+    with pytest.raises(UpstreamRefused):
+        await source.manifest(manifest("example.local"))
 
 
 @pytest.mark.parametrize("status", [401, 403])
-async def test_refusal_of_token_server_is_remembered_for_other_layers(open_source, status: int) -> None:
+async def test_refusal_of_token_server_is_remembered_for_other_layers(with_tokens, status: int) -> None:
     """ghcr.io answers 403. containerd sends the first request for each layer without a credential."""
-    tokens, registry = TokenServer(answer=response(status)), Registry(accepts=set())
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port))
-        for reference in ("v1", "v2", "v3"):
-            with pytest.raises(UpstreamRefused):
-                await source.manifest_stat(manifest("example.local", reference))
-        assert (len(store.asked), len(server.asked)) == (1, 1)
+    source, store, server = await with_tokens(TokenServer(answer=response(status)), Registry(accepts=set()))
+    for reference in ("v1", "v2", "v3"):
+        with pytest.raises(UpstreamRefused):
+            await source.manifest_stat(manifest("example.local", reference))
+    assert (len(store.asked), len(server.asked)) == (1, 1)
 
 
 @pytest.mark.parametrize(
@@ -373,23 +293,11 @@ async def test_forbidden_realms(open_source, auth: Path, realm: str) -> None:
         assert len(refused) == 1
 
 
-async def test_unsupported_challenge(open_source) -> None:
-    registry = Registry(challenge="Negotiate", accepts=set())
-    async with upstream(registry) as store:
-        source = await open_source(configured(store.port))
-        with pytest.raises(UpstreamRefused) as refusal:
-            await source.stat(blob("example.local"))
-        assert refusal.value.challenge == "Negotiate"
-
-
-async def test_errors_and_logs_contain_no_token(open_source, auth: Path, caplog: pytest.LogCaptureFixture) -> None:
-    tokens, registry = TokenServer(accepts=ME), Registry(accepts=set())
+async def test_errors_and_logs_contain_no_token(with_tokens, auth: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(0)
-    async with upstream(tokens) as server, upstream(registry) as store:
-        registry.challenge = f'Bearer realm="{server.url}/token"'
-        source = await open_source(configured(store.port, auth))
-        with pytest.raises(UpstreamRefused) as refusal:
-            await source.stat(blob("example.local"))
+    source, _, _ = await with_tokens(TokenServer(accepts=ME), Registry(accepts=set()), auth)
+    with pytest.raises(UpstreamRefused) as refusal:
+        await source.stat(blob("example.local"))
     output = f"{refusal.value!r} {caplog.text}"
     assert "token-" not in output
     assert ME.removeprefix("Basic ") not in output

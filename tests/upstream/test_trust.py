@@ -10,25 +10,18 @@ from app.upstream.config import UpstreamConfig
 from app.upstream.policy.trust import Trust
 from tests.upstream.certificates import Authority
 from tests.upstream.connecting import FakeDns
-from tests.upstream.conversation import Asked, Wire, part, upstream
+from tests.upstream.conversation import serving, upstream
 from tests.upstream.reading import file
 
 
 @pytest.fixture
 def authorities(tmp_path: Path) -> tuple[Authority, Authority]:
-    folders = tmp_path / "system", tmp_path / "own"
-    for folder in folders:
-        folder.mkdir()
-    return Authority(folders[0], "system"), Authority(folders[1], "own")
+    return Authority(tmp_path / "system", "system"), Authority(tmp_path / "own", "own")
 
 
 async def usual_context(ca: Path) -> ssl.SSLContext:
     with ThreadPoolExecutor(1) as unused:
         return (await Trust(ca, UpstreamConfig().registry_tls, unused).for_registry(None)).contexts[0]
-
-
-async def honest(asked: Asked, wire: Wire) -> None:
-    await wire.send(part(b"bytes", asked, ETag='"e"'))
 
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
@@ -43,8 +36,8 @@ async def test_option_adds_ca_to_those_of_system(
     else:
         monkeypatch.setenv(variable, str(system.ca))
     async with (
-        upstream(honest, ssl=system.server("public.test")) as public,
-        upstream(honest, ssl=own.server("own.test")) as private,
+        upstream(serving(b"bytes"), ssl=system.server("public.test")) as public,
+        upstream(serving(b"bytes"), ssl=own.server("own.test")) as private,
     ):
         source = await open_source(UpstreamConfig(allow=("*.test",), ca=own.ca), resolve=FakeDns(["127.0.0.1"]))
         assert (await source.stat(file(f"https://public.test:{public.port}/x"))).size == 5
