@@ -12,7 +12,7 @@ from pathlib import Path
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import Bundle, RuleBasedStateMachine, initialize, invariant, multiple, precondition, rule
+from hypothesis.stateful import Bundle, RuleBasedStateMachine, initialize, invariant, multiple, rule
 
 from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
 from app.cache.entry import Entry
@@ -86,7 +86,6 @@ class CacheMachine(RuleBasedStateMachine):
         self.incarnation = 0
         self.runner = asyncio.Runner()
         self.stack = AsyncExitStack()
-        self.evicted = 0
         self.pinned: dict[tuple[Entry, int], int] = {}
 
     def run(self, work):
@@ -258,7 +257,6 @@ class CacheMachine(RuleBasedStateMachine):
 
     # Invariants
 
-    @precondition(lambda self: hasattr(self, "cache"))
     @invariant()
     def used_bytes_match_the_entries(self) -> None:
         assert self.cache.used_bytes == sum(entry.held_bytes for entry in self.cache)
@@ -268,18 +266,15 @@ class CacheMachine(RuleBasedStateMachine):
             assert entry.bits == sum(1 << index for index in present)
             assert entry.held_bytes == sum(len(entry.span(index)) for index in present)
 
-    @precondition(lambda self: hasattr(self, "cache"))
     @invariant()
     def only_pinned_chunks_exceed_the_quota(self) -> None:
         pinned = sum(len(entry.span(index)) for (entry, index), count in self.pinned.items() if count)
         assert self.cache.used_bytes <= QUOTA + pinned
 
-    @precondition(lambda self: hasattr(self, "cache"))
     @invariant()
     def listener_knows_all_advertised_keys(self) -> None:
         assert self.listener.keys == set(self.cache.advertised())
 
-    @precondition(lambda self: hasattr(self, "cache"))
     @invariant()
     def verified_entries_are_known(self) -> None:
         for entry in self.cache:

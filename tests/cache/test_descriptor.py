@@ -4,7 +4,11 @@ import gc
 import os
 import threading
 import weakref
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -46,43 +50,36 @@ def test_garbage_collection_closes_a_file_in_a_cycle(tmp_path: Path) -> None:
     assert not is_open(fd)
 
 
-class SlowClose:
-    """A close(2) that blocks, as on a disk that must write first, while other threads run."""
+@contextmanager
+def while_closing(held: list[OpenFile]) -> Iterator[None]:
+    """Another thread drops the file, and its close(2) blocks, as on a disk that must write first."""
+    begun, may_end, close = threading.Event(), threading.Event(), os.close
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.begun, self.may_end = threading.Event(), threading.Event()
-        self._close = os.close
-        monkeypatch.setattr(descriptor.os, "close", self)
+    def slow_close(fd: int) -> None:
+        begun.set()
+        assert may_end.wait(SECONDS_MAX)
+        close(fd)
 
-    def __call__(self, fd: int) -> None:
-        self.begun.set()
-        assert self.may_end.wait(SECONDS_MAX)
-        self._close(fd)
+    with patch.object(descriptor.os, "close", slow_close), ThreadPoolExecutor(1) as thread:
+        thread.submit(held.clear)
+        assert begun.wait(SECONDS_MAX)
+        yield
+        may_end.set()
 
 
-def test_weak_reference_is_dead_while_the_file_closes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_weak_reference_is_dead_while_the_file_closes(tmp_path: Path) -> None:
     held = [nameless(tmp_path)]
     reference: weakref.ref[OpenFile] = weakref.ref(held[0])
-    slow = SlowClose(monkeypatch)
-    closing = threading.Thread(target=held.clear)
-    closing.start()
-    assert slow.begun.wait(SECONDS_MAX)
-    seen = reference()
-    slow.may_end.set()
-    closing.join()
+    with while_closing(held):
+        seen = reference()
     assert seen is None
 
 
-def test_entry_reopens_its_file_while_another_thread_closes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entry_reopens_its_file_while_another_thread_closes_it(tmp_path: Path) -> None:
     entry = Entry.create(Meta(ContentKey("url:x"), 100, 100), tmp_path / "x")
     held = [entry.file()]
-    slow = SlowClose(monkeypatch)
-    closing = threading.Thread(target=held.clear)
-    closing.start()
-    assert slow.begun.wait(SECONDS_MAX)
-    file = entry.file()
-    slow.may_end.set()
-    closing.join()
+    with while_closing(held):
+        file = entry.file()
     os.pwrite(file.fileno(), b"right", 0)
     assert (tmp_path / "x" / "data").read_bytes() == b"right"
 

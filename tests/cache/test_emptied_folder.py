@@ -16,9 +16,7 @@ async def test_deleted_files_are_fetched_and_cached_again(deleted: str, tmp_path
     data = pattern(3 * CHUNK + 1)
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         for _ in range(2):
-            content, entry = core.content(data)
-            assert await core.read(content, entry) == data
-            await core.settled()
+            content, entry = await core.cached(data)
         for path in list(core.cache.layout.root.glob(deleted)):
             if path.is_dir():
                 shutil.rmtree(path)
@@ -29,9 +27,7 @@ async def test_deleted_files_are_fetched_and_cached_again(deleted: str, tmp_path
         assert core.cache.used_bytes == 0
         file = entry.file()
         assert "memfd" not in os.readlink(f"/proc/self/fd/{file.fileno()}"), "large files do not fit into memory"
-        content, entry = core.content(data)
-        assert await core.read(content, entry) == data
-        await core.settled()
+        _, entry = await core.cached(data)
         assert core.cache.used_bytes == len(data)
         folder = entry.folder
         core.cache.forget(entry)

@@ -118,8 +118,7 @@ async def test_partly_evicted_file_becomes_complete_again(
     data = pattern(64 * PAGE)
     source = FakeSource(data)
     async with running_core(tmp_path, [source], quota=2 * len(data), chunk_size=chunk_size) as core:
-        assert await core.read(*core.content(data)) == data
-        await core.settled()
+        await core.cached(data)
         core.cache.make_room(len(data) * 3 // 2)
         content, entry = core.content(data)
         assert not entry.whole
@@ -134,9 +133,7 @@ async def test_uncacheable_chunk_does_not_evict_others(tmp_path: Path, monkeypat
     monkeypatch.setattr(folios, "FOLIO_BYTES", 2 * PAGE)
     data = pattern(64 * PAGE)
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=5000) as core:
-        content, entry = core.content(data)
-        await core.read(content, entry)
-        await core.settled()
+        content, entry = await core.cached(data)
         entry.drop(range(20, 21))
         assert await core.read(content, entry) == data
         await core.settled()

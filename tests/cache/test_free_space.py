@@ -47,11 +47,6 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> SharedDisk:
     return shared
 
 
-async def read_all(core: RunningCore, data: bytes) -> None:
-    assert await core.read(*core.content(data, digest=Digest.of(data))) == data
-    await core.settled()
-
-
 @pytest.mark.parametrize(
     ("reserve", "expected"), [(FIFTH, 40 * GIB), (Reserve(size=5 * GIB), 55 * GIB), (Reserve(), 60 * GIB)]
 )
@@ -84,7 +79,7 @@ async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, dis
     disk.others = 700 * CHUNK
     data = pattern(400 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
-        await read_all(disk.core, data)
+        await disk.core.cached(data, digest=Digest.of(data))
         assert 200 * CHUNK <= disk.measure().free <= 220 * CHUNK
 
 
@@ -92,7 +87,7 @@ async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatc
     monkeypatch.setattr("app.cache.chunk_cache.STEP_BYTES", 10 * CHUNK)
     data = pattern(300 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
-        await read_all(disk.core, data)
+        await disk.core.cached(data, digest=Digest.of(data))
         disk.others = 690 * CHUNK
         async with asyncio.timeout(20):
             while disk.measure().free < 200 * CHUNK:
@@ -105,7 +100,7 @@ async def test_cache_gives_way_to_each_step_of_a_pull(tmp_path: Path, disk: Shar
     disk.others = 750 * CHUNK
     data = pattern(80 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=DEFAULT) as disk.core:
-        await read_all(disk.core, data)
+        await disk.core.cached(data, digest=Digest.of(data))
         assert disk.core.cache.used_bytes == len(data)
         for others in range(755, 825, 5):
             disk.others = others * CHUNK
@@ -122,7 +117,7 @@ async def test_full_disk_has_room_only_for_transfers(
     upstream = FakeSource(data)
     async with running_core(tmp_path, [upstream], quota=GIB, min_free=FIFTH, prefetch=True) as disk.core:
         cache = disk.core.cache
-        await read_all(disk.core, data)
+        await disk.core.cached(data, digest=Digest.of(data))
         assert len(upstream.fetched) == 200
         await cache.restore_reserve()
         assert 0 < cache.used_bytes <= CHUNKS_MIN * CHUNK
@@ -136,7 +131,7 @@ async def test_margin_is_free_as_soon_as_a_transfer_ends(tmp_path: Path, disk: S
     disk.others = 845 * CHUNK
     data = pattern(40 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=DEFAULT) as disk.core:
-        await read_all(disk.core, data)
+        await disk.core.cached(data, digest=Digest.of(data))
         await disk.core.cache.restore_reserve()
         assert disk.core.cache.used_bytes == 0
 
@@ -145,7 +140,7 @@ async def test_margin_is_free_as_soon_as_a_transfer_ends(tmp_path: Path, disk: S
 async def test_restart_keeps_what_the_disk_can_spare(tmp_path: Path, disk: SharedDisk, others: int, kept: int) -> None:
     data = pattern(60 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB) as disk.core:
-        await read_all(disk.core, data)
+        await disk.core.cached(data, digest=Digest.of(data))
     disk.others = others * CHUNK
     async with running_core(tmp_path, [], quota=GIB, min_free=DEFAULT) as disk.core:
         await disk.core.cache.restore_reserve()

@@ -11,14 +11,13 @@ from pathlib import Path
 import pytest
 
 from app.cache import ownership
-from app.cache.layout import Layout, Meta
+from app.cache.layout import Layout
 from app.cache.ownership import is_owned, owned
 from app.cache.table import NameTable
 from app.content.byte_range import ByteRange
-from app.content.key import ContentKey
 from app.content.names import Name, Resolution
-from app.content.source import Content, Sink, SourceKind, Stat
-from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, good, pattern, running_core
+from app.content.source import Sink, SourceKind
+from tests.content.core import CHUNK, Behaviour, FakeSource, good, pattern, running_core
 
 CHUNKS = 200
 QUOTA = 250 * CHUNK
@@ -42,9 +41,7 @@ async def test_old_owner_continues_reading_while_the_new_one_evicts(tmp_path: Pa
                 old.cache.hand_over()
                 async with running_core(tmp_path, [FakeSource(other)], quota=QUOTA) as new:
                     assert new.cache.used_bytes == len(data) // 2
-                    other_content = Content(ContentKey("url:other"), None, len(other), Stat(len(other), None), UPSTREAM)
-                    new_entry = new.cache.create(Meta(other_content.key, len(other), CHUNK, source="x"))
-                    assert await new.read(other_content, new_entry) == other
+                    assert await new.read(*new.content(other, name="other")) == other
                     assert new.cache.get(content.key) is None, "evicted"
                     parts += [part async for part in slices]
                     await new.assert_nothing_is_left_behind()
@@ -56,14 +53,9 @@ async def test_old_owner_keeps_only_files_in_use_open(tmp_path: Path) -> None:
     data = pattern(4 * CHUNK)
     async with AsyncExitStack() as old_process:
         old = await old_process.enter_async_context(running_core(tmp_path, [FakeSource(data)]))
-        idle = old.content(data)
-        assert await old.read(*idle) == data
-        await old.settled()
+        idle = await old.cached(data)
         old.clock.now += 60
-        other = Content(ContentKey("url:recent"), None, len(data), Stat(len(data), None), UPSTREAM)
-        recent = other, old.cache.create(Meta(other.key, len(data), CHUNK, source="x"))
-        assert await old.read(*recent) == data
-        await old.settled()
+        recent = await old.cached(data, name="recent")
         old.cache.hand_over()
         assert open_data_files(tmp_path) == [old.cache.layout.content(recent[0].key) / "data"]
         assert old.cache.used_bytes == len(data)

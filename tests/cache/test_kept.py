@@ -27,9 +27,7 @@ KEPT = frozenset({str(DIGEST)})
 
 async def fetch_kept(core: RunningCore) -> Entry:
     core.cache.keep(KEPT)
-    content, entry = core.content(DATA, digest=DIGEST)
-    assert await core.read(content, entry) == DATA
-    await core.settled()
+    _, entry = await core.cached(DATA, digest=DIGEST)
     assert (entry.whole, core.cache.kept_bytes) == (True, len(DATA))
     return entry
 
@@ -42,8 +40,7 @@ async def test_transfers_have_their_room_on_top_of_kept_content(tmp_path: Path, 
     async with running_core(tmp_path, [upstream], quota=chunks * CHUNK) as core:
         kept = await fetch_kept(core)
         upstream.data = other
-        assert await core.read(*core.content(other)) == other
-        await core.settled()
+        await core.cached(other)
         room = max(CHUNKS_MIN, chunks - 40)
         assert core.cache.limit == len(DATA) + room * CHUNK >= core.cache.used_bytes
         assert core.cache.chunks_ahead(1000) == room // 4

@@ -14,9 +14,8 @@ from app.cache.open_file import OpenFile
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.source import Content, Stat
 from app.fetching import flights as flight
-from tests.content.core import UPSTREAM, FakeSource, RunningCore, pattern, running_core
+from tests.content.core import FakeSource, RunningCore, pattern, running_core
 from tests.support.clock import Clock
 from tests.support.disks import memory_disk
 
@@ -29,9 +28,7 @@ RECHECK_SECONDS = 700.0
 
 def read_another_file(core: RunningCore, chunks: int) -> None:
     """Fetch another file of this many chunks, for which the cache must evict others."""
-    size = chunks * CHUNK
-    other = Content(ContentKey("url:other"), None, size, Stat(size, None), UPSTREAM)
-    entry = core.cache.create(Meta(other.key, size, CHUNK, None, source="x"))
+    other, entry = core.content(bytes(chunks * CHUNK), name="other")
     for chunk in range(chunks):
         core.flights.join(other, entry, chunk)
 
@@ -40,9 +37,7 @@ async def test_chunk_evicted_after_a_shared_check_is_fetched_again(tmp_path: Pat
     """The second reader resumes after the first one, and the chunk may have been evicted meanwhile."""
     data, clock, wanted = pattern(4 * CHUNK), Clock(), ByteRange(0, CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=4 * CHUNK, chunk_size=CHUNK, clock=clock) as core:
-        content, entry = core.content(data)
-        assert await core.read(content, entry) == data
-        await core.settled()
+        content, entry = await core.cached(data)
         clock.now += RECHECK_SECONDS
 
         async def first() -> bytes:
@@ -109,9 +104,7 @@ async def test_new_files_stay_within_the_quota_without_holes(tmp_path: Path) -> 
     """Space is only freed with a whole file."""
     data, quota = pattern(60 * CHUNK), 80 * CHUNK
     async with running_core(tmp_path, [FakeSource(data)], quota=quota, chunk_size=CHUNK) as core:
-        content, entry = core.content(data)
-        await core.read(content, entry)
-        await core.settled()
+        await core.cached(data)
         read_another_file(core, 60)
         await core.settled()
         files = (tmp_path / "v2" / "contents").rglob("data")
@@ -122,9 +115,7 @@ async def test_cached_reads_do_not_wait_for_the_disk(tmp_path: Path, monkeypatch
     """statvfs blocks while a disk is busy or a network file system is unreachable."""
     data = pattern(4 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
-        content, entry = core.content(data)
-        await core.read(content, entry)
-        await core.settled()
+        content, entry = await core.cached(data)
         monkeypatch.setattr(Layout, "disk", lambda _layout: pytest.fail("a cached read called statvfs"))
         assert await core.read(content, entry) == data
         held = core.reader.hold(content, entry, 0, CHUNK)
@@ -140,9 +131,7 @@ async def test_cache_on_a_smaller_disk_keeps_the_latest_file(tmp_path: Path) -> 
         for number in range(3):
             data = pattern(file_bytes, number)
             async with running_core(root, [FakeSource(data)], quota=10 << 30, chunk_size=1 << 20) as core:
-                content, entry = core.content(data, digest=Digest.of(data))
-                assert await core.read(content, entry) == data
-                await core.settled()
+                _, entry = await core.cached(data, digest=Digest.of(data))
                 assert entry.whole
                 assert core.counts.not_kept == 0
                 assert disk_bytes - (6 << 20) < core.cache.limit <= disk_bytes

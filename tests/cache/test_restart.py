@@ -8,13 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.hashing import checksum_of
-from app.cache.layout import Meta
 from app.content.byte_range import ByteRange
-from app.content.key import ContentKey
-from app.content.source import Content, Sink, SourceKind, Stat
+from app.content.source import SourceKind
 from app.errors import Unobtainable
-from tests.content.core import UPSTREAM, Behaviour, FakeSource, dies, pattern, running_core
+from tests.content.core import Behaviour, FakeSource, dies, pattern, running_core
+from tests.content.faults import send_corrupt
 
 CHUNK = 16 * mmap.PAGESIZE
 
@@ -23,16 +21,11 @@ async def test_clock_that_was_set_back_does_not_protect_old_files(tmp_path: Path
     """A node without a battery-backed clock starts in the past."""
     old, new = pattern(4 * CHUNK), pattern(4 * CHUNK, seed=1)
     async with running_core(tmp_path, [FakeSource(old)], chunk_size=CHUNK) as core:
-        content, entry = core.content(old)
-        await core.read(content, entry)
-        await core.settled()
+        _, entry = await core.cached(old)
         os.utime(f"{entry.folder}/data", times=(2e9, 2e9))
     async with running_core(tmp_path, [FakeSource(new)], chunk_size=CHUNK) as core:
         core.clock.now += 1
-        new_content = Content(ContentKey("url:new"), None, len(new), Stat(len(new), None), UPSTREAM)
-        new_entry = core.cache.create(Meta(new_content.key, len(new), CHUNK, source="x"))
-        await core.read(new_content, new_entry)
-        await core.settled()
+        new_content, _ = await core.cached(new, name="new")
         core.cache.make_room(core.cache.quota - core.cache.used_bytes * 3 // 4)
         assert [entry.meta.key for entry in core.cache] == [new_content.key]
 
@@ -47,16 +40,8 @@ async def test_incomplete_file_becomes_complete_without_holes(tmp_path: Path) ->
         await core.settled()
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         for _ in range(2):
-            content, entry = core.content(data)
-            assert await core.read(content, entry) == data
-            await core.settled()
+            _, entry = await core.cached(data)
         assert entry.whole
-
-
-def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sink) -> None:
-    """A peer whose bytes do not match its checksum."""
-    sink.expect_checksum(checksum_of(b"something else"))
-    sink.write(b"\xff" * len(span))
 
 
 async def test_next_process_does_not_change_bytes_in_a_socket(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.chunk_cache import ChunkCache
@@ -94,15 +95,23 @@ class RunningCore:
         digest: Digest | None = None,
         host: str = "upstream.test",
         location: Location | None = UPSTREAM,
+        name: str = "test",
     ) -> tuple[Content, Entry]:
         """Return content with these bytes, and a new cache entry without any chunk."""
-        key = ContentKey("url:test") if digest is None else ContentKey.of_unverified(digest, host)
+        key = ContentKey(f"url:{name}") if digest is None else ContentKey.of_unverified(digest, host)
         entry = self.cache.create(Meta(key, len(data), self.chunk_size, digest, source=host))
         return Content(key, digest, len(data), Stat(len(data), None), location), entry
 
     async def read(self, content: Content, entry: Entry, wanted: ByteRange | None = None) -> bytes:
         with self.reader.reading(content, entry) as reading:
             return await read(reading, wanted)
+
+    async def cached(self, data: bytes, **arguments: Any) -> tuple[Content, Entry]:
+        """Like `content`, after a client has received all bytes and the fetches have ended."""
+        content, entry = self.content(data, **arguments)
+        assert await self.read(content, entry) == data
+        await self.settled()
+        return content, entry
 
     async def settled(self) -> None:
         """Wait until all tasks and fetches have ended."""

@@ -110,3 +110,9 @@ UPSTREAM_FAULTS = (
 )
 PEER_FAULTS = (honest, honest_and_dies, rotten, says_no_checksum, short, wrong_content_range)
 __all__ = ["PEER_FAULTS", "UPSTREAM_FAULTS", "SourceUnavailable", "consistent_liar", "honest", "rotten"]
+
+
+def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sink) -> None:
+    """A peer whose bytes do not match its checksum."""
+    sink.expect_checksum(checksum_of(b"something else"))
+    sink.write(b"\xff" * len(span))

@@ -1,6 +1,7 @@
 """Verifying blobs against their digest: a response ends normally only after that."""
 
 import asyncio
+import gc
 import hashlib
 import os
 import threading
@@ -22,22 +23,15 @@ DATA = pattern(6 * CHUNK + 100)
 DIGEST = Digest.of(DATA)
 
 
-async def test_verified_blob_is_found_by_its_digest(tmp_path: Path) -> None:
-    async with running_core(tmp_path, [FakeSource(DATA)]) as core:
-        content, entry = core.content(DATA, digest=DIGEST)
-        assert await core.read(content, entry) == DATA
-        assert core.cache.get(ContentKey.of_digest(DIGEST)) is entry
-        assert core.cache.get(content.key) is None
-        assert entry.verified
-        assert entry.is_known
-
-
-async def test_blob_with_a_sha512_digest_is_verified(tmp_path: Path) -> None:
-    digest = Digest.of(DATA, "sha512")
+@pytest.mark.parametrize("digest", [DIGEST, Digest.of(DATA, "sha512")], ids=["sha256", "sha512"])
+async def test_verified_blob_is_found_by_its_digest(tmp_path: Path, digest: Digest) -> None:
     async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, entry = core.content(DATA, digest=digest)
         assert await core.read(content, entry) == DATA
+        assert core.cache.get(ContentKey.of_digest(digest)) is entry
+        assert core.cache.get(content.key) is None
         assert entry.verified
+        assert entry.is_known
 
 
 async def test_response_with_a_wrong_digest_is_aborted(tmp_path: Path) -> None:
@@ -241,7 +235,5 @@ async def test_purged_entry_leaves_no_running_verification(tmp_path: Path) -> No
         assert len(core.proofs._running) == 1
         core.cache.forget(entry)
         del content, entry
-        import gc
-
         gc.collect()
         assert not len(core.proofs._running)
