@@ -4,7 +4,7 @@ import asyncio
 import socket
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import uvicorn
 from fastapi import FastAPI
+from httpx import ASGITransport, AsyncClient
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
@@ -107,6 +108,13 @@ def application(handlers: Handlers) -> Iterator[FastAPI]:
         sys.modules.update(unloaded)
         if "app.api.routers" in unloaded:
             app.api.routers = unloaded["app.api.routers"]
+
+
+@pytest.fixture
+async def node(application: FastAPI) -> AsyncIterator[AsyncClient]:
+    transport = ASGITransport(application)
+    async with AsyncClient(transport=transport, base_url="http://node", headers={"Accept": "text/html"}) as client:
+        yield client
 
 
 def _unload(package: str) -> dict[str, ModuleType]:

@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urljoin, urlsplit
 
-import httpx
 import pytest
-from fastapi import FastAPI
+from httpx import AsyncClient
 
 from tests.support.needs import installed
 
@@ -31,10 +30,6 @@ CHROMIUM_OPTIONS = (
     "--virtual-time-budget=30000",
     "--dump-dom",
 )
-
-
-def client(application: FastAPI) -> httpx.AsyncClient:
-    return httpx.AsyncClient(transport=httpx.ASGITransport(application), base_url="http://node")
 
 
 class References(HTMLParser):
@@ -59,34 +54,31 @@ class References(HTMLParser):
                 self.inline += 1
 
 
-async def test_openapi_json_is_the_description(application: FastAPI, document: dict[str, Any]) -> None:
-    async with client(application) as node:
-        answer = await node.get("/openapi.json")
+async def test_openapi_json_is_the_description(node: AsyncClient, document: dict[str, Any]) -> None:
+    answer = await node.get("/openapi.json")
     assert answer.status_code == 200
     assert answer.headers["content-type"] == "application/json"
     assert answer.json() == document
 
 
-async def test_page_loads_only_files_of_this_node(application: FastAPI) -> None:
-    async with client(application) as node:
-        page = await node.get("/docs")
-        assert page.headers["content-type"] == "text/html; charset=utf-8"
-        assert "//" not in page.text
-        references = References(page.text)
-        assert references.found
-        assert references.inline == 0
-        for url, media_type in references.found:
-            absolute_url = urljoin(str(page.url), url)
-            assert urlsplit(absolute_url).netloc == "node"
-            answer = await node.get(absolute_url)
-            assert answer.status_code == 200, url
-            assert answer.headers["content-type"].partition(";")[0] == media_type, url
-            assert answer.content, url
+async def test_page_loads_only_files_of_this_node(node: AsyncClient) -> None:
+    page = await node.get("/docs")
+    assert page.headers["content-type"] == "text/html; charset=utf-8"
+    assert "//" not in page.text
+    references = References(page.text)
+    assert references.found
+    assert references.inline == 0
+    for url, media_type in references.found:
+        absolute_url = urljoin(str(page.url), url)
+        assert urlsplit(absolute_url).netloc == "node"
+        answer = await node.get(absolute_url)
+        assert answer.status_code == 200, url
+        assert answer.headers["content-type"].partition(";")[0] == media_type, url
+        assert answer.content, url
 
 
-async def test_content_security_policy(application: FastAPI) -> None:
-    async with client(application) as node:
-        policy = (await node.get("/docs")).headers["content-security-policy"]
+async def test_content_security_policy(node: AsyncClient) -> None:
+    policy = (await node.get("/docs")).headers["content-security-policy"]
     directives = dict(part.strip().partition(" ")[::2] for part in policy.split(";"))
     assert directives["default-src"] == "'self'"
     assert not {"script-src", "connect-src", "style-src", "font-src", "frame-src"} & directives.keys()
@@ -94,18 +86,16 @@ async def test_content_security_policy(application: FastAPI) -> None:
 
 
 @pytest.mark.parametrize("name", ["LICENSE.txt", "NOTICE.txt", "swagger-ui-bundle.js.LICENSE.txt"])
-async def test_licences_are_served(application: FastAPI, name: str) -> None:
-    async with client(application) as node:
-        answer = await node.get(f"/docs/assets/{name}")
+async def test_licences_are_served(node: AsyncClient, name: str) -> None:
+    answer = await node.get(f"/docs/assets/{name}")
     assert answer.status_code == 200
     assert answer.headers["content-type"].partition(";")[0] == "text/plain"
     assert answer.content
 
 
 @pytest.mark.parametrize("name", ["missing.js", "README.md", "..%2Fapi%2Fopenapi.json", "%2Fetc%2Fpasswd", "%2e%2e"])
-async def test_other_files_are_404(application: FastAPI, name: str) -> None:
-    async with client(application) as node:
-        assert (await node.get(f"/docs/assets/{name}")).status_code == 404
+async def test_other_files_are_404(node: AsyncClient, name: str) -> None:
+    assert (await node.get(f"/docs/assets/{name}")).status_code == 404
 
 
 def test_swagger_ui_is_unmodified(root: Path) -> None:

@@ -22,7 +22,7 @@ from app.routes.responses import sending
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.sending import FoundContent, first_slice
 from tests.content.core import CHUNK, pattern, running_core
-from tests.server.serving import for_clients
+from tests.server.responding import Serve
 from tests.support.virtual_time import in_virtual_time
 
 
@@ -77,13 +77,10 @@ async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progre
         answer = await response_to_containerd(readable, Content(ContentKey("a"), None, 4, Stat(4, None), None))
         await answer(scope, receive, send)
 
-    async with for_clients(app) as listener, asyncio.timeout(20):
-        reader, writer = await asyncio.open_connection(listener.address.host, listener.address.port)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    async with Serve().asked(app) as (reader, _):
         assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
         arrived.set()
         assert await reader.readexactly(4) == b"late"
-        writer.close()
 
 
 async def test_only_progress_of_the_first_chunk_earns_the_head(tmp_path: Path, monkeypatch) -> None:

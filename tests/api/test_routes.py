@@ -3,9 +3,8 @@
 import asyncio
 from typing import Any
 
-import httpx
 import pytest
-from fastapi import FastAPI
+from httpx import AsyncClient
 from starlette.responses import JSONResponse
 
 from app.api.models import MemberList, NodeCount, Preheat, PreheatRequest, Status
@@ -15,11 +14,6 @@ NO_CONDITIONS = {"if_none_match": None, "if_match": None, "authorization": None}
 NO_RANGE = {"range_": None, "if_range": None}
 FILE = {**NO_RANGE, **NO_CONDITIONS, "if_modified_since": None}
 HUB_FILE = {**NO_RANGE, **NO_CONDITIONS}
-
-
-def client(application: FastAPI) -> httpx.AsyncClient:
-    transport = httpx.ASGITransport(application)
-    return httpx.AsyncClient(transport=transport, base_url="http://node", headers={"Accept": "text/html"})
 
 
 def manifest(name: str, reference: str, ns: str | None = None) -> dict[str, Any]:
@@ -99,20 +93,18 @@ PURGES = [
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 @pytest.mark.parametrize("row", READS, ids=[row[0] for row in READS])
 async def test_get_and_head_call_the_same_handler(
-    application: FastAPI, handlers: Any, method: str, row: tuple[str, str, Any]
+    node: AsyncClient, handlers: Any, method: str, row: tuple[str, str, Any]
 ) -> None:
     path, handler, arguments = row
-    async with client(application) as node:
-        assert (await node.request(method, path)).status_code == 200
+    assert (await node.request(method, path)).status_code == 200
     assert [(c.handler, c.request.method, c.arguments) for c in handlers.calls] == [(handler, method, arguments)]
 
 
 @pytest.mark.parametrize(("path", "arguments"), PURGES, ids=[row[0] for row in PURGES])
 async def test_purge_accepts_keys_images_and_urls(
-    application: FastAPI, handlers: Any, path: str, arguments: dict[str, Any]
+    node: AsyncClient, handlers: Any, path: str, arguments: dict[str, Any]
 ) -> None:
-    async with client(application) as node:
-        assert (await node.delete(path)).status_code == 200
+    assert (await node.delete(path)).status_code == 200
     assert (handlers.last.handler, handlers.last.arguments) == ("operations.purge_content", arguments)
 
 
@@ -121,9 +113,8 @@ async def test_purge_accepts_keys_images_and_urls(
     "path",
     ["/v2", "/v2/", "/v2/app/blobs/uploads/", "/v2/library/app/manifests/v1", f"/v2/app/blobs/{DIGEST}", "/v2/_x"],
 )
-async def test_writes_under_v2_are_refused(application: FastAPI, handlers: Any, method: str, path: str) -> None:
-    async with client(application) as node:
-        await node.request(method, path, content=b"{")
+async def test_writes_under_v2_are_refused(node: AsyncClient, handlers: Any, method: str, path: str) -> None:
+    await node.request(method, path, content=b"{")
     assert [(call.handler, call.request.method) for call in handlers.calls] == [("unsupported.refuse_write", method)]
 
 
@@ -141,24 +132,22 @@ async def test_writes_under_v2_are_refused(application: FastAPI, handlers: Any, 
     ],
 )
 async def test_unsupported_method_is_405_with_allow(
-    application: FastAPI, handlers: Any, method: str, path: str, allowed: set[str]
+    node: AsyncClient, handlers: Any, method: str, path: str, allowed: set[str]
 ) -> None:
-    async with client(application) as node:
-        answer = await node.request(method, path)
+    answer = await node.request(method, path)
     assert answer.status_code == 405
     assert set(answer.headers["allow"].split(", ")) == allowed
     assert handlers.calls == []
 
 
 @pytest.mark.parametrize("path", ["/v1/", "/v2x", "/blobs", "/api/v1", "/api/v2/status", "/docs/", "/favicon.ico"])
-async def test_unknown_route_is_404(application: FastAPI, handlers: Any, path: str) -> None:
-    async with client(application) as node:
-        assert (await node.get(path)).status_code == 404
+async def test_unknown_route_is_404(node: AsyncClient, handlers: Any, path: str) -> None:
+    assert (await node.get(path)).status_code == 404
     assert handlers.calls == []
 
 
 @pytest.mark.parametrize("path", [f"/v2/app/blobs/{DIGEST}", "/blobs/https://host/a"])
-async def test_headers_are_passed_unchanged(application: FastAPI, handlers: Any, path: str) -> None:
+async def test_headers_are_passed_unchanged(node: AsyncClient, handlers: Any, path: str) -> None:
     values = {
         "range_": "bytes=5-1,,x",
         "if_range": '"v1"',
@@ -167,14 +156,12 @@ async def test_headers_are_passed_unchanged(application: FastAPI, handlers: Any,
         "authorization": "Bearer t",
     }
     headers = {name.strip("_").replace("_", "-"): value for name, value in values.items()}
-    async with client(application) as node:
-        assert (await node.get(path, headers=headers)).status_code == 200
+    assert (await node.get(path, headers=headers)).status_code == 200
     assert values.items() <= handlers.last.arguments.items()
 
 
-async def test_registry_from_a_header(application: FastAPI, handlers: Any) -> None:
-    async with client(application) as node:
-        await node.get(f"/v2/app/blobs/{DIGEST}", headers={"OCI-Namespace": "ghcr.io"})
+async def test_registry_from_a_header(node: AsyncClient, handlers: Any) -> None:
+    await node.get(f"/v2/app/blobs/{DIGEST}", headers={"OCI-Namespace": "ghcr.io"})
     assert handlers.last.arguments["oci_namespace"] == "ghcr.io"
 
 
@@ -200,43 +187,38 @@ async def test_url_arrives_unchanged_through_a_real_server(served: Any, handlers
 
 
 async def test_model_is_sent_as_the_described_document(
-    application: FastAPI, handlers: Any, document: dict[str, Any]
+    node: AsyncClient, handlers: Any, document: dict[str, Any]
 ) -> None:
     response = document["paths"]["/api/v1/status"]["get"]["responses"]["200"]
     example = response["content"]["application/json"]["example"]
     handlers.answers["operations.get_status"] = Status.model_validate(example)
-    async with client(application) as node:
-        answer = await node.get("/api/v1/status")
+    answer = await node.get("/api/v1/status")
     assert answer.json() == example
 
 
-async def test_empty_list(application: FastAPI, handlers: Any) -> None:
+async def test_empty_list(node: AsyncClient, handlers: Any) -> None:
     handlers.answers["operations.list_members"] = MemberList(members=[])
-    async with client(application) as node:
-        assert (await node.get("/api/v1/members")).json() == {"members": []}
+    assert (await node.get("/api/v1/members")).json() == {"members": []}
 
 
-async def test_started_preheat_is_202(application: FastAPI, handlers: Any, document: dict[str, Any]) -> None:
+async def test_started_preheat_is_202(node: AsyncClient, handlers: Any, document: dict[str, Any]) -> None:
     response = document["paths"]["/api/v1/preheat"]["post"]["responses"]["202"]
     example = response["content"]["application/json"]["example"]
     handlers.answers["operations.start_preheat"] = Preheat.model_validate(example)
-    async with client(application) as node:
-        answer = await node.post("/api/v1/preheat", json={"references": ["docker.io/library/app:v1"], "nodes": 3})
+    answer = await node.post("/api/v1/preheat", json={"references": ["docker.io/library/app:v1"], "nodes": 3})
     assert (answer.status_code, answer.json()) == (202, example)
     expected = PreheatRequest(references=["docker.io/library/app:v1"], nodes=NodeCount(3))
     assert handlers.last.arguments == {"body": expected, "x_hub_authorization": None}
 
 
-async def test_preheat_defaults_to_all_nodes(application: FastAPI, handlers: Any) -> None:
-    async with client(application) as node:
-        await node.post("/api/v1/preheat", json={"references": ["docker.io/library/app:v1"]})
+async def test_preheat_defaults_to_all_nodes(node: AsyncClient, handlers: Any) -> None:
+    await node.post("/api/v1/preheat", json={"references": ["docker.io/library/app:v1"]})
     assert handlers.last.arguments["body"].nodes == "all"
 
 
-async def test_handler_may_return_a_response_instead_of_a_model(application: FastAPI, handlers: Any) -> None:
+async def test_handler_may_return_a_response_instead_of_a_model(node: AsyncClient, handlers: Any) -> None:
     handlers.answers["operations.start_preheat"] = JSONResponse({}, 503, headers={"Retry-After": "5"})
-    async with client(application) as node:
-        answer = await node.post("/api/v1/preheat", json={"references": ["a"]})
+    answer = await node.post("/api/v1/preheat", json={"references": ["a"]})
     assert (answer.status_code, answer.headers["retry-after"]) == (503, "5")
 
 
@@ -256,18 +238,16 @@ async def test_handler_may_return_a_response_instead_of_a_model(application: Fas
     ],
 )
 async def test_invalid_requests_call_no_handler(
-    application: FastAPI, handlers: Any, method: str, path: str, body: Any
+    node: AsyncClient, handlers: Any, method: str, path: str, body: Any
 ) -> None:
-    async with client(application) as node:
-        assert (await node.request(method, path, json=body)).status_code == 422
+    assert (await node.request(method, path, json=body)).status_code == 422
     assert handlers.calls == []
 
 
-async def test_other_sites_cannot_start_a_preheat(application: FastAPI, handlers: Any) -> None:
+async def test_other_sites_cannot_start_a_preheat(node: AsyncClient, handlers: Any) -> None:
     """Browsers send plain text to any site, but JSON only with the site's permission (CORS)."""
-    async with client(application) as node:
-        answer = await node.post(
-            "/api/v1/preheat", content=b'{"references": ["a"]}', headers={"Content-Type": "text/plain"}
-        )
+    answer = await node.post(
+        "/api/v1/preheat", content=b'{"references": ["a"]}', headers={"Content-Type": "text/plain"}
+    )
     assert answer.status_code == 422
     assert handlers.calls == []

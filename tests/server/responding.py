@@ -10,6 +10,9 @@ from app.server.certificates import Certificates
 from tests.server.serving import for_clients, send_file
 from tests.support.certificates import written
 
+REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
+CLOSE = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+
 
 class Serve:
     """Opens listeners with `opening`, and sends requests to them. With an `authority`, they use mutual TLS."""
@@ -19,16 +22,26 @@ class Serve:
         self.own = self.client = None
         if authority is not None:
             self.own = Certificates(written(folder / "own", authority, "node-a"))
-            self.client = Certificates(written(folder / "client", authority, "node-b")).client()
-            self.client.check_hostname = False
+            self.client = client_of(written(folder / "client", authority, "node-b"))
 
     @contextlib.asynccontextmanager
     async def __call__(self, app):
         async with self._opening(app, *([self.own] if self.own else [])) as listener:
             yield listener.address.host, listener.address.port
 
-    async def connect(self, address):
-        return await asyncio.open_connection(*address, ssl=self.client, server_hostname="" if self.client else None)
+    @contextlib.asynccontextmanager
+    async def asked(self, app, request=REQUEST, seconds=30):
+        """Open a listener, and send it a request. Yields the client's reader and writer."""
+        async with asyncio.timeout(seconds), self(app) as address:
+            name = "" if self.client else None
+            reader, writer = await asyncio.open_connection(*address, ssl=self.client, server_hostname=name)
+            with contextlib.closing(writer):
+                writer.write(request)
+                yield reader, writer
+
+    async def response_of(self, app, request=CLOSE) -> bytes:
+        async with self(app) as address:
+            return await self.exchange(address, request)
 
     async def exchange(self, address, request: bytes) -> bytes:
         def exchange() -> bytes:
@@ -41,9 +54,6 @@ class Serve:
 
 
 on_all_listeners = pytest.mark.parametrize("served", ["clients", "peers", "peers with TLS"], indirect=True)
-
-
-CLOSE = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 
 
 def app_sending(pieces, length):
@@ -59,3 +69,22 @@ def app_sending(pieces, length):
         await send({"type": "http.response.body", "body": b""})
 
     return app
+
+
+async def begin(send, length, status=200):
+    await send({"type": "http.response.start", "status": status, "headers": [(b"content-length", b"%d" % length)]})
+
+
+async def respond(send, body=b"", status=200):
+    await begin(send, len(body), status)
+    await send({"type": "http.response.body", "body": body})
+
+
+async def five_bytes(_scope, _receive, send):
+    await respond(send, b"bytes")
+
+
+def client_of(files):
+    context = Certificates(files).client()
+    context.check_hostname = False
+    return context

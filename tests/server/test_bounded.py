@@ -6,6 +6,7 @@ import pytest
 
 from app.server import limits
 from app.server.limits import HEAD_BYTES_MAX
+from tests.server.responding import respond
 from tests.server.serving import for_clients
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n"
@@ -23,10 +24,7 @@ async def app(scope, receive, send):
             break
     if scope["path"] == "/slow":
         await asyncio.sleep(limits.REQUEST_SECONDS * 3)
-    await send(
-        {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (5 + len(body)))]}
-    )
-    await send({"type": "http.response.body", "body": body + b"bytes"})
+    await respond(send, body + b"bytes")
 
 
 @pytest.fixture

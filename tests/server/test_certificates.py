@@ -9,16 +9,13 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from app.cli.authority import new_authority
 from app.server.certificates import Certificates
+from tests.security.certificates import client_context
+from tests.server.responding import client_of, five_bytes
 from tests.server.serving import for_peers
 from tests.support.certificates import written
 
 NOW = dt.datetime.now(dt.UTC)
 LONG_AGO = NOW - dt.timedelta(days=400)
-
-
-async def app(_scope, _receive, send):
-    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]})
-    await send({"type": "http.response.body", "body": b"bytes"})
 
 
 @pytest.fixture
@@ -29,13 +26,12 @@ def authority():
 @pytest.fixture
 async def address(tmp_path, authority):
     certificates = Certificates(written(tmp_path / "server", authority, "node-a"))
-    async with for_peers(app, certificates, drain_seconds=1) as opened:
+    async with for_peers(five_bytes, certificates, drain_seconds=1) as opened:
         yield opened.address
 
 
 async def body_for(address, context, *, sni="node-a.peerd"):
     """The body that a client with this context receives; empty if the server refuses the client."""
-    context.check_hostname = False
     try:
         reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context, server_hostname=sni)
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -46,51 +42,39 @@ async def body_for(address, context, *, sni="node-a.peerd"):
     return response.partition(b"\r\n\r\n")[2]
 
 
-def client(files):
-    context = Certificates(files).client()
-    context.check_hostname = False
-    return context
-
-
-async def test_client_with_certificate_is_served(address, tmp_path, authority):
-    assert await body_for(address, client(written(tmp_path / "b", authority, "node-b"))) == b"bytes"
-
-
-async def test_client_without_server_name_is_served(address, tmp_path, authority):
-    assert await body_for(address, client(written(tmp_path / "b", authority, "node-b")), sni="") == b"bytes"
+@pytest.mark.parametrize("sni", ["node-a.peerd", ""])
+async def test_client_with_certificate_is_served(address, tmp_path, authority, sni):
+    assert await body_for(address, client_of(written(tmp_path / "b", authority, "node-b")), sni=sni) == b"bytes"
 
 
 async def test_client_without_certificate_is_refused(address, tmp_path):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    assert await body_for(address, context) == b""
+    assert await body_for(address, client_context(None)) == b""
 
 
 async def test_client_with_certificate_of_another_ca_is_refused(address, tmp_path):
-    context = client(written(tmp_path / "b", new_authority(days=10, now=NOW), "node-b"))
+    context = client_of(written(tmp_path / "b", new_authority(days=10, now=NOW), "node-b"))
     context.verify_mode = ssl.CERT_NONE
     assert await body_for(address, context) == b""
 
 
 async def test_client_with_expired_certificate_is_refused(address, tmp_path, authority):
-    assert await body_for(address, client(written(tmp_path / "b", authority, "node-b", days=1, now=LONG_AGO))) == b""
+    assert await body_for(address, client_of(written(tmp_path / "b", authority, "node-b", days=1, now=LONG_AGO))) == b""
 
 
 async def test_tls_1_2_is_refused(address, tmp_path, authority):
-    context = client(written(tmp_path / "b", authority, "node-b"))
+    context = client_of(written(tmp_path / "b", authority, "node-b"))
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
     assert await body_for(address, context) == b""
 
 
 async def test_replaced_ca_takes_effect_without_restart(address, tmp_path, authority):
-    old_client = client(written(tmp_path / "b", authority, "node-b"))
+    old_client = client_of(written(tmp_path / "b", authority, "node-b"))
     assert await body_for(address, old_client) == b"bytes"
     new = new_authority(days=10, now=NOW)
     written(tmp_path / "server", new, "node-a")
     old_client.verify_mode = ssl.CERT_NONE
     assert await body_for(address, old_client) == b""
-    assert await body_for(address, client(written(tmp_path / "b", new, "node-b"))) == b"bytes"
+    assert await body_for(address, client_of(written(tmp_path / "b", new, "node-b"))) == b"bytes"
 
 
 def test_certificates_change_only_when_all_files_are_valid(tmp_path, authority):
@@ -111,14 +95,12 @@ def test_expiry_of_an_expired_certificate_is_read(tmp_path, authority):
     assert Certificates(ended).expires_at == pytest.approx((LONG_AGO + dt.timedelta(days=5)).timestamp(), abs=2)
 
 
-async def test_idle_connection_does_not_delay_shutdown(tmp_path, authority):
-    certificates = Certificates(written(tmp_path / "server", authority, "node-a"))
-    context = client(written(tmp_path / "b", authority, "node-b"))
+async def test_idle_connection_does_not_delay_shutdown(tls):
     async with asyncio.timeout(15):  # Waiting for the client to close the connection would take 30 s.
-        async with for_peers(app, certificates, drain_seconds=60) as opened:
+        async with for_peers(five_bytes, tls.own, drain_seconds=60) as opened:
             address = opened.address
             reader, writer = await asyncio.open_connection(
-                address.host, address.port, ssl=context, server_hostname="node-a.peerd"
+                address.host, address.port, ssl=tls.client, server_hostname="node-a.peerd"
             )
             writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
             await reader.readuntil(b"bytes")

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from app.server.listener import Listener
+from tests.server.responding import respond
 from tests.server.serving import for_clients
 
 OFFER = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n"
@@ -22,9 +23,7 @@ async def app(scope: Any, receive: Any, send: Any) -> None:
         message = await receive()
         body, more = body + message["body"], message["more_body"]
     content = f"{scope['method']} {scope['path']} ".encode() + body
-    headers = [(b"content-length", b"%d" % len(content))]
-    await send({"type": "http.response.start", "status": 200, "headers": headers})
-    await send({"type": "http.response.body", "body": content})
+    await respond(send, content)
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Clients that leave or stop reading end their response, and cause no error."""
 
 import asyncio
-import contextlib
 import os
 import socket
 import struct
@@ -12,8 +11,8 @@ import uvloop
 from starlette.requests import Request
 
 from app.ending import ClientLeft, ClientStalled
-from tests.server.responding import Serve, app_sending, on_all_listeners
-from tests.server.serving import send_file
+from tests.server.responding import REQUEST, Serve, app_sending, begin, on_all_listeners
+from tests.server.serving import send_file, until
 
 pytestmark = pytest.mark.usefixtures("frequent_checks")
 
@@ -26,7 +25,7 @@ async def test_stalled_client_is_disconnected(served, file, monkeypatch):
     ended: list[type[BaseException]] = []
 
     async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (1 << 40))]})
+        await begin(send, 1 << 40)
         try:
             while True:
                 await send_file(send, fd, 0, len(data))
@@ -34,13 +33,10 @@ async def test_stalled_client_is_disconnected(served, file, monkeypatch):
             ended.append(type(error))
             raise
 
-    async with served(app) as address, asyncio.timeout(30):
-        reader, writer = await served.connect(address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    async with served.asked(app) as (reader, writer):
         await reader.readexactly(1000)
         reader._transport.pause_reading()
-        while not ended:
-            await asyncio.sleep(0.01)
+        await until(lambda: ended)
         writer.transport.abort()
     assert ended == [ClientStalled]
 
@@ -52,7 +48,7 @@ async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch
     ended: list[BaseException] = []
 
     async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(data))]})
+        await begin(send, len(data))
         try:
             await send_file(send, fd, 0, len(data))
         except Exception as error:
@@ -60,10 +56,7 @@ async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch
             raise
 
     def read_slowly(address) -> None:
-        with contextlib.ExitStack() as stack:
-            client = stack.enter_context(socket.create_connection(address, 20))
-            if served.client is not None:
-                client = stack.enter_context(served.client.wrap_socket(client))
+        with socket.create_connection(address, 20) as client:
             client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
             for _ in range(50):
                 client.recv(16 << 10)
@@ -82,14 +75,11 @@ async def test_slow_client_receives_a_whole_body_from_memory(served, monkeypatch
         await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
         await send({"type": "http.response.body", "body": body})
 
-    async with served(app) as address, asyncio.timeout(60):
-        reader, writer = await served.connect(address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    async with served.asked(app, seconds=60) as (reader, _):
         received = 0
         while piece := await reader.read(1 << 20):
             received += len(piece)
             await asyncio.sleep(len(piece) / (4 << 20))
-        writer.close()
     assert received > len(body)
 
 
@@ -100,17 +90,13 @@ async def test_disconnected_client_ends_the_response(served, file):
 
     async def app(scope, receive, send):
         try:
-            await send(
-                {"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % (1 << 40))]}
-            )
+            await begin(send, 1 << 40)
             while True:
                 await send_file(send, fd, 0, len(data))
         finally:
             ended.set()
 
-    async with served(app) as address:
-        reader, writer = await served.connect(address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    async with served.asked(app) as (reader, writer):
         await reader.readexactly(1 << 20)
         writer.transport.abort()
         await asyncio.wait_for(ended.wait(), 30)
@@ -125,9 +111,8 @@ async def test_disconnect_during_a_request_is_not_an_error(served, caplog):
         finally:
             left.set()
 
-    async with served(app) as address:
-        _, writer = await served.connect(address)
-        writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf")
+    request = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf"
+    async with served.asked(app, request) as (_, writer):
         await writer.drain()
         await asyncio.sleep(0.1)
         writer.close()
@@ -146,9 +131,7 @@ async def test_application_may_end_its_response_when_the_client_leaves(served, c
             pass
         ended.set()
 
-    async with served(app) as address, asyncio.timeout(20):
-        reader, writer = await served.connect(address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    async with served.asked(app) as (reader, writer):
         await reader.readuntil(b"event")
         writer.close()
         await ended.wait()
@@ -174,8 +157,7 @@ def test_nothing_is_written_to_a_broken_connection():
         async with Serve()(app) as address, asyncio.timeout(20):
             client = socket.create_connection(address)
             client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            while not errors:
-                await asyncio.sleep(0.01)
+            await until(lambda: errors)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(break_connection())
@@ -187,21 +169,18 @@ async def test_reset_after_the_whole_body_is_not_an_error(caplog):
 
     async def app(scope, receive, send):
         await receive()
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]})
+        await begin(send, 5)
         await send({"type": "http.response.body", "body": b"piece", "more_body": True})
         while (await receive())["type"] != "http.disconnect":
             pass
         await send({"type": "http.response.body", "body": b""})
         endings.append("complete")
 
-    async with asyncio.timeout(20), Serve()(app) as address:
-        reader, writer = await asyncio.open_connection(*address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    async with Serve().asked(app) as (reader, writer):
         assert (await reader.readuntil(b"piece")).startswith(b"HTTP/1.1 200 ")
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         writer.transport.abort()
-        while not endings:
-            await asyncio.sleep(0.01)
+        await until(lambda: endings)
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
@@ -218,17 +197,13 @@ async def test_client_that_stops_sending_gets_all_responses(file, request_):
 
     async def app(scope, receive, send):
         await asyncio.sleep(0.1)
-        length = (b"content-length", b"%d" % len(data))
-        await send({"type": "http.response.start", "status": 200, "headers": [length]})
+        await begin(send, len(data))
         await send_file(send, fd, 0, len(data))
         await send({"type": "http.response.body", "body": b""})
 
-    async with Serve()(app) as address, asyncio.timeout(20):
-        reader, writer = await asyncio.open_connection(*address)
-        writer.write(request_)
+    async with Serve().asked(app, request_) as (reader, writer):
         writer.write_eof()
         received = await reader.read()
-        writer.close()
     assert received.count(data) == request_.count(b"GET")
 
 
@@ -244,9 +219,7 @@ async def test_disconnect_during_a_body_without_length_is_not_an_error(caplog):
         left.set()
         await send({"type": "http.response.body", "body": b""})
 
-    async with asyncio.timeout(20), Serve()(app) as address:
-        reader, writer = await asyncio.open_connection(*address)
-        writer.write(b"GET / HTTP/1.0\r\n\r\n")
+    async with Serve().asked(app, b"GET / HTTP/1.0\r\n\r\n") as (reader, writer):
         await reader.readuntil(b"piece")
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         writer.transport.abort()
@@ -256,9 +229,7 @@ async def test_disconnect_during_a_body_without_length_is_not_an_error(caplog):
 
 async def test_disconnect_with_pipelined_requests_is_not_an_error(served, file, caplog):
     fd, data = file
-    async with served(app_sending([(fd, 0, len(data))] * 9, 9 * len(data))) as address:
-        reader, writer = await served.connect(address)
-        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 3)
+    async with served.asked(app_sending([(fd, 0, len(data))] * 9, 9 * len(data)), REQUEST * 3) as (reader, writer):
         await reader.readexactly(1000)
         writer.transport.abort()
     assert not [record for record in caplog.records if record.levelname == "ERROR"]

@@ -1,7 +1,6 @@
 """The shutdown of a listener waits for responses in flight, but not for connections that clients keep open."""
 
 import asyncio
-import datetime as dt
 import socket
 import ssl
 import time
@@ -12,17 +11,14 @@ from functools import partial
 
 import pytest
 
-from app.cli.authority import new_authority
-from app.server.certificates import Certificates
 from app.server.listener import Listener
+from tests.server.responding import REQUEST, begin
 from tests.server.serving import for_clients, for_peers, until
-from tests.support.certificates import written
 
 DRAIN_SECONDS = 40
 SECONDS_MAX = 20
 """Far less than the drain timeout, and more than a loaded machine needs."""
 
-REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 BODY = b"b" * 1000
 
 
@@ -41,26 +37,17 @@ class Server:
         return plain if self.tls is None else self.tls.wrap_socket(plain)
 
 
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory) -> tuple[Certificates, ssl.SSLContext]:
-    folder, authority = tmp_path_factory.mktemp("certificates"), new_authority(days=10, now=dt.datetime.now(dt.UTC))
-    client = Certificates(written(folder / "client", authority, "node-b")).client()
-    client.check_hostname = False
-    return Certificates(written(folder / "server", authority, "node-a")), client
-
-
 @pytest.fixture(params=["clients", "peers", "tls"])
-def serving(request, certificates) -> Callable:
+def serving(request, tls) -> Callable:
     """A server within a block, which must end long before its drain timeout."""
-    server_tls, client_tls = certificates if request.param == "tls" else (None, None)
+    server_tls, client_tls = (tls.own, tls.client) if request.param == "tls" else (None, None)
 
     @asynccontextmanager
     async def serving(drain_seconds: float = DRAIN_SECONDS) -> AsyncIterator[Server]:
         may_end = asyncio.Event()
 
         async def app(_scope, _receive, send):
-            length = b"%d" % len(BODY)
-            await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", length)]})
+            await begin(send, len(BODY))
             await send({"type": "http.response.body", "body": BODY[:500], "more_body": True})
             await may_end.wait()
             await send({"type": "http.response.body", "body": BODY[500:]})

@@ -11,13 +11,12 @@ import os
 import random
 import select
 import socket
-import ssl
 import subprocess
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Self
 
@@ -33,28 +32,13 @@ from app.server.listener import Listener
 from app.server.messages import CLIENT_NAMES
 from app.server.sockets import bind
 from app.settings import Address
+from tests.server.responding import Serve, begin
 from tests.server.serving import send_file, until
 from tests.support.certificates import written
 from tests.support.needs import installed
 
 DATA = os.urandom(5 * PIECE_BYTES + 4321)
 SECONDS_MAX = 30
-
-
-@dataclass(frozen=True)
-class TlsSetup:
-    """The listener's certificates, and the TLS context of a client with a certificate."""
-
-    server: Certificates
-    client: ssl.SSLContext
-
-
-@pytest.fixture(scope="module")
-def tls(tmp_path_factory):
-    folder, authority = tmp_path_factory.mktemp("certificates"), new_authority(days=10, now=dt.datetime.now(dt.UTC))
-    client = Certificates(written(folder / "client", authority, "node-b")).client()
-    client.check_hostname = False
-    return TlsSetup(Certificates(written(folder / "server", authority, "node-a")), client)
 
 
 @pytest.fixture(scope="module")
@@ -72,8 +56,7 @@ def sending(fd: int) -> Callable[..., Any]:
     async def app(scope, _receive, send):
         offset, count, *more = map(int, scope["path"][1:].split("/"))
         times = more[0] if more else 1
-        headers = [(b"content-length", b"%d" % (count * times))]
-        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await begin(send, count * times)
         for _ in range(times):
             await send_file(send, fd, offset, count)
         await send({"type": "http.response.body", "body": b""})
@@ -81,17 +64,17 @@ def sending(fd: int) -> Callable[..., Any]:
     return app
 
 
-def listening(tls: TlsSetup, app: Any, *, drain_seconds: float = 1) -> contextlib.AbstractAsyncContextManager[Listener]:
+def listening(own: Certificates, app: Any, *, drain_seconds: float = 1) -> AbstractAsyncContextManager[Listener]:
     """A listener with small send buffers, so that most pieces are sent in parts."""
     bound = bind("test", Address("127.0.0.1", 0))
     bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 << 10)
-    return serve_peers("test", bound, app, tls=tls.server, drain_seconds=drain_seconds)
+    return serve_peers("test", bound, app, tls=own, drain_seconds=drain_seconds)
 
 
 class Client:
     """A blocking client."""
 
-    def __init__(self, tls: TlsSetup, listener: Listener) -> None:
+    def __init__(self, tls: Serve, listener: Listener) -> None:
         plain = socket.create_connection((listener.address.host, listener.address.port), SECONDS_MAX)
         plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
         self.connection = tls.client.wrap_socket(plain)
@@ -127,34 +110,37 @@ async def blocking(work: Callable[[], Any]) -> Any:
         return await asyncio.to_thread(work)
 
 
+async def as_client(tls: Serve, app: Any, work: Callable[[Client], Any]) -> Any:
+    """Open a listener, and run `work` in a thread, with a client of it."""
+    async with listening(tls.own, app) as listener:
+        with await blocking(lambda: Client(tls, listener)) as client:
+            return await blocking(lambda: work(client))
+
+
 # Responses
 
 
 @pytest.mark.parametrize("count", [1, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, 3 * PIECE_BYTES, len(DATA) - 7])
 async def test_responses_of_any_size_are_sent_whole(tls, file, count):
-    def read_responses() -> None:
-        with Client(tls, listener) as client:
-            for offset in 0, 7:
-                client.request(f"/{offset}/{count}")
-                assert client.read_head().startswith(b"HTTP/1.1 200 ")
-                assert client.read(count) == DATA[offset : offset + count]
+    def read_responses(client: Client) -> None:
+        for offset in 0, 7:
+            client.request(f"/{offset}/{count}")
+            assert client.read_head().startswith(b"HTTP/1.1 200 ")
+            assert client.read(count) == DATA[offset : offset + count]
 
-    async with listening(tls, sending(file)) as listener:
-        await blocking(read_responses)
+    await as_client(tls, sending(file), read_responses)
 
 
 async def test_slow_client_gets_all_bytes(tls, file):
-    def read_responses() -> None:
-        with Client(tls, listener) as client:
-            client.request(f"/0/{len(DATA)}")
-            client.read_head()
-            for offset in range(0, len(DATA), 100_000):
-                part = DATA[offset : offset + 100_000]
-                assert client.read(len(part)) == part
-                time.sleep(0.002)
+    def read_responses(client: Client) -> None:
+        client.request(f"/0/{len(DATA)}")
+        client.read_head()
+        for offset in range(0, len(DATA), 100_000):
+            part = DATA[offset : offset + 100_000]
+            assert client.read(len(part)) == part
+            time.sleep(0.002)
 
-    async with listening(tls, sending(file)) as listener:
-        await blocking(read_responses)
+    await as_client(tls, sending(file), read_responses)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -178,7 +164,7 @@ async def test_parallel_clients_get_their_own_bytes(tls, file, seed):
                     return
 
     with ThreadPoolExecutor(24) as clients:
-        async with listening(tls, sending(file)) as listener, asyncio.timeout(SECONDS_MAX * 2):
+        async with listening(tls.own, sending(file)) as listener, asyncio.timeout(SECONDS_MAX * 2):
             loop = asyncio.get_running_loop()
             rngs = [random.Random(1000 * seed + number) for number in range(100)]
             await asyncio.gather(*(loop.run_in_executor(clients, read_responses, rng) for rng in rngs))
@@ -218,7 +204,7 @@ async def test_client_can_request_new_keys_during_a_response(file, tmp_path):
                 bodies += body
             return bodies
 
-    async with listening(TlsSetup(Certificates(files), ssl.create_default_context()), sending(file)) as listener:
+    async with listening(Certificates(files), sending(file)) as listener:
         assert await blocking(read_responses) == 3 * DATA
 
 
@@ -230,13 +216,11 @@ async def test_scope_has_client_names(tls):
         await send({"type": "http.response.start", "status": 204, "headers": []})
         await send({"type": "http.response.body", "body": b""})
 
-    def read_responses() -> None:
-        with Client(tls, listener) as client:
-            client.request("/")
-            client.read_head()
+    def read_responses(client: Client) -> None:
+        client.request("/")
+        client.read_head()
 
-    async with listening(tls, app) as listener:
-        await blocking(read_responses)
+    await as_client(tls, app, read_responses)
     [scope] = scopes
     assert scope["scheme"] == "https"
     assert scope[CLIENT_NAMES] == {"node-b.peerd"}
@@ -252,7 +236,7 @@ async def test_shutdown_waits_only_for_responses_in_flight(tls, file):
             assert client.read(1) == b""
 
     async with asyncio.timeout(SECONDS_MAX / 2):
-        async with listening(tls, sending(file), drain_seconds=SECONDS_MAX) as listener:
+        async with listening(tls.own, sending(file), drain_seconds=SECONDS_MAX) as listener:
             idle, client = [await blocking(lambda: Client(tls, listener)) for _ in range(2)]
             for one, count in (idle, 0), (client, len(DATA)):
                 one.request(f"/0/{count}")
@@ -269,7 +253,7 @@ def open_sockets() -> set[str]:
 
 async def test_all_sockets_are_closed_after_the_drain_time(tls, file):
     before = open_sockets()
-    async with listening(tls, sending(file)) as listener:
+    async with listening(tls.own, sending(file)) as listener:
         clients = [await blocking(lambda: Client(tls, listener)) for _ in range(10)]
         for client in clients:
             client.request(f"/0/{PIECE_BYTES}/100")
@@ -280,7 +264,7 @@ async def test_all_sockets_are_closed_after_the_drain_time(tls, file):
 
 
 async def test_idle_connections_occupy_no_thread_and_no_task(tls, file):
-    async with listening(tls, sending(file)) as listener:
+    async with listening(tls.own, sending(file)) as listener:
         tasks = asyncio.all_tasks()
         with contextlib.ExitStack() as stack:
             for _ in range(20):
@@ -305,7 +289,7 @@ async def test_stalled_nodes_do_not_delay_others(tls, file):
             assert other.read(len(DATA)) == DATA
             assert len(listener.connections) == 21
 
-    async with listening(tls, sending(file)) as listener:
+    async with listening(tls.own, sending(file)) as listener:
         await blocking(read_responses)
 
 
@@ -315,7 +299,7 @@ async def test_nothing_is_sent_after_a_slice_was_cancelled(tls, tmp_path):
     changed = asyncio.Event()
 
     async def app(_scope, _receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(DATA))]})
+        await begin(send, len(DATA))
         with (tmp_path / "data").open("r+b", buffering=0) as data:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.5):
@@ -323,7 +307,7 @@ async def test_nothing_is_sent_after_a_slice_was_cancelled(tls, tmp_path):
             data.write(bytes(len(DATA)))
         changed.set()
 
-    async with listening(tls, app) as listener:
+    async with listening(tls.own, app) as listener:
         with await blocking(lambda: Client(tls, listener)) as client:
             client.request("/")
             await blocking(client.read_head)
@@ -344,7 +328,7 @@ async def test_socket_stays_open_for_a_slice_that_was_queued_despite_an_error(tl
         raise RuntimeError("can't start new thread")
 
     monkeypatch.setattr(ThreadPoolExecutor, "submit", queue_and_fail)
-    async with listening(tls, sending(file)) as listener:
+    async with listening(tls.own, sending(file)) as listener:
         with await blocking(lambda: Client(tls, listener)) as client:
             client.request("/0/10")
             assert await blocking(lambda: client.read(1)) == b""
@@ -360,7 +344,7 @@ async def test_nothing_is_sent_to_a_node_that_left_while_it_waited(tls, file):
         (ending,) = await asyncio.gather(sending(file)(scope, receive, send), return_exceptions=True)
         endings.append(type(ending))
 
-    async with listening(tls, app) as listener:
+    async with listening(tls.own, app) as listener:
         with await blocking(lambda: Client(tls, listener)) as client:
             client.request("/0/10")
         has_left.set()
@@ -377,13 +361,11 @@ async def test_nothing_is_sent_to_a_node_that_left_while_it_waited(tls, file):
     ],
 )
 async def test_request_that_no_node_sends_is_refused(tls, file, sent, status):
-    def exchange() -> bytes:
-        with Client(tls, listener) as client:
-            client.connection.sendall(sent)
-            return client.read_head()
+    def exchange(client: Client) -> bytes:
+        client.connection.sendall(sent)
+        return client.read_head()
 
-    async with listening(tls, sending(file)) as listener:
-        assert (await blocking(exchange)).startswith(b"HTTP/1.1 %d " % status)
+    assert (await as_client(tls, sending(file), exchange)).startswith(b"HTTP/1.1 %d " % status)
 
 
 @pytest.mark.parametrize(
@@ -402,16 +384,14 @@ async def test_silent_node_is_disconnected(tls, file, monkeypatch, limit, sent):
             client.connection.sendall(sent)
             client.read(1 << 20)
 
-    async with listening(tls, sending(file)) as listener, asyncio.timeout(SECONDS_MAX / 2):
+    async with listening(tls.own, sending(file)) as listener, asyncio.timeout(SECONDS_MAX / 2):
         await blocking(read_to_the_end)
 
 
 async def test_connection_is_closed_after_the_first_of_pipelined_requests(tls, file):
-    def exchange() -> bytes:
-        with Client(tls, listener) as client:
-            client.connection.sendall(b"GET /0/10 HTTP/1.1\r\n\r\n" * 2)
-            client.read_head()
-            return client.read(1000)
+    def exchange(client: Client) -> bytes:
+        client.connection.sendall(b"GET /0/10 HTTP/1.1\r\n\r\n" * 2)
+        client.read_head()
+        return client.read(1000)
 
-    async with listening(tls, sending(file)) as listener:
-        assert await blocking(exchange) == DATA[:10]
+    assert await as_client(tls, sending(file), exchange) == DATA[:10]

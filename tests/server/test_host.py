@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
+from starlette.responses import PlainTextResponse
 
 from app.server.listener import Listener
 from tests.server.serving import for_clients
@@ -12,25 +12,17 @@ from tests.server.serving import for_clients
 SECONDS_MAX = 20
 
 
-async def app(_scope: Any, _receive: Any, send: Any) -> None:
-    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"0")]})
-    await send({"type": "http.response.body", "body": b""})
-
-
 @pytest.fixture
 async def listener() -> AsyncIterator[Listener]:
-    async with for_clients(app) as opened:
+    async with for_clients(PlainTextResponse()) as opened:
         yield opened
 
 
-async def status(listener: Listener, sent: bytes) -> int:
+async def status(connect, sent: bytes) -> int:
     """The status of the response to the request `sent`."""
     async with asyncio.timeout(SECONDS_MAX):
-        reader, writer = await asyncio.open_connection(listener.address.host, listener.address.port)
-        writer.write(sent)
-        found = int((await reader.readuntil(b"\r\n\r\n")).split()[1])
-        writer.close()
-    return found
+        reader, _ = await connect(sent)
+        return int((await reader.readuntil(b"\r\n\r\n")).split()[1])
 
 
 @pytest.mark.parametrize(
@@ -49,8 +41,8 @@ async def status(listener: Listener, sent: bytes) -> int:
         pytest.param(b"GET / HTTP/1.1\r\nHost: ::1\r\n\r\n", id="an IPv6 address without brackets"),
     ],
 )
-async def test_invalid_host_is_400(listener: Listener, sent: bytes) -> None:
-    assert await status(listener, sent) == 400
+async def test_invalid_host_is_400(connect, sent: bytes) -> None:
+    assert await status(connect, sent) == 400
 
 
 @pytest.mark.parametrize(
@@ -64,15 +56,14 @@ async def test_invalid_host_is_400(listener: Listener, sent: bytes) -> None:
         pytest.param(b"GET http://a/?b HTTP/1.1\r\nHost: a\r\n\r\n", id="a target in absolute form"),
     ],
 )
-async def test_valid_host_is_served(listener: Listener, sent: bytes) -> None:
-    assert await status(listener, sent) == 200
+async def test_valid_host_is_served(connect, sent: bytes) -> None:
+    assert await status(connect, sent) == 200
 
 
-async def test_second_request_of_a_connection_is_checked(listener: Listener) -> None:
+async def test_second_request_of_a_connection_is_checked(connect) -> None:
     good = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
     async with asyncio.timeout(SECONDS_MAX):
-        reader, writer = await asyncio.open_connection(listener.address.host, listener.address.port)
+        reader, writer = await connect()
         for sent, status in ((good, b"200"), (good, b"200"), (b"GET / HTTP/1.1\r\n\r\n", b"400")):
             writer.write(sent)
             assert (await reader.readuntil(b"\r\n\r\n")).split()[1] == status
-        writer.close()

@@ -1,6 +1,5 @@
 """A node works on a Python that was built against an old C library."""
 
-import datetime as dt
 import errno
 import os
 import re
@@ -11,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from app import linux
-from app.cli.authority import new_authority
 from tests.support import made
-from tests.support.certificates import written
+from tests.support.certificates import certify
 from tests.support.nodes import running_nodes, wait_until_agreed
 from tests.support.origin import Origin, file
 
@@ -69,9 +67,7 @@ def test_nodes_with_serf_share_a_small_file_over_tls(
 ) -> None:
     (tmp_path / "sitecustomize.py").write_text(f"import os\nfor name in {MISSING}:\n    vars(os).pop(name, None)\n")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    authority = new_authority(days=10, now=dt.datetime.now(dt.UTC))
-    files = [written(tmp_path / f"tls-{number}", authority, f"node-{number}") for number in (1, 2)]
-    trust = [["--tls-ca", str(one.ca), "--tls-cert", str(one.cert), "--tls-key", str(one.key)] for one in files]
+    trust = list(certify(tmp_path / "tls", {"node-1": "127.0.0.1", "node-2": "127.0.0.2"}).values())
     data = made.content("small", 5000)
     origin.at("/small", file(data, ETag='"1"'))
     with running_nodes(tmp_path, 2, trust=trust, membership="serf") as nodes:

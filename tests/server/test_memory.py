@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import tracemalloc
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import ExitStack, suppress
 
 import pytest
@@ -14,6 +14,7 @@ from app.server.for_clients import serve_clients
 from app.server.listener import RECEIVE_BUFFER_BYTES, Listener
 from app.server.sockets import bind
 from app.settings import Address
+from tests.server.responding import begin, respond
 from tests.server.serving import for_clients, for_peers, send_file, until
 
 SECONDS_MAX = 20
@@ -41,27 +42,10 @@ async def listener(may_respond: asyncio.Event) -> AsyncIterator[Listener]:
             await may_respond.wait()
         while scope["path"] == "/read" and (await receive())["type"] != "http.disconnect":
             pass
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"0")]})
-        await send({"type": "http.response.body"})
+        await respond(send)
 
     async with for_clients(app, drain_seconds=0) as opened:
         yield opened
-
-
-@pytest.fixture
-async def connect(listener: Listener) -> AsyncIterator[Callable]:
-    """`await connect(data)` sends data on a new connection, which stays open until the end of the test."""
-    writers = []
-
-    async def connect(data: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        reader, writer = await asyncio.open_connection(listener.address.host, listener.address.port)
-        writers.append(writer)
-        writer.write(data)
-        return reader, writer
-
-    yield connect
-    for writer in writers:
-        writer.transport.abort()
 
 
 async def status(reader: asyncio.StreamReader) -> int | None:
@@ -139,7 +123,7 @@ async def test_stalled_clients_keep_little_of_a_file_in_memory(tmp_path) -> None
 
     async def app(_scope, _receive, send):
         nonlocal sending
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % size)]})
+        await begin(send, size)
         await until(lambda: len(listener.responses) == count)
         sending += 1
         await send_file(send, file.fileno(), 0, size)

@@ -8,10 +8,10 @@ import pytest
 
 from app.server import limits
 from app.server.listener import Listener
+from tests.server.responding import REQUEST, respond
 from tests.server.serving import for_clients, for_peers, until
 
 SECONDS_MAX = 20
-REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
 @pytest.fixture
@@ -47,8 +47,7 @@ async def app(scope, _receive, send):
     if scope["path"] == "/slow":
         waiting.append(scope)
         await asyncio.Event().wait()
-    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"5")]})
-    await send({"type": "http.response.body", "body": b"bytes"})
+    await respond(send, b"bytes")
 
 
 @pytest.fixture(params=[for_clients, for_peers])
@@ -59,15 +58,6 @@ async def listener(request, file_limits: tuple[int, int]):
     async with request.param(app, drain_seconds=0) as opened:
         resource.setrlimit(resource.RLIMIT_NOFILE, file_limits)
         yield opened
-
-
-async def send_request(
-    listener: Listener, request: bytes = REQUEST
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Send a request and leave the connection open."""
-    reader, writer = await asyncio.open_connection(listener.address.host, listener.address.port)
-    writer.write(request)
-    return reader, writer
 
 
 async def is_served(reader: asyncio.StreamReader) -> bool:
@@ -82,29 +72,23 @@ def messages(caplog) -> list[str]:
     return [text for record in caplog.records if "is full" in (text := record.getMessage())]
 
 
-async def test_full_listener_closes_idle_connections_for_new_ones(listener: Listener, caplog) -> None:
-    writers = []
+async def test_full_listener_closes_idle_connections_for_new_ones(listener: Listener, connect, caplog) -> None:
     for _ in range(30):
-        reader, writer = await send_request(listener)
+        reader, _ = await connect(REQUEST)
         assert await is_served(reader)
-        writers.append(writer)
     assert len(listener.connections) <= 10
     (message,) = messages(caplog)
     assert message.startswith("--test-addr is full: it has 10 connections")
     assert "LimitNOFILE" in message
-    for writer in writers:
-        writer.close()
 
 
-async def test_listener_without_idle_connections_refuses_new_ones(listener: Listener, caplog) -> None:
-    busy = [await send_request(listener, REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
+async def test_listener_without_idle_connections_refuses_new_ones(listener: Listener, connect, caplog) -> None:
+    busy = [await connect(REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
     await until(lambda: len(waiting) == 10)
-    reader, writer = await send_request(listener)
+    reader, _ = await connect(REQUEST)
     assert not await is_served(reader)
     assert len(messages(caplog)) == 1
     assert not any(reader.at_eof() for reader, _ in busy)
-    for _, one in [*busy, (reader, writer)]:
-        one.close()
 
 
 @pytest.mark.parametrize("soft", [1 << 20, resource.RLIM_INFINITY])
@@ -114,22 +98,20 @@ def test_many_open_files_do_not_allow_more_connections(monkeypatch, soft: int) -
     assert limits.connections_max(limits.PEER_CONNECTIONS_MAX) >= 2 * 3000
 
 
-async def test_clients_that_never_finish_a_request_do_not_keep_others_out(listener: Listener) -> None:
-    slow = [await send_request(listener, b"GET / HT") for _ in range(10)]
+async def test_clients_that_never_finish_a_request_do_not_keep_others_out(listener: Listener, connect) -> None:
+    for _ in range(10):
+        await connect(b"GET / HT")
     await until(lambda: sum(one.is_idle for one in listener.connections) == 10)
-    reader, writer = await send_request(listener)
+    reader, _ = await connect(REQUEST)
     assert await is_served(reader)
-    for _, one in [*slow, (reader, writer)]:
-        one.close()
 
 
 @pytest.mark.parametrize("listener", [for_clients], indirect=True)
-async def test_responses_count_after_their_clients_have_left(listener: Listener) -> None:
-    busy = [await send_request(listener, REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
+async def test_responses_count_after_their_clients_have_left(listener: Listener, connect) -> None:
+    busy = [await connect(REQUEST.replace(b"/", b"/slow", 1)) for _ in range(10)]
     await until(lambda: len(waiting) == 10)
     for _, one in busy:
         one.close()
     await until(lambda: not listener.connections)
-    reader, writer = await send_request(listener)
+    reader, _ = await connect(REQUEST)
     assert not await is_served(reader)
-    writer.close()

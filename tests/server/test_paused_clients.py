@@ -14,7 +14,6 @@ import pytest
 
 from app.cache.chunk_cache import TRUST_SECONDS
 from app.cache.entry import Entry
-from app.cache.hashing import checksum_of
 from app.cache.layout import CHECKSUM_SIZE, Meta
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
@@ -23,6 +22,8 @@ from app.fetching.uncached import UncachedResponse
 from app.server.listener import Listener
 from app.server.messages import send_slice
 from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, Sources, pattern, running_core
+from tests.content.faults import send_corrupt
+from tests.server.responding import begin
 from tests.server.serving import for_clients
 from tests.support.disks import disk
 from tests.support.seeds import SEED
@@ -41,12 +42,6 @@ PIECE_BYTES = 256 << 10
 def send_pieces(_behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     for start in range(span.start, span.stop, PIECE_BYTES):
         sink.write(memoryview(data)[start : min(start + PIECE_BYTES, span.stop)])
-
-
-def send_corrupt(_behaviour: Behaviour, _data: bytes, span: ByteRange, sink: Sink) -> None:
-    """A peer that sends bytes with another checksum."""
-    sink.expect_checksum(checksum_of(b"something else"))
-    sink.write(b"\xff" * len(span))
 
 
 class TwoSources(Sources):
@@ -87,8 +82,7 @@ class Application:
     async def __call__(self, scope: Any, _receive: Any, send: Any) -> None:
         """The ASGI application: `/kept` is read from the cache, `/passed` from upstream without caching it."""
         size = len(FILES["/read"])
-        headers = [(b"content-length", b"%d" % size)]
-        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await begin(send, size)
         async with self._reading(scope["path"]) as slices:
             async for part in slices:
                 await send_slice(part, send)

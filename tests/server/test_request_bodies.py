@@ -1,7 +1,6 @@
 """What an application gets of a request: its body, its target and its headers."""
 
 import asyncio
-import contextlib
 import os
 import socket
 import time
@@ -9,7 +8,7 @@ import time
 import pytest
 from starlette.requests import Request
 
-from tests.server.responding import on_all_listeners
+from tests.server.responding import on_all_listeners, respond
 
 pytestmark = pytest.mark.usefixtures("frequent_checks")
 
@@ -17,16 +16,13 @@ pytestmark = pytest.mark.usefixtures("frequent_checks")
 async def test_client_that_expects_100_continue_gets_it(served):
     async def app(scope, receive, send):
         body = (await receive())["body"]
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"4")]})
-        await send({"type": "http.response.body", "body": body})
+        await respond(send, body)
 
-    async with served(app) as address, asyncio.timeout(20):
-        reader, writer = await served.connect(address)
-        writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
+    request = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n"
+    async with served.asked(app, request) as (reader, writer):
         assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
         writer.write(b"body")
         assert (await reader.readuntil(b"body")).startswith(b"HTTP/1.1 200 ")
-        writer.close()
 
 
 async def test_large_body_is_read_as_the_application_takes_it(served):
@@ -42,9 +38,8 @@ async def test_large_body_is_read_as_the_application_takes_it(served):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"connection", b"close")]})
         await send({"type": "http.response.body", "body": b"same" if received == body else b"others"})
 
-    async with served(app) as address:
-        head = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
-        assert b"same" in await served.exchange(address, head + body)
+    head = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
+    assert b"same" in await served.response_of(app, head + body)
 
 
 @pytest.mark.parametrize(
@@ -64,14 +59,10 @@ async def test_client_that_sends_its_whole_request_first_gets_the_response(serve
     """A reset while it sends would make it lose the response (RFC 9112, section 9.6)."""
 
     async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 405, "headers": [(b"content-length", b"0")]})
-        await send({"type": "http.response.body", "body": b""})
+        await respond(send, status=405)
 
     def exchange(address) -> bytes:
-        with contextlib.ExitStack() as stack:
-            client = stack.enter_context(socket.create_connection(address, 20))
-            if served.client is not None:
-                client = stack.enter_context(served.client.wrap_socket(client))
+        with socket.create_connection(address, 20) as client:
             client.sendall(head)
             for _ in range(80):
                 time.sleep(0.001)  # So that the response arrives in between.
@@ -89,8 +80,7 @@ async def test_letters_beyond_ascii_in_a_target_are_escaped(served):
         await send({"type": "http.response.body", "body": scope["raw_path"] + b" " + scope["query_string"]})
 
     request = "GET /données%20é?a=ü HTTP/1.1\r\nHost: x\r\nUser-Agent: é\r\n\r\n".encode()
-    async with served(app) as address:
-        assert b"/donn%C3%A9es%20%C3%A9 a=%C3%BC" in await served.exchange(address, request)
+    assert b"/donn%C3%A9es%20%C3%A9 a=%C3%BC" in await served.response_of(app, request)
 
 
 @on_all_listeners
@@ -102,6 +92,5 @@ async def test_trailers_are_not_added_to_the_headers(served):
         await send({"type": "http.response.body", "body": names + b";"})
 
     head = b"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
-    async with served(app) as address:
-        response = await served.exchange(address, head + b"1\r\na\r\n0\r\nAuthorization: b\r\n\r\n")
+    response = await served.response_of(app, head + b"1\r\na\r\n0\r\nAuthorization: b\r\n\r\n")
     assert b"host connection transfer-encoding;" in response

@@ -10,20 +10,20 @@ import weakref
 import pytest
 
 from app.server.messages import REASON, BodyBrokenOff
-from tests.server.responding import CLOSE, Serve, app_sending, on_all_listeners
+from tests.server.responding import CLOSE, REQUEST, Serve, app_sending, begin, on_all_listeners, respond
 from tests.server.serving import send_file, until
 
 pytestmark = pytest.mark.usefixtures("frequent_checks")
 
 
+@pytest.mark.parametrize("offset", [0, 1 << 20], ids=["whole", "too short: the connection closes"])
 @on_all_listeners
-async def test_file_larger_than_all_buffers_is_sent_whole(served, file):
+async def test_file_larger_than_all_buffers_is_sent(served, file, offset):
     fd, data = file
-    async with served(app_sending([(fd, 0, len(data))], len(data))) as address:
-        response = await served.exchange(address, CLOSE)
+    response = await served.response_of(app_sending([(fd, offset, len(data))], len(data)))
     head, _, body = response.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200")
-    assert body == data
+    assert body == data[offset:]
 
 
 @on_all_listeners
@@ -32,8 +32,7 @@ async def test_pieces_from_files_and_memory_keep_their_order(served, file):
     big = os.urandom(3 << 20)
     pieces = [b"--part\r\n", (fd, 100, 5000), big, (fd, 0, 1 << 20), b"", (fd, 7 << 20, 2 << 20), b"--end"]
     expected = b"".join(p if isinstance(p, bytes) else data[p[1] : p[1] + p[2]] for p in pieces)
-    async with served(app_sending(pieces, len(expected))) as address:
-        response = await served.exchange(address, CLOSE)
+    response = await served.response_of(app_sending(pieces, len(expected)))
     assert response.partition(b"\r\n\r\n")[2] == expected
 
 
@@ -47,8 +46,7 @@ async def test_body_without_length_is_chunked(served, file):
             await send({"type": "http.response.body", "body": b"|", "more_body": True})
         await send({"type": "http.response.body", "body": b""})
 
-    async with served(app) as address:
-        response = await served.exchange(address, CLOSE)
+    response = await served.response_of(app)
     head, _, rest = response.partition(b"\r\n\r\n")
     assert b"transfer-encoding: chunked" in head.lower()
     body = []
@@ -70,8 +68,7 @@ async def test_http_1_0_body_without_length_ends_with_the_connection(served, fil
             await send_file(send, fd, offset, count)
         await send({"type": "http.response.body", "body": b"|"})
 
-    async with served(app) as address:
-        response = await served.exchange(address, b"GET / HTTP/1.0\r\n\r\n")
+    response = await served.response_of(app, b"GET / HTTP/1.0\r\n\r\n")
     head, _, body = response.partition(b"\r\n\r\n")
     assert b"transfer-encoding" not in head.lower()
     assert b"\r\nx-of-file: yes\r\nconnection: close" in head
@@ -88,14 +85,11 @@ async def test_aborted_http_1_0_body_without_length_ends_with_a_reset(file):
         raise BodyBrokenOff("upstream has gone")
 
     received = asyncio.Event()
-    async with asyncio.timeout(20), Serve()(app) as address:
-        reader, writer = await asyncio.open_connection(*address)
-        writer.write(b"GET / HTTP/1.0\r\n\r\n")
+    async with Serve().asked(app, b"GET / HTTP/1.0\r\n\r\n") as (reader, _):
         await reader.readuntil(b"\r\n\r\n")
         body = await reader.readexactly(5000)
         received.set()
         (end,) = await asyncio.gather(reader.read(), return_exceptions=True)
-        writer.close()
     assert body == data[:5000]
     assert isinstance(end, ConnectionResetError)
 
@@ -103,8 +97,7 @@ async def test_aborted_http_1_0_body_without_length_ends_with_a_reset(file):
 @on_all_listeners
 async def test_response_to_head_has_no_body(served, file):
     fd, _ = file
-    async with served(app_sending([(fd, 0, 1 << 20)], 1 << 20)) as address:
-        response = await served.exchange(address, CLOSE.replace(b"GET", b"HEAD"))
+    response = await served.response_of(app_sending([(fd, 0, 1 << 20)], 1 << 20), CLOSE.replace(b"GET", b"HEAD"))
     assert b"content-length: 1048576" in response
     assert response.endswith(b"\r\n\r\n")
 
@@ -115,30 +108,20 @@ async def test_file_outside_the_page_cache_is_sent(served, file, count):
     fd, data = file
     os.fsync(fd)
     os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-    async with served(app_sending([(fd, 0, count)], count)) as address:
-        response = await served.exchange(address, CLOSE)
+    response = await served.response_of(app_sending([(fd, 0, count)], count))
     assert response.partition(b"\r\n\r\n")[2] == data[:count]
-
-
-@on_all_listeners
-async def test_too_short_file_closes_the_connection(served, file):
-    fd, data = file
-    async with served(app_sending([(fd, 1 << 20, len(data))], len(data))) as address:
-        response = await served.exchange(address, CLOSE)
-    assert response.partition(b"\r\n\r\n")[2] == data[1 << 20 :]
 
 
 async def test_pipelined_requests_are_answered_in_order(served, file):
     fd, data = file
 
     async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"1000")]})
+        await begin(send, 1000)
         await send_file(send, fd, int(scope["path"][1:]), 1000)
         await send({"type": "http.response.body", "body": b""})
 
-    async with served(app) as address:
-        pipelined = b"GET /5 HTTP/1.1\r\nHost: x\r\n\r\nGET /77 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-        response = await served.exchange(address, pipelined)
+    pipelined = b"GET /5 HTTP/1.1\r\nHost: x\r\n\r\nGET /77 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+    response = await served.response_of(app, pipelined)
     first, second = response.split(b"HTTP/1.1 200 OK")[1:]
     assert first.endswith(data[5:1005])
     assert second.endswith(data[77:1077])
@@ -149,14 +132,11 @@ async def test_aborted_body_ends_without_a_reset(served, file):
     fd, data = file
 
     async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(data))]})
+        await begin(send, len(data))
         await send_file(send, fd, 0, 1 << 20)
         raise BodyBrokenOff("no source has the rest")
 
-    async with served(app) as address:
-        response = await served.exchange(
-            address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
-        )  # A reset would raise an error here.
+    response = await served.response_of(app, REQUEST)  # A reset would raise an error here.
     assert response.partition(b"\r\n\r\n")[2] == data[: 1 << 20]
 
 
@@ -164,11 +144,10 @@ async def test_body_longer_than_its_content_length_is_not_sent(served, file):
     fd, data = file
 
     async def app(scope, receive, send):
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"10")]})
+        await begin(send, 10)
         await send_file(send, fd, 0, 11)
 
-    async with served(app) as address:
-        assert data[:11] not in await served.exchange(address, CLOSE)
+    assert data[:11] not in await served.response_of(app)
 
 
 async def test_completed_response_releases_its_objects():
@@ -183,19 +162,14 @@ async def test_completed_response_releases_its_objects():
         used = Used()
         kept.append(weakref.ref(used))
         scope["used"] = used
-        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"0")]})
-        await send({"type": "http.response.body", "body": b""})
+        await respond(send)
 
     gc.collect()
     gc.disable()
     try:
-        async with Serve()(app) as address, asyncio.timeout(20):
-            reader, writer = await asyncio.open_connection(*address)
-            writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        async with Serve().asked(app) as (reader, _):
             await reader.readuntil(b"\r\n\r\n")
-            while not kept or kept[0]() is not None:
-                await asyncio.sleep(0.01)
-            writer.close()
+            await until(lambda: kept and kept[0]() is None)
     finally:
         gc.enable()
 
@@ -207,8 +181,7 @@ async def test_header_with_a_line_break_is_not_sent(served, header):
         await send({"type": "http.response.start", "status": 200, "headers": [header, (b"content-length", b"0")]})
         await send({"type": "http.response.body", "body": b""})
 
-    async with served(app) as address:
-        assert b"b: c" not in await served.exchange(address, CLOSE)
+    assert b"b: c" not in await served.response_of(app)
 
 
 async def test_slow_disk_does_not_delay_other_requests(served, file, monkeypatch):
@@ -246,8 +219,7 @@ async def test_unreadable_file_breaks_the_body_off(served, tmp_path, caplog):
         errors.append(raised.value)
         raise raised.value
 
-    async with served(app) as address:
-        assert (await served.exchange(address, CLOSE)).partition(b"\r\n\r\n")[2] == b""
+    assert (await served.response_of(app)).partition(b"\r\n\r\n")[2] == b""
     assert errors
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
@@ -257,8 +229,7 @@ async def test_reason_phrase_is_one_line_of_ascii(served):
         await send({"type": "http.response.start", "status": 502, "headers": [], REASON: "no DNS…\r\nX-Added: 1"})
         await send({"type": "http.response.body"})
 
-    async with served(app) as address:
-        response = await served.exchange(address, CLOSE)
+    response = await served.response_of(app)
     assert response.startswith(b"HTTP/1.1 502 no DNS???X-Added: 1\r\n")
 
 
