@@ -15,7 +15,7 @@ from tests.support.nodes import Node, wait_until_agreed
 from tests.support.oci import MANIFEST, descriptor, document
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.tables import Figures
-from tests.support.wire import Wire
+from tests.upstream.registry import write_auths
 
 pytestmark = [pytest.mark.system]
 
@@ -33,17 +33,10 @@ class CachedContent:
     at_blobs: bool = False
 
 
-def push_manifest(registry: Registry, tag: str, data: bytes) -> None:
-    headers = {"Authorization": AUTHORIZATION, "Content-Type": MANIFEST}
-    with Wire("127.0.0.1", registry.port) as wire:
-        assert wire.ask(f"/v2/team/app/manifests/{tag}", method="PUT", headers=headers, body=data).status == 201
-
-
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, new_folder: Callable[[], Path], private: PrivateRegistry, registry: Registry) -> list[Node]:
     """Nodes whose own credential gives access to all content."""
-    config = new_folder() / "config.json"
-    config.write_text(json.dumps({"auths": {"private.test": {"auth": AUTHORIZATION.removeprefix("Basic ")}}}))
+    config = write_auths(new_folder(), {"private.test": {"auth": AUTHORIZATION.removeprefix("Basic ")}})
     return cluster(
         NODES,
         *("--consent", "upstream"),
@@ -59,7 +52,7 @@ def contents(nodes: list[Node], private: PrivateRegistry, registry: Registry) ->
     layer, other, public = (made.content(seed, 2_500_000) for seed in ("private layer", "private file", "public layer"))
     digest, by_url = (private.registry.push_blob("team/app", data) for data in (layer, other))
     manifest = document(config=config_of(private), layers=[descriptor("application/octet-stream", layer)])
-    push_manifest(private.registry, "v1", manifest)
+    private.registry.push_manifest("team/app", "v1", manifest, MANIFEST)
     by_digest = f"/v2/team/app/manifests/{made.digest_of(manifest)}"
     url = f"/v2/team/app/blobs/{by_url}"
     public_blob = f"/v2/team/app/blobs/{registry.push_blob('team/app', public)}"
@@ -142,7 +135,7 @@ def test_one_request_to_upstream_per_client_and_content(
     data = made.content(f"{client} and {content}", 5_000)
     if content == "a private manifest by digest":
         data = document(config=config_of(private), layers=[], annotations={"for": client})
-        push_manifest(private.registry, "once", data)
+        private.registry.push_manifest("team/app", "once", data, MANIFEST)
         path = f"/v2/team/app/manifests/{made.digest_of(data)}"
     else:
         path = f"/v2/team/app/blobs/{private.registry.push_blob('team/app', data)}"

@@ -1,6 +1,5 @@
 """Pulls of a private image from nodes with `--consent upstream`."""
 
-import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -9,6 +8,7 @@ import pytest
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import AUTHORIZATION
+from tests.upstream.registry import write_auths
 
 pytestmark = [pytest.mark.system]
 
@@ -25,8 +25,7 @@ def image() -> OciImage:
 @pytest.fixture(scope="module")
 def fleet(new_folder: Callable[[], Path], image: OciImage) -> Iterator[Fleet]:
     """Two machines whose nodes have cached the image. The nodes also have a password for it."""
-    config = new_folder() / "config.json"
-    config.write_text(json.dumps({"auths": {REGISTRY_NAME: {"auth": AUTHORIZATION.removeprefix("Basic ")}}}))
+    config = write_auths(new_folder(), {REGISTRY_NAME: {"auth": AUTHORIZATION.removeprefix("Basic ")}})
     options = ("--consent", "upstream", "--registry-auth", str(config))
     with running_fleet(new_folder(), 2, *options, with_password=True) as fleet:
         fleet.registry.publish(image, REPOSITORY)

@@ -1,4 +1,4 @@
-"""Fixtures of several files. A file that needs a node with other options defines its own."""
+"""Fixtures of several files. A file that needs a node with other options defines its own `options`."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -20,8 +20,13 @@ def authority(new_folder: Callable[[], Path]) -> Path:
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    with running_alone(new_folder(), "--registry", f"origin.test={origin.url}") as node:
+def options(origin: Origin) -> list[str]:
+    return ["--registry", f"origin.test={origin.url}"]
+
+
+@pytest.fixture(scope="module")
+def node(new_folder: Callable[[], Path], options: list[str]) -> Iterator[Node]:
+    with running_alone(new_folder(), *options) as node:
         yield node
 
 

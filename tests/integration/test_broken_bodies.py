@@ -116,8 +116,7 @@ def test_incomplete_body_ends_with_orderly_close(
 @pytest.mark.parametrize("how", ["sends another version", "sends an encoded body"])
 def test_blob_with_correct_digest_is_served_despite_wrong_headers(node: Node, origin: Origin, how: str) -> None:
     data = made.content(f"a digest, upstream {how}", SIZE)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
-    origin.at(path, contradicting(data, how))
+    path = origin.blob(data, contradicting(data, how))
     reply = node.ask(f"{path}?ns=origin.test")
     assert (reply.correct, reply.body) == (True, data)
 
@@ -128,8 +127,7 @@ def test_containerd_can_resume_incomplete_body(node: Node, origin: Origin) -> No
     They are available once upstream is.
     """
     data = made.content("goes on", SIZE)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
-    origin.at(path, breaking(data, "ends early"))
+    path = origin.blob(data, breaking(data, "ends early"))
     first = node.ask(f"{path}?ns=origin.test")
     assert first.end is End.EARLY
     origin.at(path, file(data))

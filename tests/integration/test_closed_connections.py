@@ -10,7 +10,7 @@ import pytest
 
 from tests.support import made
 from tests.support.nodes import Node
-from tests.support.origin import Origin, file
+from tests.support.origin import Origin
 from tests.support.wire import End
 
 SIZE = 24 << 20
@@ -22,8 +22,7 @@ DATA = made.content("left", SIZE)
 @pytest.fixture(scope="module")
 def target(node: Node, origin: Origin) -> str:
     """A layer that the node has cached."""
-    path = f"/v2/team/app/blobs/{made.digest_of(DATA)}"
-    origin.at(path, file(DATA))
+    path = origin.blob(DATA)
     assert node.ask(f"{path}?ns=origin.test").body == DATA
     return f"{path}?ns=origin.test"
 

@@ -22,7 +22,7 @@ def chunked(data: bytes) -> Script:
 def read_manifest_of(layer: bytes, node: Node, origin: Origin) -> None:
     """Let the node learn the layer's size."""
     data = document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)])
-    path = f"/v2/app/manifests/{made.digest_of(data)}"
+    path = f"/v2/team/app/manifests/{made.digest_of(data)}"
     origin.at(path, file(data))
     assert node.ask(f"{path}?ns=origin.test").body == data
 
@@ -37,8 +37,7 @@ PROXIES: dict[str, Callable[[bytes], Script]] = {
 @pytest.mark.parametrize("proxy", PROXIES)
 def test_compressed_bytes_are_not_served_as_the_blob(node: Node, origin: Origin, proxy: str, knows_size: bool) -> None:
     layer = made.content(f"{proxy} {knows_size}", 200) * 250
-    path = f"/v2/app/blobs/{made.digest_of(layer)}"
-    origin.at(path, PROXIES[proxy](layer))
+    path = origin.blob(layer, PROXIES[proxy](layer))
     if knows_size:
         read_manifest_of(layer, node, origin)
     head = node.ask(f"{path}?ns=origin.test", method="HEAD")
@@ -48,15 +47,14 @@ def test_compressed_bytes_are_not_served_as_the_blob(node: Node, origin: Origin,
 
 def test_layer_that_is_stored_with_content_encoding_is_served(node: Node, origin: Origin) -> None:
     layer = gzip.compress(made.content("stored compressed", 5000))
-    path = f"/v2/app/blobs/{made.digest_of(layer)}"
-    origin.at(path, file(layer, Content_Encoding="gzip"))
+    path = origin.blob(layer, file(layer, Content_Encoding="gzip"))
     read_manifest_of(layer, node, origin)
     assert node.ask(f"{path}?ns=origin.test", headers=PART).body == layer[20:60]
 
 
 def test_url_with_a_digest_is_served_with_its_encoding(node: Node, origin: Origin) -> None:
     layer = made.content("by URL", 200) * 250
-    url = origin.at(f"/v2/app/blobs/{made.digest_of(layer)}", file(gzip.compress(layer), Content_Encoding="gzip"))
+    url = origin.at(f"/v2/team/app/blobs/{made.digest_of(layer)}", file(gzip.compress(layer), Content_Encoding="gzip"))
     reply = node.ask(f"/blobs/{url}")
     assert (reply.headers["content-encoding"], gzip.decompress(reply.body)) == ("gzip", layer)
     assert "docker-content-digest" not in reply.headers

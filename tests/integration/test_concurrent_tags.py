@@ -14,8 +14,8 @@ from app.swarm.policy.home import Rendezvous, chunk_hash
 from peerd_gossip import Member
 from tests.conftest import Cluster
 from tests.support.nodes import Node
-from tests.support.origin import Origin
-from tests.upstream.conversation import Asked, Wire, response
+from tests.support.origin import Origin, file
+from tests.upstream.conversation import Asked, Wire
 
 NODES = 5
 ASKED_MAX = 2
@@ -33,8 +33,7 @@ REGISTRY, REPOSITORY = "reg.test", "team/app"
 
 async def manifest(asked: Asked, wire: Wire) -> None:
     await asyncio.sleep(0.5)  # All nodes must send their request before the first response.
-    body = b"" if asked.method == "HEAD" else MANIFEST
-    await wire.send(response(200, body, length=len(MANIFEST), Docker_Content_Digest=DIGEST, Content_Type=TYPE))
+    await file(MANIFEST, Docker_Content_Digest=DIGEST, Content_Type=TYPE)(asked, wire)
 
 
 @pytest.fixture(scope="module")

@@ -12,6 +12,7 @@ from tests.support.nodes import Node, running_alone, running_nodes, wait_until_a
 from tests.support.origin import Origin, always, file
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.conversation import Asked, Wire, response
+from tests.upstream.registry import write_auths
 
 NewFolder = Callable[[], Path]
 
@@ -29,18 +30,10 @@ def options(htpasswd_registry: Registry, origin: Origin) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: NewFolder, options: list[str]) -> Iterator[Node]:
-    """A node without credentials."""
-    with running_alone(new_folder(), *options) as node:
-        yield node
-
-
-@pytest.fixture(scope="module")
 def trusted_node(new_folder: NewFolder, options: list[str]) -> Iterator[Node]:
     """A node with the registry's password, stored for the name that clients use."""
     folder = new_folder()
-    config = folder / "config.json"
-    config.write_text(json.dumps({"auths": {"private.test": {"auth": AUTHORIZATION.removeprefix("Basic ")}}}))
+    config = write_auths(folder, {"private.test": {"auth": AUTHORIZATION.removeprefix("Basic ")}})
     with running_alone(folder, *options, "--registry-auth", str(config)) as node:
         yield node
 
@@ -114,12 +107,8 @@ def test_node_password_is_sent_only_to_its_registry(
     trusted_node: Node, origin: Origin, htpasswd_registry: Registry
 ) -> None:
     data = made.content("another registry", 1000)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
 
-    async def wants_a_password(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(401, WWW_Authenticate='Basic realm="private.test"'))
-
-    origin.at(path, wants_a_password)
+    path = origin.blob(data, always(response(401, WWW_Authenticate='Basic realm="private.test"')))
     assert trusted_node.ask(f"{path}?ns=origin.test").status == 404
     assert trusted_node.ask(f"/blobs/{origin.url}{path}").status == 401
     asked = origin.asked_for(path)

@@ -5,7 +5,6 @@ import contextlib
 import gzip
 import http.client
 import json
-from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import quote
@@ -20,15 +19,14 @@ from tests.support.origin import Origin, always, file, then_close
 from tests.support.ports import free_port
 from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.support.wire import Reply
-from tests.upstream.conversation import Asked, Wire, part, response
+from tests.upstream.conversation import Asked, Wire, in_turn, part, response
 
 MIB = 1 << 20
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path]) -> Iterator[Node]:
-    with running_alone(new_folder()) as node:
-        yield node
+def options() -> list[str]:
+    return []
 
 
 def problem(reply: Reply) -> dict[str, object]:
@@ -235,17 +233,9 @@ def test_upstream_with_long_retry_after_is_503(node: Node, busy_origin: Origin, 
 @pytest.mark.parametrize("status", [429, 503])
 def test_request_to_briefly_busy_upstream_is_retried(node: Node, origin: Origin, status: int) -> None:
     data = made.content(f"busy {status}", 3000)
-    turned_away: list[Asked] = []
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        if len(turned_away) < 2:
-            turned_away.append(asked)
-            await wire.send(response(status, Retry_After="0"))
-        else:
-            await wire.send(part(data, asked, ETag='"1"'))
-
+    script = in_turn(*[always(response(status, Retry_After="0"))] * 2, file(data, ETag='"1"'))
     reply = node.ask(f"/blobs/{origin.at(f'/moment/{status}', script)}")
-    assert (reply.status, reply.body, len(turned_away)) == (200, data, 2)
+    assert (reply.status, reply.body) == (200, data)
 
 
 @pytest.mark.parametrize("status", [500, 502, 504, 400, 418])

@@ -2,7 +2,7 @@
 
 import json
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
@@ -13,7 +13,7 @@ from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone
-from tests.support.oci import INDEX, descriptor, document
+from tests.support.oci import INDEX, blobs_of, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry
@@ -32,10 +32,6 @@ def oras(*arguments: str | Path, folder: Path | None = None) -> subprocess.Compl
 
 def copy(node: Node, image: str, layout: Path) -> subprocess.CompletedProcess[str]:
     return oras("copy", "-r", "--from-plain-http", "--to-oci-layout", f"{node.netloc}/{image}", f"{layout}:v1")
-
-
-def digests_in(layout: Path) -> set[str]:
-    return {f"sha256:{path.name}" for path in (layout / "blobs" / "sha256").iterdir()}
 
 
 def publish_signed(origin: Origin, repository: str) -> tuple[str, dict[str, str]]:
@@ -106,12 +102,6 @@ def options(
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], options: list[str]) -> Iterator[Node]:
-    with running_alone(new_folder(), *options) as node:
-        yield node
-
-
-@pytest.fixture(scope="module")
 def private_signature(new_folder: Callable[[], Path], htpasswd_registry: Registry) -> str:
     return push_signed(htpasswd_registry, new_folder())
 
@@ -120,7 +110,7 @@ def test_copy_has_the_referrers_of_all_pages(node: Node, origin: Origin, tmp_pat
     _, referrers = publish_signed(origin, "org/paged")
     copied = copy(node, "api.test/org/paged:v1", tmp_path)
     assert copied.returncode == 0, copied.stderr
-    assert referrers.keys() <= digests_in(tmp_path)
+    assert referrers.keys() <= blobs_of(tmp_path).keys()
 
 
 def test_filter_reaches_the_registry(node: Node, origin: Origin) -> None:
@@ -139,7 +129,7 @@ def test_registry_without_the_api(node: Node, registry: Registry, tmp_path: Path
     signature = push_signed(registry, tmp_path)
     copied = copy(node, "tags.test/org/app:v1", tmp_path / "copy")
     assert copied.returncode == 0, copied.stderr
-    assert signature in digests_in(tmp_path / "copy")
+    assert signature in blobs_of(tmp_path / "copy")
     listed = oras("repo", "tags", "--plain-http", "--exclude-digest-tags", f"{node.netloc}/tags.test/org/app")
     assert sorted(listed.stdout.split()) == ["v1", "v2", "v3"]
 
@@ -196,7 +186,7 @@ def test_refused_list_does_not_refuse_pulls(node: Node, origin: Origin) -> None:
 def test_private_image_is_copied_with_its_signature(node: Node, private_signature: str, tmp_path: Path) -> None:
     copied = copy(node, "private.test/org/app:v1", tmp_path)
     assert copied.returncode == 0, copied.stderr
-    assert private_signature in digests_in(tmp_path)
+    assert private_signature in blobs_of(tmp_path)
 
 
 @pytest.mark.usefixtures("private_signature")

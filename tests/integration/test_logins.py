@@ -1,29 +1,26 @@
 """containerd logs in through a node, which forwards the registry's challenge and uses containerd's credential."""
 
 import json
-from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node
+from tests.support.oci import MANIFEST
 from tests.support.origin import Origin, always, file
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, response
 
 CONTAINERD = {"User-Agent": "containerd/v2.2.7"}
-MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 LAYER = "application/vnd.oci.image.layer.v1.tar"
 PODS, ANYBODYS = "Bearer the-pods", "Bearer anybodys"
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
+def options(origin: Origin) -> list[str]:
     by_name = origin.url.replace("127.0.0.1", "localhost")
     registries = f"token.test={origin.url}", f"docker.io={origin.url}", f"proxied.test={by_name}/hub"
-    with running_alone(new_folder(), *(word for one in registries for word in ("--registry", one))) as node:
-        yield node
+    return [f"--registry={one}" for one in registries]
 
 
 def challenge(origin: Origin, tokens: str = "anonymous", **parameters: str) -> str:

@@ -13,6 +13,7 @@ import pytest
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.nodes import Node
+from tests.support.oci import MANIFEST
 from tests.support.origin import Origin, file
 from tests.support.wire import End, Reply
 
@@ -70,10 +71,7 @@ class Hosts:
     def claim_manifest(self, true: bytes, lie: bytes) -> str:
         digest = f"sha256:{hashlib.sha256(true).hexdigest()}"
         for host, data in ((self._honest, true), (self._liar, lie)):
-            host.at(
-                f"/v2/team/app/manifests/{digest}",
-                file(data, Content_Type="application/vnd.oci.image.manifest.v1+json"),
-            )
+            host.at(f"/v2/team/app/manifests/{digest}", file(data, Content_Type=MANIFEST))
         return f"/v2/team/app/manifests/{digest}"
 
 

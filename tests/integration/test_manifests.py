@@ -2,7 +2,7 @@
 
 import gzip
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import httpx
 import pytest
@@ -29,15 +29,6 @@ def manifest_of(name: str, **more: object) -> bytes:
     return document(config=config, layers=[layer], **more)
 
 
-def sent(data: bytes, **headers: str) -> Script:
-    """A script that responds with `data` to GET, and with the same headers to HEAD."""
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(200, b"" if asked.method == "HEAD" else data, length=len(data), **headers))
-
-    return script
-
-
 @pytest.fixture(scope="module")
 def other_origin() -> Iterator[Origin]:
     """The upstream server of the first node. The others use `origin`."""
@@ -61,11 +52,9 @@ def test_wrong_upstream_of_one_node_does_not_affect_others(
         older = PAGE if wrong == "a login page" else manifest_of(f"old {tag}")
         media_type = "text/html" if older is PAGE else MANIFEST
         for place, data, kind in ((origin, image, MANIFEST), (other_origin, older, media_type)):
+            script = file(data, Content_Type=kind, Docker_Content_Digest=made.digest_of(data))
             for reference in (tag, made.digest_of(data)):
-                place.at(
-                    f"{repository}/{reference}",
-                    sent(data, Content_Type=kind, Docker_Content_Digest=made.digest_of(data)),
-                )
+                place.at(f"{repository}/{reference}", script)
     for node in nodes:  # Ask the first node first, so that the others know its result.
         named = {tag: node.ask(f"{repository}/{tag}?ns=reg.test", method="HEAD") for tag in TAGS}
         if node is not nodes[0]:
@@ -81,21 +70,21 @@ UNTYPED = GOOD.replace(f'"mediaType": "{MANIFEST}", "config"'.encode(), b'"confi
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
-        pytest.param(sent(GOOD, Content_Type="text/plain; charset=utf-8"), None, id="text-plain"),
-        pytest.param(sent(GOOD), None, id="no-type"),
-        pytest.param(sent(UNTYPED, Content_Type="Application/JSON"), None, id="json"),
-        pytest.param(sent(GOOD, Content_Type=f"{MANIFEST.upper()};v=1"), None, id="capitals"),
-        pytest.param(sent(b"", Content_Type=MANIFEST), "an empty document", id="no-byte"),
-        pytest.param(sent(GOOD[:-9], Content_Type=MANIFEST), "not valid JSON", id="truncated"),
-        pytest.param(sent(b'{"errors":[{"code":"DENIED"}]}', Content_Type=MANIFEST), "DENIED", id="error"),
-        pytest.param(sent(gzip.compress(GOOD), Content_Encoding="gzip"), "Content-Encoding", id="encoded"),
-        pytest.param(sent(b"\xef\xbb\xbf" + GOOD, Content_Type=MANIFEST), "byte order mark", id="byte-order-mark"),
+        pytest.param(file(GOOD, Content_Type="text/plain; charset=utf-8"), None, id="text-plain"),
+        pytest.param(file(GOOD), None, id="no-type"),
+        pytest.param(file(UNTYPED, Content_Type="Application/JSON"), None, id="json"),
+        pytest.param(file(GOOD, Content_Type=f"{MANIFEST.upper()};v=1"), None, id="capitals"),
+        pytest.param(file(b"", Content_Type=MANIFEST), "an empty document", id="no-byte"),
+        pytest.param(file(GOOD[:-9], Content_Type=MANIFEST), "not valid JSON", id="truncated"),
+        pytest.param(file(b'{"errors":[{"code":"DENIED"}]}', Content_Type=MANIFEST), "DENIED", id="error"),
+        pytest.param(file(gzip.compress(GOOD), Content_Encoding="gzip"), "Content-Encoding", id="encoded"),
+        pytest.param(file(b"\xef\xbb\xbf" + GOOD, Content_Type=MANIFEST), "byte order mark", id="byte-order-mark"),
         pytest.param(
-            sent(GOOD, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(b"x")),
+            file(GOOD, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(b"x")),
             "Docker-Content-Digest",
             id="wrong-digest",
         ),
-        pytest.param(sent(PAGE, Content_Type="text/html", Docker_Content_Digest="none"), "web page", id="login-page"),
+        pytest.param(file(PAGE, Content_Type="text/html", Docker_Content_Digest="none"), "web page", id="login-page"),
     ],
 )
 def test_unusual_response_gives_manifest_or_404_with_reason(
@@ -131,12 +120,12 @@ def test_manifest_of_unknown_type_is_served_if_a_digest_proves_it(
     data = json.dumps({**document, "by": by}).encode()
     digest = made.digest_of(data)
     path = f"/v2/unknown/manifests/{digest if by == 'digest' else digest[7:20]}"
-    origin.at(path, sent(data, Content_Type=content_type, **({"Docker_Content_Digest": digest} if by == "tag" else {})))
+    origin.at(path, file(data, Content_Type=content_type, **({"Docker_Content_Digest": digest} if by == "tag" else {})))
     for node in (nodes[1], nodes[1], nodes[2]):
         reply = node.ask(f"{path}?ns=reg.test")
         assert (reply.status, reply.body, reply.headers["content-type"]) == (200, data, served_type)
     for unproven in ("/v2/unknown/manifests/no-digest", f"/v2/unknown/manifests/{made.digest_of(data + b'?')}"):
-        origin.at(unproven, sent(data, Content_Type=content_type))
+        origin.at(unproven, file(data, Content_Type=content_type))
         assert nodes[1].ask(f"{unproven}?ns=reg.test").status == 404
 
 
@@ -148,7 +137,7 @@ def test_manifest_whose_head_is_404_until_the_first_get(nodes: list[Node], origi
 
     async def script(asked: Asked, wire: Wire) -> None:
         is_fetched = any(one.method == "GET" for one in origin.asked_for(path))
-        await (sent(data, Content_Type=MANIFEST) if is_fetched else always(response(404)))(asked, wire)
+        await (file(data, Content_Type=MANIFEST) if is_fetched else always(response(404)))(asked, wire)
 
     origin.at(path, script)
     assert nodes[1].ask(f"{path}?ns=reg.test").body == data
@@ -157,7 +146,7 @@ def test_manifest_whose_head_is_404_until_the_first_get(nodes: list[Node], origi
 def test_manifest_that_upstream_has_only_by_tag(nodes: list[Node], origin: Origin) -> None:
     data = manifest_of("by tag only")
     by_tag, by_digest = (f"/v2/tagged/manifests/{reference}" for reference in ("v1", made.digest_of(data)))
-    origin.at(by_tag, sent(data, Content_Type="text/plain"))
+    origin.at(by_tag, file(data, Content_Type="text/plain"))
     origin.at(by_digest, always(response(500)))
     for node in nodes[1:]:
         assert node.ask(f"{by_tag}?ns=reg.test", method="HEAD").headers["docker-content-digest"] in by_digest
@@ -190,26 +179,14 @@ def served_bytes(node: Node) -> tuple[float, float]:
 def test_busy_registry_gets_no_second_request_by_tag(nodes: list[Node], origin: Origin) -> None:
     data = manifest_of("busy")
     by_tag, by_digest = (f"/v2/busy/manifests/{reference}" for reference in ("v1", made.digest_of(data)))
-    origin.at(by_tag, sent(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data)))
+    origin.at(by_tag, file(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data)))
     origin.at(by_digest, always(response(503, Retry_After="60")))
     assert nodes[1].ask(f"{by_tag}?ns=reg.test", method="HEAD").status >= 400
     assert origin.asked_for(by_digest)
     assert {asked.method for asked in origin.asked_for(by_tag)} == {"HEAD"}
 
 
-@pytest.fixture(scope="module")
-def pushed(registry: Registry) -> Callable[[str, bytes, str], None]:
-    def push(tag: str, data: bytes, media_type: str) -> None:
-        url = f"{registry.url}/v2/kinds/manifests/{tag}"
-        put = httpx.put(url, content=data, headers={"Content-Type": media_type}, trust_env=False)
-        assert put.status_code == 201, put.text
-
-    return push
-
-
-def test_blobs_and_manifests_are_served_on_their_own_paths(
-    nodes: list[Node], registry: Registry, pushed: Callable[[str, bytes, str], None]
-) -> None:
+def test_blobs_and_manifests_are_served_on_their_own_paths(nodes: list[Node], registry: Registry) -> None:
     """The node responds like the registry, also for a blob whose bytes are a manifest, and one pushed as both."""
     config, layer = b"{}", made.content("a layer", 5 << 20)
     for data in (config, layer):
@@ -218,9 +195,10 @@ def test_blobs_and_manifests_are_served_on_their_own_paths(
     image = json.dumps({**fields, "layers": [descriptor(LAYER, layer)]}).encode()
     both = json.dumps({**fields, "layers": []}).encode()
     only_a_blob = manifest_of("attached to another image")
-    pushed("image", image, MANIFEST)
-    pushed("both", both, MANIFEST)
-    pushed("index", json.dumps({"schemaVersion": 2, "manifests": [descriptor(MANIFEST, image)]}).encode(), INDEX)
+    registry.push_manifest("kinds", "image", image, MANIFEST)
+    registry.push_manifest("kinds", "both", both, MANIFEST)
+    index = json.dumps({"schemaVersion": 2, "manifests": [descriptor(MANIFEST, image)]}).encode()
+    registry.push_manifest("kinds", "index", index, INDEX)
     for data in (both, only_a_blob):
         registry.push_blob("kinds", data)
     digests = [made.digest_of(data) for data in (image, layer, config, both, only_a_blob)]

@@ -4,21 +4,19 @@ import asyncio
 import json
 import re
 import threading
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
-from tests.support.nodes import Node, running_alone, wait_until_agreed
-from tests.support.origin import Origin, always, file
+from tests.support.nodes import Node, wait_until_agreed
+from tests.support.origin import Origin, always
 from tests.support.ports import free_port
 from tests.support.wire import Reply
-from tests.upstream.conversation import Asked, Script, Wire, part, response
+from tests.upstream.conversation import Asked, Script, Wire, part, response, silent
 
 MANIFEST = b'{"schemaVersion": 2, "config": {}}'
 MANIFEST_DIGEST = made.digest_of(MANIFEST)
@@ -31,25 +29,21 @@ ABSENT = f"sha256:{'0' * 64}"
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin, busy_origin: Origin) -> Iterator[Node]:
-    options = [
+def options(origin: Origin, busy_origin: Origin) -> list[str]:
+    origin.manifest("team/app", MANIFEST, "latest")
+    return [
         *("--registry", f"origin.test={origin.url}"),
         *("--registry", f"busy.test={busy_origin.url}"),
         *("--registry", f"away.test=http://127.0.0.1:{free_port()}"),
         *("--default-registry", "origin.test"),
         *("--mirror-timeout", "1s"),
     ]
-    origin.manifest("team/app", MANIFEST, "latest")
-    with running_alone(new_folder(), *options) as node:
-        yield node
 
 
 def blob_at(origin: Origin, name: str, size: int = 1000) -> tuple[str, bytes]:
     """Create a new blob. Returns its path and its bytes."""
     data = made.content(name, size)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
-    origin.at(path, file(data))
-    return path, data
+    return origin.blob(data), data
 
 
 def code_of(reply: Reply) -> str:
@@ -176,11 +170,6 @@ def test_errors_are_oci_documents(node: Node, path: str, status: int, code: str)
     assert node.ask(path, method="HEAD").status == status
 
 
-async def silent(_asked: Asked, wire: Wire) -> None:
-    """Accept the request, but send no response until the client closes the connection."""
-    await wire.gone()
-
-
 @pytest.mark.parametrize(
     ("script", "status"),
     [
@@ -240,12 +229,11 @@ def test_429_of_registry_is_not_passed_on(node: Node, busy_origin: Origin, heade
 
 def test_blob_without_first_byte_fails_after_timeout(node: Node, origin: Origin) -> None:
     data = made.content("no first byte", 100_000)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
 
     async def script(asked: Asked, wire: Wire) -> None:
         await (wire.send(part(data, asked)) if asked.headers.get("range") == "bytes=0-0" else wire.gone())
 
-    origin.at(path, script)
+    path = origin.blob(data, script)
     assert node.ask(path, headers=CONTAINERD).status == 502
     assert node.ask(path, method="HEAD").headers["content-length"] == "100000", "upstream has sent the size"
 
@@ -262,7 +250,6 @@ def test_clients_without_fallback_wait_for_slow_layer(
     node: Node, origin: Origin, headers: dict[str, str], start: int
 ) -> None:
     data = made.content(f"slow {headers}", 100_000)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
     released = threading.Event()
 
     async def script(asked: Asked, wire: Wire) -> None:
@@ -271,7 +258,7 @@ def test_clients_without_fallback_wait_for_slow_layer(
                 await asyncio.sleep(0.01)
         await wire.send(part(data, asked))
 
-    origin.at(path, script)
+    path = origin.blob(data, script)
     with ThreadPoolExecutor(1) as clients:
         waiting = clients.submit(node.ask, path, headers=headers)
         try:
@@ -281,11 +268,6 @@ def test_clients_without_fallback_wait_for_slow_layer(
             released.set()
         reply = waiting.result()
     assert (reply.status, reply.body) == (206 if start else 200, data[start:])
-
-
-def test_manifest_with_wrong_digest_is_404(node: Node, origin: Origin) -> None:
-    origin.at(f"/v2/team/app/manifests/{ABSENT}", file(MANIFEST, Content_Type=MANIFEST_TYPE))
-    assert node.ask(f"/v2/team/app/manifests/{ABSENT}").status == 404
 
 
 def test_nodes_share_cached_blobs(cluster: Cluster, origin: Origin) -> None:

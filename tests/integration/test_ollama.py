@@ -15,7 +15,8 @@ from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
-from tests.support.origin import Origin, always
+from tests.support.oci import document
+from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
 from tests.support.program import listening
 from tests.upstream.conversation import Asked, Wire, part, response
@@ -40,19 +41,12 @@ class ModelRegistry:
         """Publish a model; returns its blobs by digest."""
         weights = random.Random(repository).randbytes(size)
         config = json.dumps({"model_format": "gguf", "model_family": repository}).encode()
-        manifest = {
-            "schemaVersion": 2,
-            "mediaType": "application/vnd.docker.distribution.manifest.v2+json",
-            "config": self._blob(repository, config, "application/vnd.docker.container.image.v1+json"),
-            "layers": [self._blob(repository, weights, media_type)],
-        }
-        body = json.dumps(manifest).encode()
-
-        async def send(asked: Asked, wire: Wire) -> None:
-            sent = body if asked.method == "GET" else b""
-            await wire.send(response(200, sent, length=len(body), Content_Type="text/plain; charset=utf-8"))
-
-        self.api.at(f"/v2/{repository}/manifests/{tag}", send)
+        manifest = document(
+            "application/vnd.docker.distribution.manifest.v2+json",
+            config=self._blob(repository, config, "application/vnd.docker.container.image.v1+json"),
+            layers=[self._blob(repository, weights, media_type)],
+        )
+        self.api.at(f"/v2/{repository}/manifests/{tag}", file(manifest, Content_Type="text/plain; charset=utf-8"))
         return {digest_of(data): data for data in (config, weights)}
 
     def _blob(self, repository: str, data: bytes, media_type: str) -> dict[str, object]:

@@ -86,23 +86,22 @@ def test_unsatisfiable_range_is_416_with_size(node: Node, target: str, header: s
     assert (reply.status, reply.headers["content-range"]) == (416, f"bytes */{SIZE}")
 
 
-@pytest.mark.parametrize(
-    "header",
-    ["bytes", "bytes=", "bytes=-", "bytes=a-b", "bytes=1-2-3", "bytes=0x1-2", "bytes=1 - 2", "bytes 1-2", "lines=1-2", "=0-1", "bytes=--1"],
-)  # fmt: skip
-def test_malformed_range_is_ignored(node: Node, target: str, header: str) -> None:
-    assert_whole(node.ask(target, headers={"Range": header}))
+MALFORMED = ["bytes", "bytes=", "bytes=-", "bytes=a-b", "bytes=1-2-3", "bytes=0x1-2", "bytes=1 - 2", "bytes 1-2", "lines=1-2", "=0-1", "bytes=--1"]  # fmt: skip
+OVERLAPPING = ["bytes=0-100,50-150", "bytes=0-,0-,0-,0-"]
+OTHER_VERSIONS = ['"another"', 'W/"version-1"', "Thu, 01 Jan 2015 00:00:00 GMT", "nonsense"]
 
 
 @pytest.mark.parametrize(
-    "header",
+    "headers",
     [
-        pytest.param("bytes=0-100,50-150", id="overlapping"),
-        pytest.param("bytes=0-,0-,0-,0-", id="four times all bytes"),
+        *({"Range": value} for value in MALFORMED + OVERLAPPING),
+        *({"Range": "bytes=1-2", "If-Range": value} for value in OTHER_VERSIONS),
+        {"If-None-Match": '"another"'},
     ],
+    ids=str,
 )
-def test_overlapping_ranges_are_ignored(node: Node, target: str, header: str) -> None:
-    assert_whole(node.ask(target, headers={"Range": header}))
+def test_unusable_range_or_other_version_is_200(node: Node, target: str, headers: dict[str, str]) -> None:
+    assert_whole(node.ask(target, headers=headers))
 
 
 def test_more_than_1024_ranges_are_refused(node: Node, target: str) -> None:
@@ -121,11 +120,6 @@ def test_head_ignores_range(node: Node, target: str, etag: str) -> None:
 def test_if_range_with_current_etag_is_206(node: Node, target: str, etag: str) -> None:
     reply = node.ask(target, headers={"Range": "bytes=1-2", "If-Range": etag})
     assert (reply.status, reply.body) == (206, DATA[1:3])
-
-
-@pytest.mark.parametrize("value", ['"another"', 'W/"version-1"', "Thu, 01 Jan 2015 00:00:00 GMT", "nonsense"])
-def test_if_range_with_other_value_is_200(node: Node, target: str, value: str) -> None:
-    assert_whole(node.ask(target, headers={"Range": "bytes=1-2", "If-Range": value}))
 
 
 def test_if_range_with_last_modified_is_206(node: Node, origin: Origin) -> None:
@@ -156,10 +150,6 @@ def test_resumed_download_of_a_changed_file_is_412(node: Node, origin: Origin) -
     resumed = {"Range": "bytes=5-", "If-Unmodified-Since": "Wed, 31 Dec 2025 00:00:00 GMT"}
     assert node.ask(target, headers=resumed).status == 412
     assert node.ask(target, headers={**resumed, "If-Unmodified-Since": LAST_MODIFIED}).body == DATA[5:]
-
-
-def test_if_none_match_with_other_etag_is_200(node: Node, target: str) -> None:
-    assert_whole(node.ask(target, headers={"If-None-Match": '"another"'}))
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])

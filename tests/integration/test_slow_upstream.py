@@ -5,15 +5,13 @@ Nodes forward received bytes immediately, and count each as progress, even if a 
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from tests.conftest import Cluster
 from tests.support import made
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node
 from tests.support.origin import Origin
 from tests.upstream.conversation import Asked, Wire, part
 
@@ -43,16 +41,14 @@ class SlowLine:
 
 
 @pytest.fixture(scope="module")
-def node(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Node]:
-    options = ["--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{TIMEOUT_SECONDS}s"]
-    with running_alone(new_folder(), *options) as node:
-        yield node
+def options(origin: Origin) -> list[str]:
+    return ["--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{TIMEOUT_SECONDS}s"]
 
 
 def test_first_byte_is_sent_before_piece_is_complete(node: Node, origin: Origin) -> None:
     data = made.content("the first byte of a slow line", 3 * 1024 * KIB)
-    path, line = f"/v2/team/app/blobs/{made.digest_of(data)}", SlowLine(data)
-    origin.at(path, line)
+    line = SlowLine(data)
+    path = origin.blob(data, line)
     with node.connect() as client:
         assert client.begin(f"{path}?ns=origin.test").status == 200
         first, _ = client.read(1)
@@ -66,17 +62,16 @@ def test_first_byte_is_sent_before_piece_is_complete(node: Node, origin: Origin)
 def test_slow_progress_prevents_timeout(node: Node, origin: Origin) -> None:
     """The node sends no byte before it has verified this small blob. Without progress, the request would time out."""
     data = made.content("a slow line", 2 * TIMEOUT_SECONDS * BYTES_A_SECOND)
-    path = f"/v2/team/app/blobs/{made.digest_of(data)}"
-    origin.at(path, SlowLine(data))
+    path = origin.blob(data, SlowLine(data))
     reply = node.ask(f"{path}?ns=origin.test")
     assert (reply.status, reply.body) == (200, data)
 
 
-def test_slow_blob_is_downloaded_once_for_two_nodes(cluster: Cluster, origin: Origin) -> None:
-    nodes = cluster(2, "--registry", f"origin.test={origin.url}", "--mirror-timeout", f"{TIMEOUT_SECONDS}s")
+def test_slow_blob_is_downloaded_once_for_two_nodes(cluster: Cluster, origin: Origin, options: list[str]) -> None:
+    nodes = cluster(2, *options)
     data = made.content("a slow line to one of two", 3 * TIMEOUT_SECONDS * BYTES_A_SECOND)
-    path, line = f"/v2/team/app/blobs/{made.digest_of(data)}", SlowLine(data)
-    origin.at(path, line)
+    line = SlowLine(data)
+    path = origin.blob(data, line)
     with ThreadPoolExecutor(len(nodes)) as clients:
         for reply in clients.map(lambda node: node.ask(f"{path}?ns=origin.test"), nodes):
             assert (reply.status, reply.body) == (200, data)

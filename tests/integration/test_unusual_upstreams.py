@@ -27,13 +27,7 @@ class Authorities:
 
     def __init__(self, folder: Path) -> None:
         self.handshakes: list[str] = []
-        self._folder = folder
-        self.system, self.own, self.unknown = (self._authority(name) for name in ("system", "own", "unknown"))
-
-    def _authority(self, name: str) -> Authority:
-        folder = self._folder / name
-        folder.mkdir()
-        return Authority(folder, name)
+        self.system, self.own, self.unknown = (Authority(folder / name, name) for name in ("system", "own", "unknown"))
 
     def serving(self, authority: Authority) -> AbstractContextManager[Origin]:
         """Run an origin with a certificate of this CA, and record its TLS handshakes."""

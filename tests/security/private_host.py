@@ -5,12 +5,12 @@ import struct
 import threading
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import ip_address
 
 from tests.containerd.network import Host
+from tests.support.http_server import Handler, Server
 
 DNS_ADDRESS = "127.0.0.53"
 _A, _AAAA = 1, 28
@@ -114,49 +114,34 @@ FILE = b"what is public"
 _REDIRECTS = (301, 302, 303, 307, 308)
 
 
-class RedirectHandler(BaseHTTPRequestHandler):
+class RedirectHandler(Handler):
     """`/hop/<hops>/<n>` redirects to target n after this number of other redirects.
 
     `/v2/realm<n>/…` requires a token from target n. Other paths are a file.
     """
 
-    targets: Sequence[str] = ()
-
-    def do_HEAD(self) -> None:
-        self.do_GET()
-
-    def do_GET(self) -> None:
+    def respond(self) -> None:
         kind, *rest = self.path.partition("?")[0].strip("/").split("/")
         if kind == "hop":
             remaining_hops, number = int(rest[0]), int(rest[1])
-            location = self.targets[number] if remaining_hops == 0 else f"/hop/{remaining_hops - 1}/{number}"
+            location = self.server.owner[number] if remaining_hops == 0 else f"/hop/{remaining_hops - 1}/{number}"
             # http.server writes Latin-1; a target may have any character.
             self._send(_REDIRECTS[number % len(_REDIRECTS)], {"Location": location.encode().decode("latin-1")})
         elif kind == "v2" and rest[0].startswith("realm"):
-            realm = self.targets[int(rest[0].removeprefix("realm"))].encode().decode("latin-1")
+            realm = self.server.owner[int(rest[0].removeprefix("realm"))].encode().decode("latin-1")
             self._send(401, {"WWW-Authenticate": f'Bearer realm="{realm}",service="x"'})
         else:
             self._send(200, {"ETag": '"1"'}, FILE)
 
     def _send(self, status: int, headers: Mapping[str, str], body: bytes = b"") -> None:
-        self.send_response(status)
-        for name, value in headers.items():
-            self.send_header(name, value)
-        self.send_header("Content-Length", str(len(body)))
-        self.send_header("Connection", "close")  # So that the node resolves the name for each request.
-        self.end_headers()
-        if self.command == "GET":
-            self.wfile.write(body)
-
-    def log_message(self, *_: object) -> None:
-        pass
+        self.send(status, body, {**headers, "Connection": "close"})  # So that the node resolves the name each time.
 
 
 class ReferringHandler(RedirectHandler):
-    """A registry whose blobs and tokens are at another host, `targets[0]`. Also serves as this other host."""
+    """A registry whose blobs and tokens are at another host, the only target. Also serves as this other host."""
 
-    def do_GET(self) -> None:
-        (other,) = self.targets
+    def respond(self) -> None:
+        (other,) = self.server.owner
         if self.path.startswith("/token?"):
             self._send(200, {}, b'{"token": "of-the-other-host"}')
         elif self.path == "/blob":
@@ -172,15 +157,5 @@ def running_redirects(
     host: Host, address: str, port: int, targets: Sequence[str], handler_class: type[RedirectHandler] = RedirectHandler
 ) -> Iterator[None]:
     """Run an HTTP server at an address of `host` within this block."""
-    handler = type("Handler", (handler_class,), {"targets": targets})
-    server = ThreadingHTTPServer((address, port), handler, bind_and_activate=False)
-    server.socket.close()
-    server.socket = host.inside(lambda: socket.create_server((address, port)))
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-    thread.start()
-    try:
+    with closing(host.inside(lambda: Server((address, port), handler_class, targets))):
         yield
-    finally:
-        server.shutdown()
-        thread.join()
-        server.server_close()
