@@ -1,0 +1,109 @@
+"""Plays generated histories: `python -m tests.slow.histories --help`. Exits with 1 after a violation."""
+
+import argparse
+import gc
+import logging
+import multiprocessing
+import os
+import re
+import secrets
+import subprocess
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+
+from tests.slow.histories.faults import FAULTS, put_back
+from tests.slow.histories.loop import replace_clocks
+
+
+def parsed_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.slow.histories", description="Plays generated histories.")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="of the first one; default: new")
+    parser.add_argument("--count", type=int, default=1)
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--violations", type=int, default=1, help="stop after this many")
+    parser.add_argument("--fault", choices=FAULTS, help="put this fault of an earlier release back")
+    parser.add_argument("--each-fault", action="store_true", help="put each back in turn, and expect a violation")
+    parser.add_argument("--no-shrinking", action="store_true", help="print a history with all its steps")
+    parser.add_argument("--log", action="store_true", help="print the logs of the nodes for each shrunk history")
+    return parser.parse_args()
+
+
+def outcome(folder: Path, seed: int, *, shrinks: bool, logs: bool) -> str | None:
+    """A report of the seed's violation, if it has one."""
+    from tests.slow.histories.steps import generated, shrunk
+    from tests.slow.histories.world import played
+
+    play = partial(played, folder=folder / str(os.getpid()))
+    if (found := play(history := generated(seed))) is None:
+        return None
+    short = (
+        shrunk(history, lambda one: (again := play(one)) is not None and again.rule == found.rule)
+        if shrinks
+        else history
+    )
+    if logs:
+        print_logs()
+    return f"{play(short) or found}\n  {short}"
+
+
+def print_logs() -> None:
+    from tests.slow.histories.loop import PROCESS
+
+    def with_node(record: logging.LogRecord) -> bool:
+        record.node, record.at = PROCESS.get() and PROCESS.get().machine.name, time.monotonic() - 1000
+        return True
+
+    handler = logging.StreamHandler(sys.stdout)
+    handler.addFilter(with_node)
+    logging.basicConfig(level=logging.INFO, handlers=[handler], format="%(at)8.2f %(node)s %(message)s", force=True)
+
+
+def is_found(name: str) -> bool:
+    """Whether a history violates a rule if a fault is put back, and only then."""
+    command = [word for word in sys.orig_argv if word != "--each-fault"]
+    report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
+    print(f"{name}, against rule {FAULTS[name].rule}:\n{report}", flush=True)
+    seed = re.search(r"^  seed (\d+):", report, re.MULTILINE)
+    return bool(seed) and subprocess.run([*command, "--seed", seed[1], "--count", "1"], check=False).returncode == 0
+
+
+def main() -> int:
+    arguments = parsed_arguments()
+    if arguments.each_fault:
+        missed = [name for name in FAULTS if not is_found(name)]
+        print(f"faults that no history finds: {', '.join(missed) or 'none'}")
+        return int(bool(missed))
+    if os.environ.get("PYTHONHASHSEED") != "0":  # The order of sets must be the same in each run of a seed.
+        seeded = [*sys.orig_argv, "--seed", str(arguments.seed)]
+        os.execve(sys.executable, seeded, os.environ | {"PYTHONHASHSEED": "0"})
+    replace_clocks()
+    if arguments.fault:
+        put_back(FAULTS[arguments.fault].changes)
+    from tests.slow.histories.surroundings import replaced_surroundings
+
+    logging.basicConfig(level=logging.ERROR, handlers=[logging.NullHandler()])
+    gc.freeze()
+    gc.set_threshold(50_000)
+    began, count, violations = time.monotonic(), 0, 0
+    with (
+        replaced_surroundings(),
+        tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as folder,
+        multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
+    ):
+        seeds = range(arguments.seed, arguments.seed + arguments.count)
+        play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
+        for report in pool.imap(play, seeds):
+            count += 1
+            if report is not None:
+                print(report, flush=True)
+                if (violations := violations + 1) == arguments.violations:
+                    break
+    print(f"{count} histories from seed {arguments.seed} in {time.monotonic() - began:.0f} s: {violations} violations")
+    return int(violations > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

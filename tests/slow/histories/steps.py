@@ -1,0 +1,148 @@
+"""Generates histories from seeds, and shrinks them. `World` has a method for each kind of step."""
+
+import random
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from itertools import accumulate
+
+from tests.slow.histories.registry import PRIVATE, PUBLIC, ROBOT
+
+TAGS = (f"{PUBLIC}:1", f"{PRIVATE}:1", f"{PRIVATE}:2")
+"""Each has a version when a history begins."""
+
+ALL, HOLDER = "all", "holder"
+"""In place of a node: the step is taken at all nodes, or at the first one that keeps something then."""
+
+
+@dataclass(frozen=True)
+class Step:
+    """The next step begins `seconds` after this one has begun. A client's requests continue meanwhile."""
+
+    kind: str
+    arguments: tuple[object, ...] = ()
+    seconds: float = 0.0
+
+    def __str__(self) -> str:
+        return f"{self.kind}({', '.join(map(repr, self.arguments))}), then {self.seconds:g} s"
+
+
+@dataclass(frozen=True)
+class History:
+    """`pools` has the label of each node, and `with_credential` the nodes that have one."""
+
+    seed: int
+    refusal: int
+    pools: dict[str, str]
+    with_credential: str
+    steps: tuple[Step, ...]
+
+    def __str__(self) -> str:
+        setup = f"pools {self.pools}, a credential on {list(self.with_credential)}, refusals with {self.refusal}"
+        return "\n    ".join([f"seed {self.seed}: {setup}", *map(str, self.steps)])
+
+
+class _Choices:
+    """Each history prefers one tag, node and user. So its steps meet more often."""
+
+    def __init__(self, rng: random.Random, nodes: str, *, is_about_keeping: bool) -> None:
+        self.rng, self.nodes = rng, nodes
+        self.tag = self._mostly(*TAGS, *(TAGS[:1] * 2 if is_about_keeping else TAGS[1:] * 2))
+        self.user = self._mostly("alice", "bob")
+        self.client_node = self._mostly(*nodes, *nodes[2:] * 3)  # The last ones have no credential.
+        self.node = self._mostly(HOLDER, HOLDER, HOLDER, *nodes) if is_about_keeping else self.client_node
+
+    def _mostly(self, *values: object) -> Callable[[], object]:
+        favourite = self.rng.choice(values)
+        return lambda: favourite if self.rng.random() < 0.8 else self.rng.choice(values)
+
+    def some(self) -> object:
+        return ALL if self.rng.random() < 0.3 else self.node()
+
+    def where(self) -> str:
+        """The nodes whose list changes. Kubelets update it up to a minute apart."""
+        return ALL if self.rng.random() < 0.8 else self.rng.choice(self.nodes)
+
+    def client(self) -> Step:
+        user = self.user() if self.rng.random() < 0.8 else self.rng.choice((None, "eve"))
+        return Step(self.rng.choice(("pull", "read")), (self.client_node(), user, self.tag()), 0.5)
+
+    def entry(self, where: str) -> Step:
+        pool, copies = self.rng.choice((None, None, None, "x", "y", "z")), self.rng.choice((None, None, 1, 1, 1, 2))
+        return Step("list", (where, self.tag(), pool, copies), 6)
+
+    def kinds(self) -> list[tuple[int, int, list[Step]]]:
+        """A step, or a few that are not far apart, with their weights in histories about consent and about keeping."""
+        one, node, tag, user = self.rng.choice, self.node(), self.tag(), self.user()
+        away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one(("1MiB",) * 5 + ("4KiB",))))
+        outage = Step("outage", (one(("refuses connections", "drops packets", "502", "429")),), 2)
+        fill = Step("fill", (self.some(), one(("below the reserve", "full"))), 3)
+        wait = Step("wait", (one(self.nodes), tag))
+        return [
+            (3, 1, [self.client()]),
+            (1, 2, [Step("push", (tag,))]),
+            (2, 2, [Step("delete", (tag,))]),
+            (1, 1, [Step("make_private", (PUBLIC,)), Step("make_public", (PUBLIC,))]),
+            (6, 1, [Step("revoke", (one((user, user, user, ROBOT)),), 3), self.client()]),
+            (3, 0, [again := self.client(), Step("revoke", (again.arguments[1] or user,), 3), again]),
+            (1, 0, [Step("grant", (one((user, ROBOT)),))]),
+            (2, 1, [outage, self.client(), Step("outage", (None,))]),
+            (1, 1, [Step("pull_past", (self.client_node(), user, tag))]),
+            (1, 1, [Step("remove_images", (self.some(),))]),
+            (1, 3, [self.entry(self.where()), wait]),
+            (0, 2, [Step("list", (one(self.nodes), new := one(TAGS), None, None), 6), Step("wait", (ALL, new))]),
+            (0, 2, [Step("list", (ALL, tag, None, None), 4), Step("delete", (tag,)), self.entry(ALL)]),
+            (0, 1, [Step("unlist", (self.where(), tag))]),
+            (0, 2, [Step("typo", (self.where(),))]),
+            (0, 1, [Step("relabel", (node, one("xy")))]),
+            (2, 3, [away, back]),
+            (0, 2, [replace(away, seconds=9), Step("push", (tag,), 4), Step("delete", (tag,)), back]),
+            (1, 1, [Step("replace", (node,))]),
+            (1, 2, [Step("cut_off", (node,)), Step("reconnect", (ALL,))]),
+            (2, 4, [fill, Step("free", (ALL,))]),
+            (2, 1, [Step("damage", (self.some(), "consent", tag))]),
+            (2, 0, [outage, Step("damage", (ALL, "consent", tag)), Step("read", (self.client_node(), None, tag), 0.5)]),
+            (1, 2, [Step("damage", (node, one(("bytes", "length", "description", "kept")), tag))]),
+            (0, 1, [Step("purge", (node, tag))]),
+            (1, 1, [Step("suspend")]),
+        ]
+
+
+def generated(seed: int) -> History:
+    """The history of a seed."""
+    rng = random.Random(seed)
+    nodes, is_about_keeping = "abcd"[: rng.choice((3, 3, 4))], rng.random() < 0.6
+    choices = _Choices(rng, nodes, is_about_keeping=is_about_keeping)
+    chances = [
+        (0.5 if is_about_keeping else 1.0, 0.0, choices.client()),
+        (0.95 if is_about_keeping else 0.4, 0.1, choices.entry(ALL)),
+        (0.6 if is_about_keeping else 0.0, rng.uniform(0, 0.1) if rng.random() < 0.3 else rng.uniform(0, 3), Step("delete", (choices.tag(),))),
+    ]  # fmt: skip
+    placed = [(place, step) for chance, place, step in chances if rng.random() < chance]
+    for place in range(1, rng.randint(3, 8)):
+        kinds = choices.kinds()
+        [(*_, steps)] = rng.choices(kinds, [kind[is_about_keeping] for kind in kinds])
+        placed += zip(accumulate((rng.uniform(0, 1.5) for _ in steps), initial=place), steps, strict=False)
+    timed = (
+        step if step.seconds and rng.random() < 0.8 else replace(step, seconds=rng.choice((0, 0.05, 0.5, 2, 2, 5)))
+        for _, step in sorted(placed, key=lambda one: one[0])
+    )
+    pools = {name: rng.choice("xy") for name in nodes}
+    with_credential = rng.choice(("a", "ab", nodes) if is_about_keeping else ("", "a", "ab"))
+    return History(seed, rng.choice((401, 404)), pools, with_credential, tuple(timed))
+
+
+def shrunk(history: History, fails: Callable[[History], bool]) -> History:
+    """A history that still fails, but not if another step is left out."""
+
+    def shorter() -> Iterator[History]:
+        steps = history.steps
+        for place in reversed(range(len(steps))):
+            yield replace(history, steps=steps[:place] + steps[place + 1 :])
+        for place in range(1, len(steps)):
+            if steps[place].seconds:
+                longer = replace(steps[place - 1], seconds=steps[place - 1].seconds + steps[place].seconds)
+                yield replace(history, steps=(*steps[: place - 1], longer, *steps[place + 1 :]))
+
+    while (smaller := next(filter(fails, shorter()), None)) is not None:
+        history = smaller
+    return history
