@@ -53,26 +53,19 @@ class Booking:
     is_granted: bool
 
 
-class Scheduler(Protocol):
-    """Divides the time of a limited link among those who want to receive through it."""
-
-    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
-        """Ask for `seconds` of the link's time. Never fails."""
-
-
-class OwnSchedule:
-    """A `Scheduler` in this process.
+class Schedule:
+    """Divides the time of a limited link among those who want to receive through it. It does no I/O.
 
     This is the virtual scheduling algorithm of ITU-T I.371: the only state is the time until which the link is booked.
-    Bytes may be requested when their time has passed, so the rate is kept from the first byte on.
+    Bytes may be requested when their time has passed, so the rate is kept from the first byte on. All times are in
+    seconds, of the same clock.
     """
 
     def __init__(self) -> None:
         self._booked_until = self._retry_at = -math.inf
 
-    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
-        """See `Scheduler`."""
-        now = asyncio.get_running_loop().time()
+    def book(self, seconds: float, now: float, *, is_urgent: bool) -> Booking:
+        """Ask for `seconds` of the link's time."""
         start = max(self._booked_until, now - BURST_SECONDS)
         if not is_urgent and start > now + PREFETCH_SECONDS:
             # Those who are refused come back one after another, as fast as the link could serve them.
@@ -80,6 +73,24 @@ class OwnSchedule:
             return Booking(max(RETRY_SECONDS_MIN, self._retry_at - now), is_granted=False)
         self._booked_until = start + seconds
         return Booking(max(0.0, self._booked_until - now), is_granted=True)
+
+
+class Scheduler(Protocol):
+    """Keeps the schedule of a link."""
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        """See `Schedule.book`. Never fails."""
+
+
+class OwnSchedule:
+    """A `Scheduler` in this process."""
+
+    def __init__(self) -> None:
+        self._schedule = Schedule()
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        """See `Scheduler`."""
+        return self._schedule.book(seconds, asyncio.get_running_loop().time(), is_urgent=is_urgent)
 
 
 @dataclass(frozen=True, slots=True)

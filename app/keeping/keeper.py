@@ -15,6 +15,7 @@ from app.errors import NotCached, PeerdError
 from app.keeping.facts import Facts, Statement
 from app.keeping.goal import Goal, GoalSource, Progress, Unsuitable
 from app.keeping.holdings import Holdings
+from app.keeping.rules import is_ready
 from app.keeping.unpacking import Unpacker
 
 log = logging.getLogger(__name__)
@@ -104,11 +105,12 @@ class Keeper:
         self._progress = {identity: self._progress.get(identity) or Progress(goal) for identity, goal in goals.items()}
 
     def _is_reached(self, progress: Progress) -> bool:
-        """Whether a pull would work without upstream."""
         goal, image, is_kept = progress.goal, self._to_unpack(progress), progress.goal.reason == "kept"
-        is_cached = not is_kept or (self._holdings.whole(goal.id) is not None and progress.is_checked)
-        is_unpacked = image is None or self._unpacker.holds(goal, image)
-        return is_cached and is_unpacked
+        return is_ready(
+            is_whole=not is_kept or self._holdings.whole(goal.id) is not None,
+            is_checked=not is_kept or progress.is_checked,
+            is_unpacked=image is None or self._unpacker.holds(goal, image),
+        )
 
     def _to_unpack(self, progress: Progress) -> ImageReference | None:
         goal, held = progress.goal, self._holdings.get(progress.goal.id)

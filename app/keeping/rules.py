@@ -34,3 +34,14 @@ def may_give_up(*, is_spare: bool, is_short: bool, is_at_upstream: bool | None, 
     if is_short and is_at_upstream:
         return True
     return has_successor and (is_spare or (is_short and is_at_upstream is None))
+
+
+def is_ready(*, is_whole: bool, is_checked: bool, is_unpacked: bool) -> bool:
+    """Whether a pull would work without upstream.
+
+    Args:
+        is_whole: whether the cache has all parts.
+        is_checked: whether this process has hashed them, and found that the image needs no others.
+        is_unpacked: whether containerd has the snapshots, or the entry asks for none.
+    """
+    return is_whole and is_checked and is_unpacked
