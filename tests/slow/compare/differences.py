@@ -239,6 +239,23 @@ def _several_hosts(one: Difference) -> bool:
     return one.aspect == "cause" and has_mirrors and bool(named) and (is_of_node or is_of_registry)
 
 
+def _fails_later(one: Difference) -> bool:
+    """Only peerd has got past the manifest, as another row allows, and the error is the true one for a blob."""
+
+    def reached_blobs(result: Result) -> bool:
+        return any(" GET " in line and "/blobs/" in line for line in result.traffic.log)
+
+    is_allowed = _was_public(one) or one.pull.password == "right"
+    is_hidden = _is_down(one) or one.pull.what == "digest" or any(c.step in ("token", "manifest") for c in one.changes)
+    if not (is_allowed and is_hidden) or reached_blobs(one.without) or not reached_blobs(one.with_peerd):
+        return False
+    if one.aspect == "logins":
+        return one.with_peerd.traffic.failed_logins <= 4 * one.without.traffic.failed_logins
+    responses = " ".join(line for line in one.with_peerd.traffic.log if "/manifests/" not in line)
+    true_causes = causes(responses) | ({"size"} if one.pull.what == "wrong size" else set())
+    return one.aspect in ("cause", "hosts") and bool(causes(one.with_peerd.error) & true_causes)
+
+
 def _remembered_certificate(one: Difference) -> bool:
     is_untrusted = any(server.tls == "unknown" for server in one.servers)
     return one.aspect == "cause" and is_untrusted and bool(one.changes) and "is not trusted" in one.with_peerd.error
@@ -287,6 +304,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Failed logins": _failed_logins,
     "Passwords in containerd's configuration": _configured_password,
     "Mirrors that the node cannot pass": lambda one: _stops_at_mirror(one) or _token_server_is_untrusted(one),
+    "Pulls that fail later": _fails_later,
     "Errors of several hosts": _several_hosts,
     "Errors while the node is down": _node_is_down,
     "Errors that the node does not see": None,
