@@ -14,6 +14,7 @@ import pytest
 from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
+from app.cache.parts import PART_BYTES, Parts
 from app.cache.small import store
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
@@ -272,6 +273,21 @@ async def test_home_does_not_let_a_node_wait_that_it_may_be_waiting_for(
         it.flights.join(content, entry, 0)
         await asyncio.sleep(0)
         assert (await ask(listener, content.key, span, {"without": without}, Node="a")).status_code == status
+
+
+@pytest.mark.parametrize(("has_arrived", "status"), [(False, 409), (True, 206)])
+async def test_first_to_ask_for_a_block_does_not_wait_for_the_home(
+    tmp_path: Path, has_arrived: bool, status: int
+) -> None:
+    data = pattern(4 * PART_BYTES)
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=len(data)) as it:
+        content, entry = it.content(data)
+        entry.parts = Parts()
+        entry.parts.expect([0], asyncio.get_running_loop().create_future())
+        if has_arrived:
+            entry.parts.add(0, data[:PART_BYTES], SourceKind.PEER)
+        answer = await ask(listener_of(it), content.key, "0-99", {"without": [], "chunk": 0}, Node="a")
+        assert answer.status_code == status
 
 
 @pytest.mark.parametrize(

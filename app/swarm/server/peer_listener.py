@@ -263,8 +263,10 @@ class PeerListener:
     ) -> "Response | _ChunkAnswer":
         """Even if this node has the block, it sends it only to its own children in the tree, and to the root."""
         ask = partial(self._leases.ask_for_block, name, chunk_start, asked.span.start, asked.asker)
-        lease = ask(without=failed)
-        if lease in (GRANTED, held_by(self._me)):
+        lease, parts = ask(without=failed), None if entry is None else entry.parts
+        # The root must not wait for this node's fetch of the block, which takes a later place and waits for the root.
+        is_fetching = parts is not None and parts.is_coming(asked.span) and parts.slice(asked.span) is None
+        if lease == held_by(self._me) or (lease == GRANTED and not is_fetching):
             if (answer := await self._answer_if_here(asked, entry)) is not None:
                 return answer
             lease = ask(without=failed | {self._me})
