@@ -1,6 +1,6 @@
 """Runs benchmarks, and replaces their tables in docs/benchmarks.md.
 
-    python -m bench                 run all, in about an hour
+    python -m bench                 run all, in about 70 minutes
     python -m bench memory gossip   run these
     python -m bench --list
 
