@@ -272,7 +272,7 @@ def test_invalid_order_is_refused(document: bytes) -> None:
         (0.001, 200, False, 0),
         (0.001, 10, False, 1),
         (0.03, 20, False, 1),
-        (0.03, 1000, True, 20),
+        (0.03, 1000, True, 18),
     ],
 )
 def test_only_a_distant_source_on_a_fast_link_is_asked_for_chunks(
@@ -282,7 +282,7 @@ def test_only_a_distant_source_on_a_fast_link_is_asked_for_chunks(
     distance, seconds_per_byte = Distance(), 8e-6 / mbit_per_s
     distance.sent_block(1.0)  # With handshakes.
     for _ in range(21):
-        assert distance.has_spare_link == (is_far and distance.chunks > 0)
+        assert distance.has_spare_link == (is_far and distance.is_far and distance.chunks > 0)
         if distance.is_far:
             distance.sent_chunk(delay + CHUNK * seconds_per_byte)
         else:
@@ -302,7 +302,20 @@ def test_trial_of_chunks_outlasts_the_slow_start_of_connections(
     for seconds in (0.132, 0.136, 0.137, *[0.043 if is_slow_start else 0.132] * 20):
         if distance.is_far:
             distance.sent_chunk(seconds)
-    assert (distance.is_far, distance.chunks) == ((True, 23) if is_slow_start else (False, TRIAL_CHUNKS))
+        else:
+            distance.sent_block(0.034)
+    assert (distance.is_far, distance.chunks) == ((True, 22) if is_slow_start else (False, TRIAL_CHUNKS))
+
+
+def test_blocks_that_a_busy_machine_has_slowed_do_not_decide_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    distance, blocks = Distance(), iter([0.047, 0.03])
+    for _ in range(100):
+        if distance.is_far:
+            distance.sent_chunk(0.085)
+        else:
+            distance.sent_block(next(blocks, 0.005))
+    assert distance.chunks == 2
 
 
 def chunks_at_once(pause: Pause) -> int:
