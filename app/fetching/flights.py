@@ -346,8 +346,11 @@ class Flights:
 
     def give_back(self, entry: Entry, reason: FetchDeferred | None = None) -> None:
         """See `Chunks`."""
+        planned = 0
+        for run in self._runs.get(entry, ()):
+            planned |= (1 << max(run.stop, run.next)) - (1 << run.next)
         for index, fill in list(self._fills.get(entry, {}).items()):
-            if self._owner(entry, index) is None:
+            if not planned >> index & 1:
                 self._fail(fill, reason or FetchDeferred(f"the run ended before chunk {index}"))
 
     def check_clients(self, run: Run) -> None:
@@ -368,12 +371,13 @@ class Flights:
         entry = run.entry
         if index != run.first and (entry.has(index) or (entry, index) in self._aside):
             return None
-        others = [other for other in self._runs[entry] if other is not run and other.next == index < other.stop]
-        if any(other.is_writing for other in others):
+        others = [other for other in self._runs[entry] if other is not run and other.next <= index < other.stop]
+        if any(index in other.writing for other in others):
             return None
         # If a stream skipped the chunk of a run that still waits, another would have to start from the beginning.
-        for other in others if run.is_stream else ():
-            other.leave_to(run)
+        for other in others:
+            if run.is_stream and other.next == index:
+                other.leave_to(run)
         return self._fill(run.content, entry, index)
 
     def _fill(self, content: Content, entry: Entry, index: int) -> Fill:

@@ -1,8 +1,8 @@
 """Runs: consecutive chunks that are fetched with one request.
 
-Each chunk still has its own fill, checksum and record, and is passed on as soon as it is complete. A run plans its
-chunks when it starts, so that no other fetch takes them, and begins each fill when it gets there. It succeeds with its
-first chunk, and gives back what its source did not send.
+Each chunk still has its own fill, checksum and record. A run plans its chunks when it starts, so that no other fetch
+takes them, and begins each fill when it gets there. It succeeds with its first chunk, and gives back what its source
+did not send. From a fast peer, it begins a *batch* of fills at once, and the event loop collects the complete ones.
 
 An upstream that ignores `Range` would send the whole file again for each run. A run that meets one becomes a *stream*:
 it receives the file from its beginning, for all clients, and skips the chunks that are cached.
@@ -14,6 +14,7 @@ clients (`cursors`). Other runs do so while the cache has no room. TCP holds the
 import asyncio
 import threading
 import time
+from collections import deque
 from contextlib import closing, suppress
 from itertools import pairwise
 from typing import Protocol
@@ -32,6 +33,10 @@ Otherwise the run ends before that chunk, which wastes the bytes that upstream h
 
 KEEP_ALIVE_SECONDS = 5.0
 """Background work that gives way but cannot be resumed receives one chunk in this time, to keep its connection."""
+
+BATCH_SECONDS, COLLECT_SECONDS = 1.0, 0.05
+"""A batch has the chunks that are expected within the first time. They are collected at multiples of the second, so
+that the event loop wakes once for all runs."""
 
 GAPS_MAX = 3
 """With more gaps between the parts of a chunk, one request to upstream for all of it is quicker than one for each
@@ -90,9 +95,19 @@ class Run(Fetch):
         return self.fill.has_ended
 
     @property
+    def writing(self) -> range:
+        """The chunks whose fills belong to a source that has begun to send."""
+        return self.transfer.writing if isinstance(self.transfer, _RunTransfer) else range(0)
+
+    @property
     def is_writing(self) -> bool:
         """Whether a source has begun to send chunk `next` into its fill."""
-        return isinstance(self.transfer, _RunTransfer) and self.transfer.is_writing
+        return bool(self.writing)
+
+    @property
+    def may_batch(self) -> bool:
+        """Not if it may have to pause between chunks, or if a crowd waits for each of them."""
+        return self.chunks.has_room(self.entry) and not (self.want.is_paced or self._supply.asker.others(self.content))
 
     @property
     def is_in_progress(self) -> bool:
@@ -134,8 +149,9 @@ class Run(Fetch):
         self.wanted = min(self.wanted, self.next)
 
     def shorten(self, stop: int) -> None:
-        """End before chunk `stop`."""
-        self.stop = stop
+        """End before chunk `stop`, or after the chunk that is being written if that is later."""
+        if stop < self.stop:
+            self.stop = self.transfer.cut(stop) if isinstance(self.transfer, _RunTransfer) else stop
         self.chunks.give_back(self.entry)
 
     def leave_to(self, stream: "Run") -> None:
@@ -225,7 +241,8 @@ class Run(Fetch):
 class _RunTransfer(Transfer, RunSink):
     """Divides the bytes of one response among the fills of its chunks, and checks each chunk at its last byte.
 
-    Between two chunks, the thread waits until the event loop has cached the one and begun the other.
+    The event loop adds fills to `_begun`, the thread moves them to `_complete`, and the event loop caches those. When
+    none is left to write, the thread waits for its *turn*.
     """
 
     def __init__(self, run: Run, offer: Offer, span: ByteRange) -> None:
@@ -235,15 +252,19 @@ class _RunTransfer(Transfer, RunSink):
         self._first = self._index = span.start // run.entry.meta.chunk_size
         self._loop = asyncio.get_running_loop()
         self._checksums: list[bytes] = []
-        self._current: tuple[Fill, FillSink] | None = None
-        self._is_complete = self._is_paused = self._is_stopped = False
+        self._begun: deque[tuple[Fill, FillSink]] = deque()
+        self._complete: deque[tuple[Fill, FillSink]] = deque()
+        self._begun_stop = self._first
+        self._began = time.monotonic()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_paused = self._is_stopped = False
         self._due_at = 0.0
         self._lock = threading.Lock()
         self._may_go_on = threading.Event()
 
     @property
-    def is_writing(self) -> bool:
-        return self._current is not None and (bool(self._checksums) or self.position > self.span.start)
+    def writing(self) -> range:
+        return range(self._run.next, self._begun_stop if self._checksums or self.position > self.span.start else 0)
 
     # On the event loop
 
@@ -262,10 +283,25 @@ class _RunTransfer(Transfer, RunSink):
         return self.span
 
     def open(self) -> None:
-        """Begin the current chunk."""
-        self._run.next = self._index
-        fill = self._run.chunks.claim(self._run, self._index)
-        self._current = None if fill is None else (fill, fill.sink(self.offer))
+        """Begin the current chunk, or a batch of those whose checksums a peer has sent. Raises OSError."""
+        run, stop, done = self._run, self._index + 1, self._index - self._first
+        run.next = self._begun_stop = self._index
+        if len(self._checksums) > done and run.may_batch:
+            expected = int(done * BATCH_SECONDS / (time.monotonic() - self._began))
+            stop = min(stop + expected, self._first + len(self._checksums), run.stop)
+        while self._begun_stop < stop and (fill := run.chunks.claim(run, self._begun_stop)) is not None:
+            self._begun.append((fill, fill.sink(self.offer)))
+            self._begun_stop += 1
+        if len(self._begun) > 1:
+            self._collect()
+
+    def cut(self, stop: int) -> int:
+        """Take the chunks from `stop` on out of the batch, if the thread has not reached them. Returns the new stop."""
+        if self._begun_stop > stop:  # The thread holds the lock while it writes to the disk.
+            with self._lock:
+                while len(self._begun) > 1 and self._begun_stop > stop:
+                    self._begun_stop = self._begun.pop()[0].index
+        return max(stop, self._begun_stop)
 
     def resume(self) -> None:
         """Let the thread continue with the next chunk, if it waits for that and the chunk is needed."""
@@ -288,38 +324,44 @@ class _RunTransfer(Transfer, RunSink):
                 return
         run.end()
 
+    def _collect(self) -> None:
+        self._land()
+        due_at = (round(self._loop.time() / COLLECT_SECONDS) + 1) * COLLECT_SECONDS
+        self._timer = self._loop.call_at(due_at, self._collect)
+
     def _turn(self) -> None:
         if self._is_stopped:
             return
-        try:
-            self._land()
-        except BaseException:
-            self._run.end()
-            raise
-        self._run.passed(self, self._index)
-        self._index += 1
-        self._is_paused, self._due_at = True, time.monotonic() + KEEP_ALIVE_SECONDS
+        self._land()
+        self._run.passed(self, self._index - 1)
+        self._begun_stop, self._is_paused, self._due_at = self._index, True, time.monotonic() + KEEP_ALIVE_SECONDS
         self.resume()
 
     def _land(self) -> None:
-        current, self._current = self._current, None
-        is_complete, self._is_complete = self._is_complete, False
-        if current is not None:
-            # SourceLied: the blob was verified since the check, with another chunk here.
-            with closing(current[1]), suppress(SourceLied):
-                if is_complete:
-                    self._run.chunks.land(self._run.content, *current)
+        if self._timer is not None:
+            self._timer.cancel()
+        try:
+            while self._complete:
+                fill, sink = self._complete.popleft()
+                # SourceLied: the blob was verified since the check, with another chunk here.
+                with closing(sink), suppress(SourceLied):
+                    self._run.chunks.land(self._run.content, fill, sink)
+                if not self._is_stopped:  # Otherwise the run ends, or asks the next source for this chunk.
+                    self._run.passed(self, fill.index)
+        except BaseException:
+            self._run.end()
+            raise
 
     def stop(self) -> None:
         """See `Transfer`."""
         with self._lock:
             self._is_stopped = True
         self._may_go_on.set()
-        if self._current is not None and not self._is_complete:
-            self._current[1].close()
+        for _, sink in self._begun:
+            sink.close()
 
     def settle(self) -> None:
-        """After the response: cache its last chunk, if that is complete."""
+        """After the response: cache its last complete chunks."""
         self.stop()
         self._land()
 
@@ -341,15 +383,17 @@ class _RunTransfer(Transfer, RunSink):
                 chunk_stop = self._entry.span(self._index).stop
                 piece, rest = rest[: chunk_stop - self.position], rest[chunk_stop - self.position :]
                 self._put(piece)
-            if self.position == chunk_stop < self.span.stop:
+                self._index += self.position == chunk_stop
+                needs_turn = not self._begun and self.position == chunk_stop < self.span.stop
+            if needs_turn:
                 self._wait_for_turn()
 
     def _put(self, piece: memoryview) -> None:
         """Write to the current fill, without the bytes that it already has from another source."""
-        if self._current is None:
+        if not self._begun:
             self.position += len(piece)
             return
-        fill, sink = self._current
+        fill, sink = self._begun[0]
         if (place := self._index - self._first) < len(self._checksums) and self._checksums[place] not in sink.expected:
             sink.expect_checksum(self._checksums[place])
         if missing := piece[max(0, fill.position - self.position) :]:
@@ -361,7 +405,9 @@ class _RunTransfer(Transfer, RunSink):
             except SourceLied:
                 self.is_corrupt = self._is_stopped = True
                 raise
-            self._is_complete = True
+            self._complete.append(self._begun.popleft())
+            if not fill.kept:  # The rest of the batch would fill the memory.
+                self._begun.clear()
 
     def _wait_for_turn(self) -> None:
         self._may_go_on.clear()
