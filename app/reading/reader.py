@@ -101,8 +101,8 @@ class Reading:
                 flights.cursors.release(cursor, done)
                 flights.look_ahead(cursor, index, is_prefetched=filling)
                 if await reader.cache.check(entry, index):
-                    # Runs move on with each slice. The first chunk counts even if its check has just expired.
-                    most = index + 1 if flights.is_fetching(entry) else held_back or cursor.stop
+                    most = min(held_back or cursor.stop, index + self._slice_chunks(is_prefetched=filling))
+                    # The first chunk counts even if its check has just expired.
                     slice_stop = max(index + 1, reader.slice_stop(entry, index, most))
                     stop = min(wanted.stop, entry.span(slice_stop - 1).stop)
                     with entry.pinned(index, slice_stop):
@@ -127,6 +127,12 @@ class Reading:
                         else:
                             fill = flights.again(content, fill, cursor.reach)
                     entry.touch(index, index + 1, reader.cache.clock())
+
+    def _slice_chunks(self, *, is_prefetched: bool) -> int:
+        """The longest slice. Runs that follow this client move on only between two slices."""
+        flights = self._reader.flights
+        is_followed = flights.is_fetching(self.entry) and not (is_prefetched and flights.has_room(self.entry))
+        return 1 if is_followed else SLICE_CHUNKS
 
     async def _prove(self, disagreements: int) -> None:
         """Verify the whole, and that no chunk was replaced since the entry had this number of `disagreements`."""

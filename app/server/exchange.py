@@ -6,6 +6,7 @@ import re
 import socket
 import struct
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
@@ -13,11 +14,17 @@ from app.cache.open_file import Slice
 from app.server.listener import Listener
 from app.server.messages import REASON, SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
-PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 1 << 20, 8 << 20
+PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 4 << 20, 8 << 20
 """A slow client keeps one piece of a file in memory. So pieces become smaller if a listener has many responses."""
+
+LOOP_BYTES_MAX = 1 << 20
+"""A larger piece is read in a thread, because copying it takes the event loop longer than the change of thread."""
 
 TURN_BYTES = 4 << 20
 """After this number of bytes the event loop serves other connections, however fast the client reads."""
+
+_READERS = ThreadPoolExecutor(2 * ALL_PIECES_BYTES // LOOP_BYTES_MAX, "readers")
+"""In the default pool, a response could wait behind credential helpers."""
 
 _REASON_BYTES_MAX = 512
 _NOT_IN_REASON = re.compile(r"[^ -~]")  # RFC 9112, section 4
@@ -151,13 +158,14 @@ class Exchange:
             await self._ready()
             share = max(PIECE_BYTES_MIN, ALL_PIECES_BYTES // len(self._listener.responses))
             count = min(stop - offset, PIECE_BYTES_MAX, share)
-            if not (piece := _from_page_cache(part, offset, count)):
-                piece = await asyncio.to_thread(_from_disk, part, offset, count)
+            if count <= LOOP_BYTES_MAX and (piece := _from_page_cache(part, offset, count)):
+                self._turn_bytes += len(piece)
+            else:
+                piece = await asyncio.get_running_loop().run_in_executor(_READERS, _read, part, offset, count)
                 await self._ready()
             await self._send({"type": "http.response.body", "body": piece, "more_body": True})
             count, piece = len(piece), b""  # Only the transport keeps it, and only while the socket is full.
             offset += count
-            self._turn_bytes += count
             sent(count)
 
     async def _send_until_close(self, message: Message) -> None:
@@ -183,7 +191,7 @@ def _from_page_cache(part: Slice, offset: int, count: int) -> bytes | memoryview
         return b""
 
 
-def _from_disk(part: Slice, offset: int, count: int) -> bytes:
+def _read(part: Slice, offset: int, count: int) -> bytes:
     """At least one of these bytes. Blocks. Raises BodyBrokenOff."""
     try:
         piece = os.pread(part.file.fileno(), count, offset)
