@@ -8,7 +8,8 @@ whether content with a digest is public: it could read private content itself. T
 verified: a node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes with
 the highest scores for a name (`home`) ask their own upstream, and the others accept a result on which two nodes agree.
 Without such a result, a node asks its own upstream. No node has to trust a single other node. In a large zone, a
-node asks the first two of its cell instead, and each of them applies the same rule.
+node asks the first two of its cell instead, and each of them applies the same rule. Because whole cells then depend on
+a few nodes, it asks the next as well if only one has answered.
 
 If a request contains `waits`, the response after a second is 202 as long as upstream has not answered: ask again. Older
 nodes do not send `waits`, and get a single response. Credentials of clients are never sent. With `--consent cluster`, a
@@ -94,14 +95,24 @@ class NameDelegate:
         if len(ahead) < AGREEING:
             return None
         resolutions: list[Resolution] = []
-        for asked in (ahead[:AGREEING], *([member] for member in ahead[AGREEING:])):
-            answers = await asyncio.gather(*(self._resolution_by(member, location) for member in asked))
-            resolutions += [answer for answer in answers if answer is not None]
-            for one in resolutions:
-                if sum(one.agrees_with(other) for other in resolutions) >= AGREEING:
-                    return one
-            if not resolutions:
-                break
+        asking = {asyncio.create_task(self._resolution_by(member, location)) for member in ahead[:AGREEING]}
+        spare = ahead[AGREEING:]
+        try:
+            while asking:
+                # Before the first answer, upstream may be the slow one.
+                timeout = self.client.delays.next_seconds() if resolutions and self.roster().cells else None
+                done, asking = await asyncio.wait(asking, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+                resolutions += filter(None, (task.result() for task in done))
+                for one in resolutions:
+                    if sum(one.agrees_with(other) for other in resolutions) >= AGREEING:
+                        return one
+                if resolutions and spare and not (done and asking):
+                    asking.add(asyncio.create_task(self._resolution_by(spare.pop(0), location)))
+                elif not done and len(ahead) == AGREEING:  # The others are turning to this node.
+                    break
+        finally:
+            for task in asking:
+                task.cancel()
         return None
 
     async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:

@@ -19,7 +19,7 @@ from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
-from app.swarm.client.peer_client import CONNECT_SECONDS, QUESTION_SECONDS, Declined, PeerClient, Unreachable
+from app.swarm.client.peer_client import QUESTION_SECONDS, Declined, PeerClient, Unreachable
 from app.swarm.policy import Delays, Reply, ReplyKind
 from bench.simulation.interface import ClusterInterface
 from bench.simulation.network import LATENCY_SECONDS
@@ -78,18 +78,22 @@ class Names:
     async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes) -> T:
         """As `PeerClient.call`."""
         server, arrived = self._cluster.node(member.name), asyncio.Event()
-        if not server.alive:
-            await asyncio.sleep(CONNECT_SECONDS if server.without_power else 2 * LATENCY_SECONDS)
+        if not server.alive and not (server.without_power and server in self._node.contacts):
+            await asyncio.sleep(self.delays.connect_seconds() if server.without_power else 2 * LATENCY_SECONDS)
             raise Unreachable("accepts no connection")
+        began, is_new = self._events.now, server not in self._node.contacts
         self._node.send(server, arrived.set)
         try:
             async with asyncio.timeout(max(QUESTION_SECONDS, self.delays.timeout())):
                 await arrived.wait()
+                if is_new and server.alive:  # The handshake.
+                    self.delays.add(self._events.now - began)
                 work = server.names._work(path, json.loads(body)["hops"])
                 if not work.done():
                     await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
                 await asyncio.sleep(math.inf if server.without_power else LATENCY_SECONDS)
         except TimeoutError:
+            self._node.contacts.discard(server)
             raise SourceUnavailable("timed out") from None
         if not server.alive:
             raise SourceUnavailable("closed the connection")

@@ -21,7 +21,6 @@ from app.fetching.in_order import next_in_order
 from app.fetching.lengths import alone, piece_of
 from app.fetching.prefetch import busy_seconds
 from app.fetching.window import Window
-from app.swarm.client.peer_client import CONNECT_SECONDS
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster
@@ -86,7 +85,7 @@ class Node:
         self._delays = Delays(cluster.events.clock)
         self.names = Names(self, cluster, self._delays)
         self.requests = 0
-        self._contacts: set[Node] = set()
+        self.contacts: set[Node] = set()
         self._prefetches, self._prefetches_max = 0, PREFETCHES
         self._queue: Queue[tuple[Holding, int]] = Queue()
         self._run_seconds = 0.0
@@ -362,18 +361,18 @@ class Node:
             self._keep_to_piece(flight)
             self._cluster.asked()
             request = self._begin(flight, self._cluster.node(step.member), step.role, without)
-            if request.server.without_power and request.server not in self._contacts:
-                self._events.after(CONNECT_SECONDS, self.hear, request, ReplyKind.FAILED)
+            if request.server.without_power and request.server not in self.contacts:
+                self._events.after(self._delays.connect_seconds(), self.hear, request, ReplyKind.FAILED)
             else:
                 self.send(request.server, partial(request.server._serve, request))
 
     def send(self, server: "Node", serve: Callable[[], None]) -> None:
         """Call `serve` when a request has reached the other node, and both have spent its CPU time."""
         server.requests += 1
-        if server in self._contacts:
+        if server in self.contacts:
             self._process.after_request(self._events.after, LATENCY_SECONDS, server._process.after_request, serve)
         else:  # TCP and TLS take one round trip each.
-            self._contacts.add(server)
+            self.contacts.add(server)
             travel = partial(self._events.after, 5 * LATENCY_SECONDS, server._process.after_first_request, serve)
             self._process.after_request(self._process.after_handshake, travel)
 

@@ -19,9 +19,10 @@ from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.server.certificates import Certificates
 from app.swarm.client.offer import PeerOffer
-from app.swarm.client.peer_client import CONNECT_SECONDS, SILENCE_SECONDS, Lane
+from app.swarm.client.peer_client import SILENCE_SECONDS, Lane
 from app.swarm.client.peers import ChunkRequest, Peers
 from app.swarm.policy.bitfields import Bitfields
+from app.swarm.policy.delays import CONNECT_SECONDS_MAX
 from app.swarm.policy.ranking import Ranking
 from peerd_gossip import Member
 from peerd_gossip.member import join_address, split_address
@@ -113,7 +114,7 @@ def test_a_tls_handshake_may_take_as_long_as_the_answer(tmp_path: Path) -> None:
     client, span = peer_client(certificates), ByteRange(0, len(DATA))
     with (
         speaking(lambda connection, size: connection.sendall(DATA[:size]), certificates.server()) as speaker,
-        slow_line("127.0.0.1", split_address(speaker.member.peer_addr), CONNECT_SECONDS * 0.6) as line,
+        slow_line("127.0.0.1", split_address(speaker.member.peer_addr), CONNECT_SECONDS_MAX * 0.6) as line,
     ):
         received = BufferSink()
         get_chunk(client, replace(speaker.member, peer_addr=join_address(*line)), span, received)

@@ -32,6 +32,14 @@ def test_silent_node_is_given_up(delays: list[float], seconds: float) -> None:
     assert given_up_after(delays) == pytest.approx(seconds, abs=CHECK_SECONDS)
 
 
+@pytest.mark.parametrize(("delays", "seconds"), [([], 1.0), ([0.005], 0.3), ([0.06], 0.6), ([0.4], 1.0)])
+def test_connections_get_less_time_only_where_responses_are_quick(delays: list[float], seconds: float) -> None:
+    recent = Delays(Clock())
+    for delay in delays:
+        recent.add(delay)
+    assert recent.connect_seconds() == pytest.approx(seconds)
+
+
 def test_past_overload_is_forgotten() -> None:
     assert given_up_after([1.0] * 32, age=SAMPLE_SECONDS) == pytest.approx(ANSWER_SECONDS, abs=CHECK_SECONDS)
 

@@ -25,7 +25,7 @@ from app.reading.library import Library
 from app.reading.manifests import FoundManifest
 from app.reading.manifests import Manifests as RealManifests
 from app.swarm.client.peer_client import Declined, PeerClient
-from app.swarm.policy.delays import Delays
+from app.swarm.policy.delays import NEXT_SECONDS, Delays
 from app.swarm.policy.home import Rendezvous, Roster, chunk_hash
 from app.swarm.policy.source_selection import Reply, ReplyKind
 from peerd_gossip import Member
@@ -37,7 +37,7 @@ ORDER = MEMBERS.order(chunk_hash(NAME.identity, 0), zone=None, first=8)
 
 
 class Members:
-    """Each node answers with the digest of its letter, or not at all if it is `-`."""
+    """Each node answers with the digest of its letter, a capital one after a second, or not at all if it is `-`."""
 
     def __init__(self, letters: str) -> None:
         self._letters = dict(zip((member.name for member in ORDER), letters, strict=False))
@@ -49,7 +49,8 @@ class Members:
         letter = self._letters[member.name]
         if letter == "-":
             raise SourceUnavailable("its upstream does not respond")
-        return read(Resolution(3, Digest.of(letter.encode())).to_json().encode())
+        await asyncio.sleep(letter.isupper())
+        return read(Resolution(3, Digest.of(letter.lower().encode())).to_json().encode())
 
 
 @pytest.mark.parametrize(
@@ -72,6 +73,35 @@ async def test_two_nodes_must_agree_on_a_resolution(place: int, letters: str, ac
     resolution = await names.resolve(NAME, TAG)
     assert (resolution.digest if resolution else None) == (Digest.of(accepted.encode()) if accepted else None)
     assert members.asked == asked
+
+
+@pytest.mark.parametrize(
+    ("has_cells", "place", "letters", "is_accepted", "asked", "seconds"),
+    [
+        pytest.param(True, 7, "Aaaa", True, 3, NEXT_SECONDS, id="one is late"),
+        pytest.param(True, 7, "Aaxy", True, 4, 1, id="its answer still counts"),
+        pytest.param(True, 7, "AAaa", True, 2, 1, id="upstream is slow for both"),
+        pytest.param(True, 2, "Ax", False, 2, NEXT_SECONDS, id="the third in order asks its own upstream"),
+        pytest.param(False, 7, "Aaaa", True, 2, 1, id="a small cluster waits"),
+    ],
+)
+@in_virtual_time
+async def test_cells_do_not_wait_for_one_late_node(
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    has_cells: bool,
+    place: int,
+    letters: str,
+    is_accepted: bool,
+    asked: int,
+    seconds: float,
+) -> None:
+    monkeypatch.setattr(Roster, "cells", [MEMBERS] * has_cells)
+    members, clock = Members(letters), asyncio.get_running_loop().time
+    names, began = NameDelegate(lambda: Roster(ORDER[place], MEMBERS), cast("PeerClient", members)), clock()
+    found = await names.resolve(NAME, TAG)
+    assert (found and found.digest) == (Digest.of(b"a") if is_accepted else None)
+    assert (members.asked, clock() - began) == (asked, pytest.approx(seconds))
 
 
 async def test_a_silent_node_is_not_asked_again_soon() -> None:

@@ -33,9 +33,6 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-CONNECT_SECONDS = 1.0
-"""For TCP only, which the kernel of the other machine accepts even if its processors are busy."""
-
 DOCUMENT_SECONDS = 1.0
 """Time-out for a node's metadata about a blob or name."""
 
@@ -244,7 +241,7 @@ class PeerClient:
         began, silence_seconds = time.monotonic(), max(silence_seconds, self.delays.timeout())
         try:
             idle = pool.take(key)
-            with pool.using(key, lambda: idle or _connect(member, tls), asker) as connection:
+            with pool.using(key, lambda: idle or _connect(member, tls, self.delays), asker) as connection:
                 if idle is None and tls is not None:
                     connection.in_thread(connection.shake_hands, silence_seconds)
                     self.delays.add(time.monotonic() - began)
@@ -266,10 +263,10 @@ class PeerClient:
         raise Declined(_reply_in(response))
 
 
-def _connect(member: Member, tls: ssl.SSLContext | None) -> Connection:
+def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays) -> Connection:
     """Connect without the TLS handshake, which takes place later, where the pool can interrupt it."""
     host, _, port = member.peer_addr.rpartition(":")
-    connection = Connection(socket.create_connection((host.strip("[]"), int(port)), CONNECT_SECONDS))
+    connection = Connection(socket.create_connection((host.strip("[]"), int(port)), delays.connect_seconds()))
     if tls is not None:
         connection.start_tls(tls, f"{member.name}.peerd")
     return connection

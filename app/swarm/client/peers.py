@@ -31,12 +31,9 @@ T = TypeVar("T")
 ASKED_MAX = 4
 """How many nodes are asked for a document before upstream."""
 
-NEXT_SECONDS = 0.25
-"""If there is no response after this time, the next node is asked as well. It grows while all respond late."""
-
 SILENT_SECONDS = 0.9
 """If a request fails after this time, the node did not respond at all: the time-outs for connections and documents are
-a second."""
+up to a second."""
 
 
 class Members(Protocol):
@@ -178,7 +175,7 @@ class Peers:
             while members or asking:
                 if members:
                     asking.add(asyncio.get_running_loop().create_task(ask(members.pop(0))))
-                timeout = max(NEXT_SECONDS, self.delays.timeout() / ASKED_MAX) if members else None
+                timeout = self.delays.next_seconds() if members else None
                 done, asking = await asyncio.wait(asking, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     if (document := task.result()) is not None:

@@ -19,6 +19,11 @@ TIMES, SECONDS_MAX = 10, 20.0
 PACE_SECONDS, PACE_TIMES, PACES_MAX = 10.0, 3, 16
 """How long the pace of a peer counts. A node may be silent for this many times as long as peers need for a MiB."""
 
+NEXT_SECONDS, NEXT_SHARE = 0.25, 0.25
+
+CONNECT_SECONDS_MIN, CONNECT_SECONDS_MAX = 0.3, 1.0
+"""For TCP only, which takes one round trip: the other machine's kernel accepts it even if its processors are busy."""
+
 
 class Delays:
     """The recent delays of one node's requests. Any thread may use it."""
@@ -45,3 +50,11 @@ class Delays:
         by_delay = TIMES * delays[(len(delays) - 1) * 3 // 4] if delays else 0.0
         by_pace = PACE_TIMES * median_low(paces) if len(paces) > 1 else 0.0
         return min(max(by_delay, by_pace), SECONDS_MAX)
+
+    def next_seconds(self) -> float:
+        """How long to wait for a small response before the next node is asked as well."""
+        return max(NEXT_SECONDS, NEXT_SHARE * self.timeout())
+
+    def connect_seconds(self) -> float:
+        """How long a connection may take. Where responses are quick, a machine without power is noticed sooner."""
+        return min(max(CONNECT_SECONDS_MIN, self.timeout() or CONNECT_SECONDS_MAX), CONNECT_SECONDS_MAX)
