@@ -67,7 +67,8 @@ class Distance:
     """Decides from its response times whether upstream is so far away that misses should fetch whole chunks.
 
     Only the best times count, because the first requests on a connection are slowed by handshakes and TCP's slow start.
-    A busy machine can slow several blocks in a row, so another is measured after 2, 8 and 32 chunks, and so on.
+    A busy machine can slow several blocks in a row, so another is measured after the trial, and whenever the number
+    of chunks has doubled.
     """
 
     blocks: int = 0
@@ -86,7 +87,7 @@ class Distance:
     @property
     def is_far(self) -> bool:
         """Slow blocks may be due to delay or to a slow link. A few chunks show which."""
-        if self.blocks < 2 + self.chunks.bit_length() // 2 or self.block_seconds < NEAR_SECONDS:
+        if self.blocks < 2 + (self.chunks // TRIAL_CHUNKS).bit_length() or self.block_seconds < NEAR_SECONDS:
             return False
         tolerance = TRIAL_TOLERANCE if self.chunks < TRIAL_CHUNKS else 1.0
         return not self.chunks or self.chunk_seconds < tolerance * BLOCKS_PER_CHUNK * self.block_seconds

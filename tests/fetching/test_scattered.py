@@ -315,7 +315,7 @@ def test_blocks_that_a_busy_machine_has_slowed_do_not_decide_for_ever(monkeypatc
             distance.sent_chunk(0.085)
         else:
             distance.sent_block(next(blocks, 0.005))
-    assert distance.chunks == 2
+    assert distance.chunks == TRIAL_CHUNKS
 
 
 def chunks_at_once(pause: Pause) -> int:
