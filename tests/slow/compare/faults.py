@@ -12,7 +12,7 @@ FAULTS = {
         ("fetching/cursors.py", "() if self._cache.is_kept(entry) else self.of(entry)", "()"),
         ("fetching/proofs.py", "running.next_chunk < index and not self._flights.has_room(entry)", "False"),
     ),
-    "runs-hear-late-of-their-client": (("reading/reader.py", "index + 1 if flights.is_fetching(entry) else ", ""),),
+    "runs-hear-late-of-their-client": (("reading/reader.py", "1 if is_followed else ", ""),),
     "pause-only-doubles": (
         ("fetching/hosts.py", "min(at_once, window.running) > self._cap", "False"),
         ("fetching/hosts.py", " and (key in self._refused or not want.awaited)", ""),

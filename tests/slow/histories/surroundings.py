@@ -19,6 +19,7 @@ from urllib.parse import unquote
 from app.errors import UpstreamDown
 from app.http1 import Headers
 from app.server.messages import SLICE, BodyBrokenOff
+from app.swarm.policy.delays import Delays
 from app.upstream.messages import Answer, Hop
 from app.upstream.transport.async_client import ControlClient
 from peerd_gossip import Member, MemberState
@@ -98,12 +99,12 @@ async def _time_out(seconds: float) -> None:
     raise TimeoutError("timed out")
 
 
-def _connect(member: Member, _tls: None) -> Any:
+def _connect(member: Member, _tls: None, delays: Delays) -> Any:
     machine = PROCESS.get().machine.world.machines[member.name]
 
     async def connect() -> None:
         if not _is_reachable(PROCESS.get(), machine):
-            await _time_out(1.0)
+            await _time_out(delays.connect_seconds())
         if machine.process is None:
             raise ConnectionRefusedError
 
