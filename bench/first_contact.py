@@ -19,7 +19,7 @@ from app.settings import TlsFiles
 from app.swarm.client import Declined, PeerClient
 from app.swarm.protocol import content_path
 from bench.report import print_table
-from bench.servers import cpu_seconds
+from bench.servers import cpu_seconds, loop_seconds
 from peerd_gossip import Member
 from tests.containerd.network import network
 from tests.support.hosted import GOSSIP_PORT, PEER_PORT, running_hosted_nodes
@@ -34,7 +34,7 @@ def main() -> None:
     parser.add_argument("--against", type=Path, help="program of another version, to compare with")
     other = parser.parse_args().against
     rows = [("peerd", *measure(None)), *([("other version", *measure(other))] if other else [])]
-    print_table(("program", "first request", "further request"), rows)
+    print_table(("program", "first request", "on the event loop", "further request", "on the event loop"), rows)
 
 
 def measure(program: Path | None) -> list[str]:
@@ -45,12 +45,13 @@ def measure(program: Path | None) -> list[str]:
         with running_hosted_nodes(Path(name), {"node": host}, program=program) as nodes:
             tls = Certificates(TlsFiles(*(Path(name, "certs", file) for file in ("ca.crt", "node.crt", "node.key"))))
 
-            def seconds(connections: int) -> float:
-                before = cpu_seconds(pid := nodes["node"].program.pid)
+            def seconds(connections: int) -> tuple[float, float]:
+                total, loop = cpu_seconds(pid := nodes["node"].program.pid), loop_seconds(pid)
                 host.inside(partial(asyncio.run, ask(member, tls, connections)))
-                return (cpu_seconds(pid) - before) / REQUESTS
+                return cpu_seconds(pid) - total, loop_seconds(pid) - loop
 
-            return [f"{1000 * median(seconds(count) for _ in range(ROUNDS)):.1f} ms" for count in (REQUESTS, 1)]
+            kinds = [[seconds(count) for _ in range(ROUNDS)] for count in (REQUESTS, 1)]
+    return [f"{1000 * median(column) / REQUESTS:.1f} ms" for rounds in kinds for column in zip(*rounds, strict=True)]
 
 
 async def ask(member: Member, tls: Certificates, connections: int) -> None:

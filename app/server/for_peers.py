@@ -1,7 +1,7 @@
 """The listener for other nodes: the part of HTTP/1.1 that they use, with mutual TLS if there are certificates.
 
-Tasks on the event loop shake hands, read requests and send small responses; an idle connection has neither a task nor a
-thread. A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the application limits how
+Tasks on the event loop read requests and send small responses; an idle connection has neither a task nor a thread.
+A thread reads, encrypts and sends a slice of a file, and blocks until that is done; the application limits how
 many are sent at once. Nodes do not pipeline requests, and all responses have a length.
 """
 
@@ -39,6 +39,9 @@ HANDSHAKE_SECONDS = 10.0
 HANDSHAKES_MAX = 1024
 """Any host can begin a handshake, and a thousand nodes may do so at once. Another one aborts the oldest."""
 
+HANDSHAKE_THREADS = 2
+"""They compute handshakes, so that requests need not queue behind a crowd's newcomers. They never wait for a peer."""
+
 ACCEPTED_AT_ONCE = 8
 """On an overloaded node, a turn of the event loop takes a second, in which many nodes connect."""
 
@@ -67,8 +70,11 @@ async def serve_peers(
     bound.setblocking(False)
     bound.listen(listener.most)
     bound.setsockopt(socket.SOL_TCP, socket.TCP_NODELAY, 1)
-    with ThreadPoolExecutor(listener.most, "sending") as threads:  # It starts a thread only if all others are busy.
-        server = _Server(listener, app, tls, threads)
+    with (
+        ThreadPoolExecutor(listener.most, "sending") as sending,  # It starts a thread only if all others are busy.
+        ThreadPoolExecutor(HANDSHAKE_THREADS, "handshakes") as shaking,
+    ):
+        server = _Server(listener, app, tls, sending, shaking)
         async with listener.running(server.accept(bound), stop=server.stopped.set):
             yield listener
 
@@ -78,7 +84,8 @@ class _Server:
     listener: Listener
     app: App
     tls: Certificates | None
-    threads: ThreadPoolExecutor
+    sending: ThreadPoolExecutor
+    shaking: ThreadPoolExecutor
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
     rejections: Rejections = field(default_factory=Rejections)
     handshakes: dict["_Connection", None] = field(default_factory=dict)
@@ -163,7 +170,7 @@ class _Connection:
             with wire:
                 wire = server.tls.server().wrap_socket(wire, server_side=True, do_handshake_on_connect=False)
         self._wire = wire
-        self._sending: Future[None] | None = None
+        self._job: Future[Any] | None = None
         self._task: asyncio.Task[None]
         if isinstance(wire, ssl.SSLSocket):
             self._task = self._loop.create_task(self._run(self._shake_hands(wire)))
@@ -214,11 +221,11 @@ class _Connection:
                 self._wait_for_request(seconds)
             else:
                 self._server.listener.closed(self)
-                if self._sending is None:
+                if self._job is None:
                     self._close()
                 else:  # Its thread may still use the socket.
-                    self._sending.add_done_callback(self._close)
-                    self._sending = None  # Its error refers to this object, and that cycle would keep the file open.
+                    self._job.add_done_callback(self._close)
+                    self._job = None  # Its error refers to this object, and that cycle would keep the file open.
 
     async def _shake_hands(self, wire: ssl.SSLSocket) -> float:
         handshakes = self._server.handshakes
@@ -227,7 +234,10 @@ class _Connection:
         handshakes[self] = None
         try:
             async with asyncio.timeout(HANDSHAKE_SECONDS):
-                await self._when_possible(wire.do_handshake)
+                writes: bool | None = False
+                while writes is not None:
+                    await self._ready(writes=writes)
+                    writes = await self._in_thread(self._server.shaking, self._continue_handshake, wire)
         except OSError as error:
             if reason := reason_of(error):
                 self._server.rejections.add(reason)
@@ -236,6 +246,16 @@ class _Connection:
             handshakes.pop(self, None)
         self._scope |= {"scheme": "https", CLIENT_NAMES: names_in(wire.getpeercert())}
         return limits.REQUEST_SECONDS
+
+    def _continue_handshake(self, wire: ssl.SSLSocket) -> bool | None:
+        """Returns None at its end, and otherwise whether it waits to write."""
+        if self._is_aborted:  # Otherwise the queue could grow beyond HANDSHAKES_MAX.
+            raise ClientLeft("the handshake was aborted")
+        try:
+            wire.do_handshake()
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+            return isinstance(error, ssl.SSLWantWriteError)
+        return None
 
     async def _respond(self) -> float | None:
         try:
@@ -296,7 +316,7 @@ class _Connection:
             if self._request is not None and self._request.method == "HEAD":
                 await self._write(head)
             elif message["type"] == SLICE and message["slice"].count:
-                await self._send_slice(head, message["slice"])
+                await self._in_thread(self._server.sending, _send_file, self._wire, head, message["slice"])
                 message["sent"](message["slice"].count)
             else:
                 await self._write(head + message.get("body", b""))
@@ -312,17 +332,18 @@ class _Connection:
                 sent = await self._when_possible(lambda: self._wire.send(rest[:TAKE_BYTES]), writes=True)  # noqa: B023
             rest = rest[sent:]
 
-    async def _send_slice(self, head: bytes, part: Slice) -> None:
+    async def _in_thread(self, threads: ThreadPoolExecutor, call: Callable[..., T], *arguments: object) -> T:
         # `submit` may fail after it has queued the call. Then this future never ends, and the socket is closed with its
         # last reference. Closed any sooner, its descriptor could belong to a cached file when the thread writes to it.
-        self._sending = Future()
+        self._job = Future()
         try:
-            self._sending = self._server.threads.submit(_send_file, self._wire, head, part)
-            await asyncio.wrap_future(self._sending)
-            self._sending = None
+            self._job = threads.submit(call, *arguments)
+            result: T = await asyncio.wrap_future(self._job)
         except BaseException:
             self._shut_down()  # Before the application lets the file change.
             raise
+        self._job = None
+        return result
 
     async def _when_possible(self, call: Callable[[], T], *, writes: bool = False) -> T:
         """Repeat a call of the socket until it does not need to wait."""
@@ -331,12 +352,15 @@ class _Connection:
                 return call()
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
                 is_full = writes if isinstance(error, BlockingIOError) else isinstance(error, ssl.SSLWantWriteError)
-            ready, loop, fd = asyncio.Event(), self._loop, self._wire.fileno()
-            (loop.add_writer if is_full else loop.add_reader)(fd, ready.set)
-            try:
-                await ready.wait()
-            finally:
-                (loop.remove_writer if is_full else loop.remove_reader)(fd)
+            await self._ready(writes=is_full)
+
+    async def _ready(self, *, writes: bool) -> None:
+        ready, loop, fd = asyncio.Event(), self._loop, self._wire.fileno()
+        (loop.add_writer if writes else loop.add_reader)(fd, ready.set)
+        try:
+            await ready.wait()
+        finally:
+            (loop.remove_writer if writes else loop.remove_reader)(fd)
 
 
 def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:

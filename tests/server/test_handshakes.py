@@ -5,9 +5,11 @@ import errno
 import os
 import socket
 import ssl
+import threading
 
 import pytest
 
+from app.server.for_peers import HANDSHAKE_THREADS
 from tests.security.certificates import client_context
 from tests.server.responding import REQUEST, five_bytes
 from tests.server.serving import for_peers, until
@@ -64,6 +66,34 @@ async def test_too_many_handshakes_abort_the_oldest(connect, tls, monkeypatch):
     async with asyncio.timeout(SECONDS_MAX):
         assert await idle[1][0].read() == b""
     assert not idle[3][0].at_eof()
+
+
+async def test_stalled_handshakes_occupy_no_thread(connect, tls, monkeypatch):
+    monkeypatch.setattr("app.server.for_peers.HANDSHAKE_SECONDS", 2 * SECONDS_MAX)
+    for _ in range(2 * HANDSHAKE_THREADS):
+        await connect(HELLO)
+    async with asyncio.timeout(SECONDS_MAX):
+        assert await is_served(connect, tls.client)
+
+
+async def test_known_peer_is_served_while_a_handshake_is_computed(connect, tls, monkeypatch):
+    reader, writer = await connect(REQUEST, ssl=tls.client, server_hostname="")
+    await reader.readuntil(b"bytes")
+    computing, may_end = threading.Event(), threading.Event()
+
+    def compute(*_):
+        computing.set()
+        may_end.wait(SECONDS_MAX)
+        computing.clear()
+
+    monkeypatch.setattr(tls.own.server(), "sni_callback", compute)
+    newcomer = asyncio.create_task(is_served(connect, tls.client))
+    await until(computing.is_set)
+    writer.write(REQUEST)
+    assert (await reader.readuntil(b"bytes")).startswith(b"HTTP/1.1 200 ")
+    assert computing.is_set()
+    may_end.set()
+    assert await newcomer
 
 
 async def test_plain_http_is_refused_and_logged(connect, tls, caplog):
