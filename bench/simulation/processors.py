@@ -6,7 +6,11 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Any
 
+from app.server.for_peers import HANDSHAKE_THREADS
 from bench.simulation.events import Events
+
+HANDSHAKE_LOOP_SHARE = 0.2
+"""What the answering side of a handshake leaves to the event loop (`python -m bench.first_contact`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +32,8 @@ UNLIMITED = Machine()
 
 # Measured on an AMD EPYC with `python -m bench.crowds fast 4`, which is four real nodes. The cost of a request is
 # the difference that one request for each MiB more made on unlimited links, on a Xeon at 2 GHz. That of a handshake is
-# from `python -m bench.first_contact`, with the image's Python and OpenSSL.
-FAST_LINKS = Machine(mib_seconds=0.008, request_seconds=0.0036, handshake_seconds=0.004)
+# for the image of 0.3.0, with OpenSSL 3.0; `python -m bench.first_contact` gives about half of it for today's.
+FAST_LINKS = Machine(mib_seconds=0.008, request_seconds=0.0036, handshake_seconds=0.0085)
 
 SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.053, request_seconds=0.0036, shared=True)
 """A MiB in small packets costs more. It includes handshakes, and the clients, Serf and the registry there."""
@@ -75,14 +79,40 @@ class Processors:
             call(*args)
 
 
+class _Workers:
+    """Threads that take jobs from one queue."""
+
+    __slots__ = ("_free", "_jobs", "_processors")
+
+    def __init__(self, processors: Processors, count: int) -> None:
+        self._processors = processors
+        self._free = count
+        self._jobs: deque[tuple[float, Callable[..., None], tuple[Any, ...]]] = deque()
+
+    def after(self, seconds: float, call: Callable[..., None], *args: Any) -> None:
+        self._jobs.append((seconds, call, args))
+        self._begin()
+
+    def _begin(self) -> None:
+        if self._free and self._jobs:
+            self._free -= 1
+            seconds, call, args = self._jobs.popleft()
+            self._processors.after(seconds, self._end, call, args)
+
+    def _end(self, call: Callable[..., None], args: tuple[Any, ...]) -> None:
+        self._free += 1
+        self._begin()
+        call(*args)
+
+
 class Process:
     """The work of one node. Its event loop handles one request at a time, and each chunk has a thread."""
 
-    __slots__ = ("_processors", "_requests")
+    __slots__ = ("_loop", "_processors", "_shaking")
 
     def __init__(self, processors: Processors) -> None:
         self._processors = processors
-        self._requests: deque[tuple[float, Callable[..., None], tuple[Any, ...]]] = deque()
+        self._loop, self._shaking = _Workers(processors, 1), _Workers(processors, HANDSHAKE_THREADS)
 
     def after_chunk(self, call: Callable[..., None], *args: Any) -> None:
         """Make a call after the work for a received chunk."""
@@ -94,23 +124,12 @@ class Process:
 
     def after_request(self, call: Callable[..., None], *args: Any) -> None:
         """Make a call after one side's work for a request."""
-        self._queue(self._processors.machine.request_seconds / 2, call, args)
+        self._loop.after(self._processors.machine.request_seconds / 2, call, *args)
 
     def after_first_request(self, call: Callable[..., None], *args: Any) -> None:
         """Make a call after the answering side of a handshake and of its request."""
         machine = self._processors.machine
-        self._queue(machine.handshake_seconds + machine.request_seconds / 2, call, args)
-
-    def _queue(self, seconds: float, call: Callable[..., None], args: tuple[Any, ...]) -> None:
-        self._requests.append((seconds, call, args))
-        if len(self._requests) == 1:
-            self._begin_request()
-
-    def _begin_request(self) -> None:
-        self._processors.after(self._requests[0][0], self._end_request)
-
-    def _end_request(self) -> None:
-        _, call, args = self._requests.popleft()
-        if self._requests:
-            self._begin_request()
-        call(*args)
+        on_loop = HANDSHAKE_LOOP_SHARE * machine.handshake_seconds
+        self._shaking.after(
+            machine.handshake_seconds - on_loop, self._loop.after, on_loop + machine.request_seconds / 2, call, *args
+        )
