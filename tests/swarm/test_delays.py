@@ -33,10 +33,11 @@ def test_silent_node_is_given_up(delays: list[float], seconds: float) -> None:
 
 
 @pytest.mark.parametrize(("delays", "seconds"), [([], 1.0), ([0.005], 0.3), ([0.06], 0.6), ([0.4], 1.0)])
-def test_connections_get_less_time_only_where_responses_are_quick(delays: list[float], seconds: float) -> None:
+def test_connections_get_less_time_only_where_they_are_quick(delays: list[float], seconds: float) -> None:
     recent = Delays(Clock())
     for delay in delays:
-        recent.add(delay)
+        recent.connected(delay)
+        recent.add(2.0)  # A busy node's kernel still accepts at once.
     assert recent.connect_seconds() == pytest.approx(seconds)
 
 

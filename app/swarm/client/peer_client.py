@@ -266,7 +266,11 @@ class PeerClient:
 def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays) -> Connection:
     """Connect without the TLS handshake, which takes place later, where the pool can interrupt it."""
     host, _, port = member.peer_addr.rpartition(":")
-    connection = Connection(socket.create_connection((host.strip("[]"), int(port)), delays.connect_seconds()))
+    began = time.monotonic()
+    try:
+        connection = Connection(socket.create_connection((host.strip("[]"), int(port)), delays.connect_seconds()))
+    finally:
+        delays.connected(time.monotonic() - began)
     if tls is not None:
         connection.start_tls(tls, f"{member.name}.peerd")
     return connection

@@ -8,6 +8,7 @@ On a full link, most responses are quick, but a connection that loses packets in
 time-outs also grow while several peers send slowly.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable
 from statistics import median_low
@@ -31,11 +32,16 @@ class Delays:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._delays: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
+        self._round_trips: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
         self._paces: dict[str, tuple[float, float]] = {}
 
     def add(self, seconds: float) -> None:
         """A response has begun after this time, or a timer of this node was this late."""
         self._delays.append((seconds, self._clock()))
+
+    def connected(self, seconds: float) -> None:
+        """An attempt to connect has ended after this time. Time-outs count too, because the network may have slowed."""
+        self._round_trips.append((seconds, self._clock()))
 
     def sending(self, member: str, seconds_per_mib: float) -> None:
         """A peer is sending at this pace, in a request that has lasted long enough to be checked."""
@@ -45,16 +51,19 @@ class Delays:
     def timeout(self) -> float:
         """How long a silent node may still be alive. On a healthy cluster, this is far less than any time-out."""
         now = self._clock()
-        delays = sorted(seconds for seconds, at in self._delays.copy() if at > now - SAMPLE_SECONDS)
         paces = [seconds for seconds, at in self._paces.values() if at > now - PACE_SECONDS]
-        by_delay = TIMES * delays[(len(delays) - 1) * 3 // 4] if delays else 0.0
         by_pace = PACE_TIMES * median_low(paces) if len(paces) > 1 else 0.0
-        return min(max(by_delay, by_pace), SECONDS_MAX)
+        return min(max(_limit(self._delays, now), by_pace), SECONDS_MAX)
 
     def next_seconds(self) -> float:
         """How long to wait for a small response before the next node is asked as well."""
         return max(NEXT_SECONDS, NEXT_SHARE * self.timeout())
 
     def connect_seconds(self) -> float:
-        """How long a connection may take. Where responses are quick, a machine without power is noticed sooner."""
-        return min(max(CONNECT_SECONDS_MIN, self.timeout() or CONNECT_SECONDS_MAX), CONNECT_SECONDS_MAX)
+        """How long a connection may take. Where most are quick, a machine without power is noticed sooner."""
+        return min(max(CONNECT_SECONDS_MIN, _limit(self._round_trips, self._clock()) or math.inf), CONNECT_SECONDS_MAX)
+
+
+def _limit(samples: deque[tuple[float, float]], now: float) -> float:
+    recent = sorted(seconds for seconds, at in samples.copy() if at > now - SAMPLE_SECONDS)
+    return TIMES * recent[(len(recent) - 1) * 3 // 4] if recent else 0.0
