@@ -9,7 +9,8 @@ verified: a node may be behind a login page, an outdated mirror or a wrong `--re
 the highest scores for a name (`home`) ask their own upstream, and the others accept a result on which two nodes agree.
 Without such a result, a node asks its own upstream. No node has to trust a single other node. In a large zone, a
 node asks the first two of its cell instead, and each of them applies the same rule. Because whole cells then depend on
-a few nodes, it asks the next as well if only one has answered.
+a few nodes, it asks the next as well if only one has answered. It also asks them to `enclose` the tag's manifest after
+a line break, which saves a second round through other nodes. Older nodes ignore that.
 
 If a request contains `waits`, the response after a second is 202 as long as upstream has not answered: ask again. Older
 nodes do not send `waits`, and get a single response. Credentials of clients are never sent. With `--consent cluster`, a
@@ -22,10 +23,11 @@ import logging
 import math
 import time
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
-from cachetools import TTLCache
+from cachetools import FIFOCache, TTLCache
 from pydantic import AliasChoices, Field
 from starlette.requests import Request
 from starlette.responses import Response
@@ -40,7 +42,7 @@ from app.content.source import Named, NoDelegate
 from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError, SourceUnavailable
 from app.hub.hub import Hub
 from app.reading.library import Library
-from app.reading.manifests import Manifests
+from app.reading.manifests import Manifests, by_digest
 from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient, Unreachable
 from app.swarm.policy import ReplyKind, Roster, chunk_hash
@@ -71,6 +73,8 @@ this time, but only for a third of POLL_SECONDS_MAX."""
 UNREACHABLE_MAX = 2
 """How many homes may be unreachable, each for up to a second, before this node asks upstream itself."""
 
+ENCLOSED_MAX, ENCLOSED_BYTES_MAX = 16, 32 << 10
+
 
 def _recent_names() -> TTLCache[str, None]:
     return TTLCache(math.inf, REMEMBERED_SECONDS, timer=time.monotonic)
@@ -81,13 +85,14 @@ class NameDelegate:
     """The asking side.
 
     `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for
-    upstream for too long.
+    upstream for too long. `enclosed` has unverified manifests by digest.
     """
 
     roster: Callable[[], Roster]
     client: PeerClient
     silent: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
+    enclosed: FIFOCache[str, bytes] = field(default_factory=lambda: FIFOCache(ENCLOSED_MAX), compare=False)
 
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
         """Return a resolution on which two nodes agree, or None if this node must ask upstream itself."""
@@ -117,16 +122,24 @@ class NameDelegate:
 
     async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:
         """Return how the node resolves a name, or None if there is no answer."""
-        question = {**_write(location), "hops": HOPS if self.roster().cells else 0}
+        question = {**_write(location), **({"hops": HOPS, "enclose": True} if self.roster().cells else {"hops": 0})}
         try:
-            return await self._post(member, table.RESOLVE_PATH, Resolution.from_json, question)
+            return await self._post(member, table.RESOLVE_PATH, self._read_resolution, question)
         except SourceError as error:
             log.debug("%s did not resolve %s: %s", member.name, location, error)
         return None
 
+    def _read_resolution(self, answer: bytes) -> Resolution:
+        text, _, document = answer.partition(b"\n")
+        resolution = Resolution.from_json(text)
+        if 0 < len(document) <= ENCLOSED_BYTES_MAX:
+            self.enclosed[str(resolution.digest)] = document
+        return resolution
+
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
-        """Return a manifest and its media type from its home, or None. The caller must verify it."""
-        document = await self._ask(str(location.reference), table.MANIFEST_PATH, _write(location))
+        """Return a manifest and its media type from another node, or None. The caller must verify it."""
+        digest = str(location.reference)
+        document = self.enclosed.pop(digest, None) or await self._ask(digest, table.MANIFEST_PATH, _write(location))
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
@@ -179,6 +192,7 @@ class _Question(protocol.Document):
 
     hops: int
     waits: bool = False
+    enclose: bool = False
     file: str = Field(default="", validation_alias=AliasChoices("file", "url"))
     digest: str | None = None
     registry: str = ""
@@ -228,6 +242,10 @@ class NameRoutes:
                 found = await self._library.resolve(location, delegate)
             case ManifestInRegistry():
                 found = await self._manifests.resolve(location, delegate)
+                if question.enclose and found.digest and found.size and found.size <= ENCLOSED_BYTES_MAX:
+                    with suppress(PeerdError):  # The asker may still have a manifest that this node has evicted.
+                        document = await self._document(by_digest(location, found.digest), delegate)
+                        return found.to_json().encode() + b"\n" + document
             case HubRequest():
                 if (hub := self._hubs.get(location.hub)) is None:
                     raise ContentUnknown(f"{location.hub} is not a hub of this node (--hub)")
@@ -240,7 +258,10 @@ class NameRoutes:
         location = question.location()
         if not isinstance(location, ManifestInRegistry):
             raise BadRequest("not a manifest")
-        found = await self._manifests.find(location, self._delegate(question))
+        return await self._document(location, self._delegate(question))
+
+    async def _document(self, location: ManifestInRegistry, delegate: NameDelegate | NoDelegate) -> bytes:
+        found = await self._manifests.find(location, delegate)
         # So that the cache does not evict what only other nodes read here.
         found.entry.touch(0, found.entry.meta.chunks, self._library.cache.clock())
         return found.media_type.encode("latin-1") + b"\n" + found.data

@@ -79,7 +79,7 @@ class Names:
         """As `PeerClient.call`."""
         server, arrived = self._cluster.node(member.name), asyncio.Event()
         if not server.alive and not (server.without_power and server in self._node.contacts):
-            await asyncio.sleep(self.delays.connect_seconds() if server.without_power else 2 * LATENCY_SECONDS)
+            await asyncio.sleep(self._node.connect_in_vain() if server.without_power else 2 * LATENCY_SECONDS)
             raise Unreachable("accepts no connection")
         began, is_new = self._events.now, server not in self._node.contacts
         self._node.send(server, arrived.set)
@@ -99,7 +99,7 @@ class Names:
             raise SourceUnavailable("closed the connection")
         if not work.done():
             raise Declined(Reply(ReplyKind.COMING))
-        return read(work.result())
+        return read(work.result() + (b"\n" + _DOCUMENT if json.loads(body).get("enclose") else b""))
 
     def _work(self, path: str, hops: int) -> asyncio.Task[bytes]:
         if path != RESOLVE_PATH:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from app.cache.layout import Meta
 from app.cache.small import store
 from app.calls import delegate
 from app.calls.delegate import NameDelegate, NameRoutes
+from app.calls.table import RESOLVE_PATH
 from app.concurrency.threads import Threads
 from app.consent.access import Access
 from app.content.digest import Digest
@@ -22,7 +24,7 @@ from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Manifest
 from app.content.names import Resolution
 from app.errors import SourceUnavailable
 from app.reading.library import Library
-from app.reading.manifests import FoundManifest
+from app.reading.manifests import FoundManifest, by_digest
 from app.reading.manifests import Manifests as RealManifests
 from app.swarm.client.peer_client import Declined, PeerClient
 from app.swarm.policy.delays import NEXT_SECONDS, Delays
@@ -102,6 +104,35 @@ async def test_cells_do_not_wait_for_one_late_node(
     found = await names.resolve(NAME, TAG)
     assert (found and found.digest) == (Digest.of(b"a") if is_accepted else None)
     assert (members.asked, clock() - began) == (asked, pytest.approx(seconds))
+
+
+@pytest.mark.parametrize(
+    ("has_cells", "size", "is_held", "is_enclosed"),
+    [
+        pytest.param(True, 2000, True, True, id="a large zone"),
+        pytest.param(False, 2000, True, False, id="a small zone, or an older node"),
+        pytest.param(True, delegate.ENCLOSED_BYTES_MAX + 1, True, False, id="a large manifest"),
+        pytest.param(True, 2000, False, False, id="an evicted manifest"),
+    ],
+)
+async def test_the_manifest_comes_with_the_resolution(
+    monkeypatch: pytest.MonkeyPatch, *, has_cells: bool, size: int, is_held: bool, is_enclosed: bool
+) -> None:
+    monkeypatch.setattr(Roster, "cells", [MEMBERS] * has_cells)
+    digest = Digest.of(data := b"\n" * size)
+    manifests = AsyncMock()
+    manifests.resolve.return_value = Resolution(size, digest)
+    manifests.find.side_effect = 2 * [FoundManifest(digest, "type", data, Mock()) if is_held else SourceUnavailable("")]
+    routes = NameRoutes(Mock(), manifests, (), Mock(), Mock())
+
+    async def call(_member: Member, path: str, read: Callable[[bytes], object], question: bytes) -> object:
+        if path != RESOLVE_PATH:
+            raise SourceUnavailable("the manifest's home is dead")
+        return read(await routes._resolve(delegate._Question.model_validate_json(question)))
+
+    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), Mock(call=call, delays=Delays(float)))
+    assert await names.resolve(NAME, TAG) == Resolution(size, digest)
+    assert await names.manifest(by_digest(TAG, digest)) == ((data, "type") if is_enclosed else None)
 
 
 async def test_a_silent_node_is_not_asked_again_soon() -> None:
