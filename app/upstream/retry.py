@@ -247,9 +247,9 @@ class RetryBudget:
         except UpstreamUntrusted as error:
             gates.untrusted(hop.quota, error)
             raise
-        except UpstreamUnavailable:
+        except UpstreamUnavailable as error:
             gates.pauses.pop(hop.quota, None)
-            if not self._may_retry(started):
+            if _has_timed_out(error) or not self._may_retry(started):
                 raise
         else:
             if answer.status == 429:

@@ -19,6 +19,7 @@ import httpx
 from cachetools import FIFOCache
 
 from app.concurrency.followed import Followed
+from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
@@ -37,7 +38,8 @@ from app.upstream.auth.token import THIS_PROCESS, LogIns, Tokens
 from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure, sending
-from app.upstream.policy.guard import Guard, Resolve, resolve
+from app.upstream.policy.dns import Lookups, Resolve, resolve
+from app.upstream.policy.guard import Guard
 from app.upstream.policy.trust import Trust
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.redirects import Locations, ask, request_hash
@@ -112,11 +114,12 @@ class UpstreamSource:
         """
         retries = retries or RetryPolicy()
         names = RegistryNames(config)
-        guard = Guard(names.policy, config.proxies, on_refused=on_refused, resolve=resolve)
         credentials = CredentialFile(config.auth_file)
         await asyncio.to_thread(credentials.check)
         async with AsyncExitStack() as stack:
-            # A separate thread, so that a hanging disk takes none from DNS, and long transfers do not delay the
+            lookups = Lookups(resolve, await stack.enter_async_context(Tasks()))
+            guard = Guard(names.policy, config.proxies, on_refused=on_refused, resolve=lookups.addresses)
+            # A separate thread, so that a hanging disk holds up nothing else, and long transfers do not delay the
             # reading.
             mirror_files = ThreadPoolExecutor(1, "mirror-files")
             stack.callback(mirror_files.shutdown, wait=False, cancel_futures=True)

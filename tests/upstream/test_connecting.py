@@ -22,6 +22,7 @@ from app.errors import UpstreamDown, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.config import UpstreamConfig
 from app.upstream.policy.proxies import Proxies
 from app.upstream.policy.url import Address
+from app.upstream.retry import RetryPolicy
 from tests.upstream.certificates import Authority
 from tests.upstream.connecting import DATA, ETAG, FakeDns, failures, honest, stat_and_fetch
 from tests.upstream.conversation import Asked, Serve, Upstream, Wire, listening, part, response, upstream
@@ -92,6 +93,21 @@ async def test_dns_may_take_longer_than_connecting(open_source, store: Upstream)
 
     source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=slow, connect_timeout_seconds=0.2)
     await stat_and_fetch(source, f"http://store.test:{store.port}/x")
+
+
+async def test_request_is_not_repeated_while_dns_is_silent(open_source, monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+
+    async def pause(seconds: float) -> None:
+        pauses.append(seconds)
+
+    async def silent(host: str, port: int) -> Sequence[Address]:
+        return await asyncio.Future()
+
+    monkeypatch.setattr("app.upstream.policy.dns.TIMEOUT_SECONDS", 0.01)
+    source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=silent, retries=RetryPolicy(sleep=pause))
+    await failures(source, "http://store.test/x", match="DNS did not answer for store.test")
+    assert pauses == []
 
 
 async def test_all_addresses_refuse(open_source) -> None:

@@ -1,11 +1,10 @@
-import asyncio
 from collections.abc import Sequence
 from ipaddress import ip_address
 
 import pytest
 
 from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
-from app.upstream.policy.guard import Guard, HostPattern, Policy, resolve
+from app.upstream.policy.guard import Guard, HostPattern, Policy
 from app.upstream.policy.proxies import Proxies, Proxy
 from app.upstream.policy.url import Address, UpstreamUrl
 from tests.upstream.connecting import FakeDns
@@ -212,20 +211,6 @@ def test_invalid_url_is_not_counted_as_refusal() -> None:
     assert refused == []
 
 
-async def test_failing_empty_and_silent_dns() -> None:
-    async def failing(host: str, port: int) -> Sequence[Address]:
-        raise OSError(-2, "Name or service not known")
-
-    async def silent(host: str, port: int) -> Sequence[Address]:
-        await asyncio.Event().wait()
-        return []
-
-    for dns in (failing, FakeDns([]), silent):
-        guard_under_test = Guard(Policy(), Proxies(), on_refused=lambda _: None, resolve=dns, timeout_seconds=0.05)
-        with pytest.raises(UpstreamUnavailable, match=r"a\.example"):
-            await guard_under_test.addresses("a.example", 443)
-
-
 @pytest.mark.parametrize("scheme", ["http", "socks5", "socks5h"])
 @pytest.mark.parametrize(
     ("url", "reason"),
@@ -251,10 +236,6 @@ def test_listed_name_is_allowed_behind_proxy() -> None:
     proxy = Proxy.parse("http://proxy.example:3128")
     guard_under_test, _ = guard(Policy(allow=patterns("*.internal")), proxies=Proxies(http=proxy))
     assert guard_under_test.proxy_for(guard_under_test.url("http://a.internal/")) == proxy
-
-
-async def test_system_resolver() -> None:
-    assert ip_address("127.0.0.1") in await resolve("localhost", 80)
 
 
 REGISTRY = "registry.corp"

@@ -12,23 +12,20 @@ Likewise, the hosts in containerd's mirror file for a registry are allowed only 
 only these and do not ask DNS again, because the second answer may differ (DNS rebinding).
 """
 
-import asyncio
 import re
-import socket
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Self
 
-from app.errors import BadRequest, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
+from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
 from app.settings.values import split_host_port
 from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
+from app.upstream.policy.dns import Resolve
 from app.upstream.policy.proxies import Proxies, Proxy
 from app.upstream.policy.url import Address, Origin, UpstreamUrl, literal
-
-Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
 
 # Names that do not exist on the Internet: RFC 6761 (localhost), RFC 6762 (local), RFC 8375 (home.arpa), ICANN's
 # resolution 2024.07.29.06 (internal: Google's metadata service is metadata.google.internal), and names with a single
@@ -177,9 +174,7 @@ class Guard:
         proxies: from `HTTP_PROXY` and similar variables. Behind a proxy, only the host in the URL is checked, because
             the proxy resolves it.
         on_refused: called with the reason of each refusal, for `peerd_upstream_refused_total`.
-        resolve: DNS; an argument, so that tests can change its answers.
-        timeout_seconds: how long DNS may take. For each name server in /etc/resolv.conf that does not respond, the
-            system waits five seconds before it asks the next one.
+        resolve: DNS, as `Lookups.addresses`.
     """
 
     def __init__(
@@ -189,13 +184,11 @@ class Guard:
         *,
         on_refused: Callable[[str], None],
         resolve: Resolve,
-        timeout_seconds: float = 12.0,
     ) -> None:
         self._policy = policy
         self._proxies = proxies
         self._on_refused = on_refused
         self._resolve = resolve
-        self._timeout_seconds = timeout_seconds
         # A file of a thousand chunks is requested by the same URL a thousand times, and neither policy nor proxies
         # change.
         self._allowed_urls = lru_cache(_ALLOWED_URLS_MAX)(lambda text: self._checked(UpstreamUrl.parse(text)))
@@ -278,16 +271,7 @@ class Guard:
     async def _resolved(self, host: str, port: int) -> Sequence[Address]:
         if (address := literal(host)) is not None:
             return [address]
-        try:
-            async with asyncio.timeout(self._timeout_seconds):
-                found = await self._resolve(host, port)
-        except TimeoutError as error:
-            raise UpstreamDown(f"DNS did not answer for {host} within {self._timeout_seconds} s") from error
-        except OSError as error:
-            raise UpstreamDown(f"DNS has no address for {host}: {error.strerror}") from error
-        if not found:
-            raise UpstreamDown(f"DNS has no address for {host}")
-        return found
+        return await self._resolve(host, port)
 
     def _policy_for(self, url: UpstreamUrl) -> Policy:
         return self._policy.with_mirror(url.origin) if url.referrer == url.origin else self._policy
@@ -298,13 +282,6 @@ class Guard:
         if proxy is not None:
             policy.check_proxied_name(url.origin.host, url.origin.port)
         return url
-
-
-async def resolve(host: str, port: int) -> Sequence[Address]:
-    """The addresses of `host`, in the order to try them (RFC 6724). Resolves in a thread. Raises OSError."""
-    loop = asyncio.get_running_loop()
-    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(ip_address(sockaddr[0]) for *_, sockaddr in found))
 
 
 def _first_of_each_family(addresses: Sequence[Address]) -> tuple[Address, ...]:
