@@ -14,6 +14,7 @@ from app.server.for_clients import serve_clients
 from app.server.for_peers import serve_peers
 from app.server.listener import Listener
 from app.server.messages import App, Message, Receive, Send
+from app.server.sockets import LOCALHOST
 
 
 class Listeners:
@@ -33,9 +34,11 @@ class Listeners:
 
     async def __aenter__(self) -> Self:
         # Metrics first, so that this listener closes last.
-        for name, seconds in (("metrics", 0.0), ("hub", self._drain_seconds), ("http", self._drain_seconds)):
+        for name in ("metrics", "hub", LOCALHOST, "http"):
             if (bound := self._sockets.get(name)) is not None:
-                serving = serve_clients(f"--{name}-addr", bound, partial(self._respond, name), drain_seconds=seconds)
+                app = "http" if name == LOCALHOST else name
+                seconds = 0.0 if name == "metrics" else self._drain_seconds
+                serving = serve_clients(f"--{app}-addr", bound, partial(self._respond, app), drain_seconds=seconds)
                 self._opened[name] = await self._stack.enter_async_context(serving)
         return self
 

@@ -104,24 +104,31 @@ class Inherited:
         for listener in self._listeners:
             listener.set_inheritable(False)
 
-    def take(self, address: Address) -> socket.socket | None:
-        """The socket that listens at `address`, if any. Raises OSError if the host name cannot be resolved."""
+    def take(self, address: Address, *, is_dual_stack: bool) -> socket.socket | None:
+        """The socket that listens at `address`, if any. Raises OSError if the host name cannot be resolved.
+
+        `is_dual_stack`: whether an IPv6 socket must also accept IPv4.
+        """
         wanted = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)[0][4][:2]
-        for listener in list(self._listeners):
-            found = listener.getsockname()[:2]
-            if found == wanted:
+        at_port = [listener for listener in self._listeners if listener.getsockname()[1] == wanted[1]]
+        for listener in at_port:
+            if listener.getsockname()[:2] == wanted and _is_dual_stack(listener) == is_dual_stack:
                 self._listeners.remove(listener)
                 return listener
-            if found[1] == wanted[1]:  # It may prevent binding this port at another address.
-                self._listeners.remove(listener)
-                listener.shutdown(socket.SHUT_RDWR)  # Ends listening now; the former process may close it later.
-                listener.close()
+        for listener in at_port:  # They may prevent binding this port at another address.
+            self._listeners.remove(listener)
+            listener.shutdown(socket.SHUT_RDWR)  # Ends listening now; the former process may close it later.
+            listener.close()
         return None
 
     def close_rest(self) -> None:
         """Close the sockets that were not taken."""
         while self._listeners:
             self._listeners.pop().close()
+
+
+def _is_dual_stack(listener: socket.socket) -> bool:
+    return listener.family == socket.AF_INET6 and not listener.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
 
 
 async def take_over(folder: Path, *, obstacle: Callable[[], str | None], ended: asyncio.Event) -> Inherited:

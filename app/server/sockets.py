@@ -1,29 +1,49 @@
-"""The listening sockets of a node, by the names of their options."""
+"""The listening sockets of a node."""
 
 import errno
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
 
 from app.server.handover import Inherited
 from app.server.limits import connections_max
 from app.settings import Address, Settings
+
+LOCALHOST = "localhost"
+"""The name of the second socket of an `--http-addr` at `[::1]` or `[::]`, which listens at 127.0.0.1.
+
+The mirror files must call such a node `localhost`, and on some systems, such as Ubuntu, that is only 127.0.0.1.
+"""
 
 
 class ListenError(Exception):
     """A listener cannot be opened."""
 
 
-def bind(name: str, address: Address, inherited: Inherited | None = None) -> socket.socket:
-    """Listen at `address`, on an inherited socket if there is one. Raises ListenError with the option and the cause."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """Where a socket listens, and the option that says so. With `is_dual_stack`, `[::]` also accepts IPv4."""
+
+    option: str
+    address: Address
+    is_dual_stack: bool = False
+
+
+def bind(endpoint: Endpoint, inherited: Inherited | None = None) -> socket.socket:
+    """Listen, on an inherited socket if there is one. Raises ListenError with the option and the cause."""
+    address = endpoint.address
     try:
-        if inherited is not None and (listener := inherited.take(address)) is not None:
+        listener = inherited.take(address, is_dual_stack=endpoint.is_dual_stack) if inherited else None
+        if listener is not None:
             return listener
-        listener = socket.create_server((address.host, address.port), family=family, backlog=connections_max())
+        listener = _create_server(endpoint)
     except OSError as error:
         advice = "; stop the program that uses it, or set another address" if error.errno == errno.EADDRINUSE else ""
-        raise ListenError(f"{name}: cannot listen on {address}: {error.strerror or error}{advice}") from error
+        raise ListenError(
+            f"{endpoint.option}: cannot listen on {address}: {error.strerror or error}{advice}"
+        ) from error
     if address.is_loopback:
         # BBR, the default on some hosts, paces packets with timers. That is useless on loopback, and costs a tenth of
         # the throughput. Every process may choose Reno (tcp(7)), except in sandboxes. Accepted connections inherit it.
@@ -32,15 +52,38 @@ def bind(name: str, address: Address, inherited: Inherited | None = None) -> soc
     return listener
 
 
-def addresses_of(settings: Settings) -> dict[str, Address]:
-    """The addresses at which a node listens, except for gossip, whose socket gRPC opens."""
-    addresses = {
-        "http": settings.http_addr,
+def endpoints_of(settings: Settings) -> dict[str, Endpoint]:
+    """Where a node listens, by name. Gossip and Serf open their own sockets, whose wildcards accept both families."""
+    http = settings.http_addr
+    endpoints = {"http": Endpoint("--http-addr", http)}
+    if http.host in {"::1", "::"} and http.port != 0:
+        endpoints[LOCALHOST] = Endpoint(f"--http-addr {http}, as localhost", Address("127.0.0.1", http.port))
+    for_other_hosts = {
         "metrics": settings.metrics_addr,
         "hub": settings.hub_addr,
         "peer": None if settings.alone else settings.peer_addr,
     }
-    return {name: address for name, address in addresses.items() if address is not None}
+    for name, address in for_other_hosts.items():
+        if address is not None:
+            endpoints[name] = _reachable_at(settings.advertise_host, f"--{name}-addr", address)
+    return endpoints
+
+
+def _reachable_at(advertised_host: str, option: str, address: Address) -> Endpoint:
+    """The endpoint for `address`. A wildcard also covers the advertised address, at which others look for this node.
+
+    It accepts both families only if that is necessary, because a firewall may protect only one.
+    """
+    if address.is_wildcard and _is_other_family(advertised_host, address.host) and socket.has_dualstack_ipv6():
+        return Endpoint(option, Address("::", address.port), is_dual_stack=True)
+    return Endpoint(option, address)
+
+
+def _is_other_family(host: str, wildcard: str) -> bool:
+    try:
+        return ip_address(host).version != ip_address(wildcard).version
+    except ValueError:  # A name.
+        return False
 
 
 @contextmanager
@@ -51,8 +94,7 @@ def listening(settings: Settings, inherited: Inherited) -> Iterator[Mapping[str,
     """
     with ExitStack() as stack:
         listeners = {
-            name: stack.enter_context(bind(f"--{name}-addr", address, inherited))
-            for name, address in addresses_of(settings).items()
+            name: stack.enter_context(bind(endpoint, inherited)) for name, endpoint in endpoints_of(settings).items()
         }
         inherited.close_rest()
         yield listeners
@@ -68,21 +110,32 @@ def check_addresses(settings: Settings) -> None:
 
     An address in use is not an error, because the process that listens there may hand it over.
     """
-    for name, address in addresses_of(settings).items():
-        if not _is_taken(address):
-            bind(f"--{name}-addr", address).close()
+    for endpoint in endpoints_of(settings).values():
+        if not _is_taken(endpoint):
+            bind(endpoint).close()
 
 
 def taken_address(settings: Settings) -> Address | None:
     """An address of this node at which another process listens, if any."""
-    addresses = [*addresses_of(settings).values(), *([] if settings.alone else [settings.gossip_addr])]
-    return next(filter(_is_taken, addresses), None)
+    endpoints = list(endpoints_of(settings).values())
+    if not settings.alone:
+        endpoints.append(Endpoint("--gossip-addr", settings.gossip_addr))
+    return next((endpoint.address for endpoint in endpoints if _is_taken(endpoint)), None)
 
 
-def _is_taken(address: Address) -> bool:
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+def _is_taken(endpoint: Endpoint) -> bool:
     try:
-        socket.create_server((address.host, address.port), family=family).close()
+        _create_server(endpoint).close()
     except OSError as error:
         return error.errno == errno.EADDRINUSE
     return False
+
+
+def _create_server(endpoint: Endpoint) -> socket.socket:
+    address = endpoint.address
+    return socket.create_server(
+        (address.host, address.port),
+        family=socket.AF_INET6 if ":" in address.host else socket.AF_INET,
+        backlog=connections_max(),
+        dualstack_ipv6=endpoint.is_dual_stack,
+    )

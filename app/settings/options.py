@@ -7,6 +7,7 @@ import shutil
 import socket
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, Self
@@ -85,18 +86,17 @@ def _list(sentence: str) -> Any:
 
 
 def _advertise_host(given: dict[str, Any]) -> str:
-    """The host of `--peer-addr`; if that is a wildcard, the source address of the default route."""
+    """The host of `--peer-addr`; if that is a wildcard, the source address of the default route, IPv4 first."""
     listener = given.get("peer_addr")
     if isinstance(listener, Address) and not listener.is_wildcard:
         return listener.host
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            # Connecting a datagram socket sends nothing, but the kernel chooses a route (192.0.2.0/24 is reserved by
-            # RFC 5737).
-            probe.connect(("192.0.2.1", 9))
-        except OSError:
-            return "127.0.0.1"
-        return str(probe.getsockname()[0])
+    # Connecting a datagram socket sends nothing, but the kernel chooses a route. Both addresses are reserved for
+    # documentation (RFC 5737, RFC 3849).
+    for family, elsewhere in ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1")):
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((elsewhere, 9))
+            return str(probe.getsockname()[0])
+    return "127.0.0.1"
 
 
 class Options(BaseModel):

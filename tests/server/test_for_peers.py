@@ -30,7 +30,7 @@ from app.server.certificates import Certificates
 from app.server.for_peers import serve_peers
 from app.server.listener import Listener
 from app.server.messages import CLIENT_NAMES
-from app.server.sockets import bind
+from app.server.sockets import Endpoint, bind
 from app.settings import Address
 from tests.server.responding import Serve, begin
 from tests.server.serving import send_file, until
@@ -66,7 +66,7 @@ def sending(fd: int) -> Callable[..., Any]:
 
 def listening(own: Certificates, app: Any, *, drain_seconds: float = 1) -> AbstractAsyncContextManager[Listener]:
     """A listener with small send buffers, so that most pieces are sent in parts."""
-    bound = bind("test", Address("127.0.0.1", 0))
+    bound = bind(Endpoint("test", Address("127.0.0.1", 0)))
     bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 << 10)
     return serve_peers("test", bound, app, tls=own, drain_seconds=drain_seconds)
 

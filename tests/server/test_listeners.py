@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from app.server.handover import Inherited, take_over
-from app.server.sockets import ListenError, bind, check_addresses
+from app.server.sockets import Endpoint, ListenError, bind, check_addresses
 from app.settings import Address, load_settings
 
 
@@ -16,7 +16,7 @@ def test_inherited_port_can_be_bound_at_another_host() -> None:
     with socket.create_server(("0.0.0.0", 0)) as former:
         port = former.getsockname()[1]
         inherited = Inherited(listeners=[os.dup(former.fileno())])
-        with bind("--http-addr", Address("127.0.0.1", port), inherited) as listener:
+        with bind(Endpoint("--http-addr", Address("127.0.0.1", port)), inherited) as listener:
             assert listener.getsockname() == ("127.0.0.1", port)
 
 
@@ -43,10 +43,10 @@ def test_only_loopback_connections_get_another_congestion_control() -> None:
         return one.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).rstrip(b"\0")
 
     with (
-        bind("--http-addr", Address("127.0.0.1", 0)) as listener,
+        bind(Endpoint("--http-addr", Address("127.0.0.1", 0))) as listener,
         socket.create_connection(listener.getsockname()),
         listener.accept()[0] as accepted,
     ):
         assert algorithm(accepted) == b"reno"
-    with bind("--peer-addr", Address("0.0.0.0", 0)) as listener, socket.socket() as default:
+    with bind(Endpoint("--peer-addr", Address("0.0.0.0", 0))) as listener, socket.socket() as default:
         assert algorithm(listener) == algorithm(default)

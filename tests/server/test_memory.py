@@ -12,7 +12,7 @@ from starlette.responses import PlainTextResponse
 from app.server import limits
 from app.server.for_clients import serve_clients
 from app.server.listener import RECEIVE_BUFFER_BYTES, Listener
-from app.server.sockets import bind
+from app.server.sockets import Endpoint, bind
 from app.settings import Address
 from tests.server.responding import begin, respond
 from tests.server.serving import for_clients, for_peers, send_file, until
@@ -128,7 +128,7 @@ async def test_stalled_clients_keep_little_of_a_file_in_memory(tmp_path) -> None
         sending += 1
         await send_file(send, file.fileno(), 0, size)
 
-    bound = bind("test", Address("127.0.0.1", 0))
+    bound = bind(Endpoint("test", Address("127.0.0.1", 0)))
     bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16 << 10)
     with (tmp_path / "data").open("w+b") as file, ExitStack() as stack:
         file.truncate(size)
@@ -144,7 +144,7 @@ async def test_stalled_clients_keep_little_of_a_file_in_memory(tmp_path) -> None
 
 
 async def test_receive_buffer_is_fixed() -> None:
-    bound = bind("test", Address("127.0.0.1", 0))
+    bound = bind(Endpoint("test", Address("127.0.0.1", 0)))
     with socket.socket() as fixed:
         fixed.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 3 * RECEIVE_BUFFER_BYTES)

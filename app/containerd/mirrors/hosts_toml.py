@@ -121,8 +121,8 @@ def node_url(host: str, port: int) -> str:
     """The URL at which containerd reaches this node. `host` and `port` are those of `--http-addr`.
 
     containerd 1.6 ignores a whole file if the name of a table contains `]`, even quoted or escaped (go-toml 1; tested).
-    So the URL cannot contain an IPv6 address, but it can contain `localhost`, and Go tries all addresses of that. If
-    ::1 is not among them, `peerd doctor` reports that the node does not answer.
+    So the URL cannot contain an IPv6 address, but it can contain `localhost`. The node then listens at 127.0.0.1 too,
+    because not every system gives that name to ::1.
     """
     match host:
         case "0.0.0.0":
