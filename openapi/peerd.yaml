@@ -408,7 +408,11 @@ paths:
       operationId: get_version
       tags: [mirror]
       summary: Check API version
-      description: OCI distribution-spec, end-1. Clients send this request first to check that the server supports the protocol.
+      description: |
+        OCI distribution-spec, end-1. Clients send this request first to check that the server supports the protocol.
+
+        A request with the `Cache-Control` of peerd's mirror files (`max-stale` or `stale-if-error`) gets a 404. `nerdctl login` sends
+        it to each host of such a file, and would take a 200 for the registry's acceptance of any password.
       parameters:
         - $ref: "#/components/parameters/CorrelationId"
       responses: &version_responses
@@ -418,6 +422,7 @@ paths:
             Docker-Distribution-Api-Version: { $ref: "#/components/headers/DistributionApiVersion" }
             X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
             X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
+        "404": { $ref: "#/components/responses/OciUnsupported" }
     head:
       operationId: head_version
       x-handler: get_version

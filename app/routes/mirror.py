@@ -48,8 +48,13 @@ _BLOB_TYPE = "application/octet-stream"
 _INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 
 
-async def get_version(_request: Request) -> Response:
-    """`/v2/`: tells clients that this is a registry."""
+async def get_version(request: Request) -> Response:
+    """`/v2/`: tells clients that this is a registry, unless they would take that for a successful login.
+
+    nerdctl checks a password at each host of a mirror file in turn, and stores it after the first 200.
+    """
+    if _is_from_mirror_file(request):
+        return oci_error(404, "UNSUPPORTED", "this node is a mirror, and cannot check a login at the registry")
     return Response("{}", media_type="application/json", headers=API_VERSION)
 
 
@@ -245,6 +250,11 @@ def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
     if "max-stale" in directives:
         return Staleness.ALWAYS
     return Staleness.NEVER if "max-stale=0" in directives and not air_gapped else Staleness.IN_OUTAGE
+
+
+def _is_from_mirror_file(request: Request) -> bool:
+    """Whether a request has the `Cache-Control` that peerd's mirror files set for this node."""
+    return request.headers.get("cache-control", "").startswith(("max-stale", "stale-if-error"))
 
 
 def _turn(request: Request) -> Turn | None:

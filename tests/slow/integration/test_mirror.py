@@ -4,12 +4,14 @@ import asyncio
 import json
 import re
 import threading
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
 
+from app.containerd.mirrors.hosts_toml import Mirror, install
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.nodes import Node, wait_until_agreed
@@ -59,6 +61,18 @@ def code_of(reply: Reply) -> str:
 def test_api_version(node: Node, path: str, method: str) -> None:
     reply = node.ask(path, method=method)
     assert (reply.status, reply.headers["docker-distribution-api-version"]) == (200, "registry/2.0")
+
+
+@pytest.mark.parametrize(
+    "mirror",
+    [Mirror("http://node.test", "https://ghcr.io", registry="ghcr.io"), Mirror("http://node.test", None)],
+    ids=["one registry", "_default"],
+)
+def test_login_through_a_mirror_file_is_left_to_the_registry(node: Node, mirror: Mirror) -> None:
+    hosts = tomllib.loads(install("", mirror))["host"]
+    entries = [table for url, table in hosts.items() if url.startswith(mirror.url)]
+    assert [node.ask("/v2/", headers=table["header"]).status for table in entries] == [404, 404]
+    assert node.ask("/v2/", headers={"OCI-Namespace": "ghcr.io"}).status == 200
 
 
 @pytest.mark.parametrize("reference", ["latest", MANIFEST_DIGEST])
