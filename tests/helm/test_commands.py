@@ -66,7 +66,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def uses_own_ca(line: str) -> bool:
     """Whether a command is in the section on own certificates, which needs a new cluster."""
-    return any(arguments in line for arguments in ("create ", "label ", "certs init", "existingSecret"))
+    return any(arguments in line for arguments in ("create ", "label ", "certs init", "gitops.yaml"))
 
 
 def mirrored_registries(cluster: Cluster) -> list[set[str]]:
@@ -76,6 +76,7 @@ def mirrored_registries(cluster: Cluster) -> list[set[str]]:
 
 def test_commands_for_own_certificates(cluster: Cluster, tmp_path: Path) -> None:
     administrator = Administrator(cluster, tmp_path, filter(uses_own_ca, LINES))
+    (tmp_path / "gitops.yaml").write_text(Page.named("docs/gitops.md").blocks("yaml")[0])
     for command in list(administrator.remaining):
         administrator.run(command)
     for name in cluster.hosts:
@@ -88,7 +89,8 @@ def test_commands_for_own_certificates(cluster: Cluster, tmp_path: Path) -> None
     assert cluster.api.get(("secrets", "peerd-ns", "peerd-ca")) is None
     files = mirrored_registries(cluster)
     assert all(files)
-    administrator.shell("helm uninstall --no-hooks peerd")
+    administrator.shell("helm template peerd ./deploy/helm -f gitops.yaml | kubectl delete --wait=false -f -")
+    assert cluster.programs == {}
     assert mirrored_registries(cluster) == files
 
 

@@ -2,6 +2,8 @@
 
 import json
 import re
+import shutil
+from pathlib import Path
 from typing import Any
 
 import click
@@ -460,6 +462,24 @@ class TestUninstall:
             "peerd-uninstall-wait",
         ], "other objects would remain after a failure and with --no-hooks"
         assert len({weight(one) for one in hooks}) == 3
+
+    def test_argo_cd_does_not_wait_for_dead_nodes(self, rendered: Rendered) -> None:
+        """It waits until each hook is healthy. Any other DaemonSet needs a pod on every node for that."""
+        assert only(rendered("defaults"), "DaemonSet", "peerd-restore")["spec"]["updateStrategy"] == {
+            "type": "OnDelete"
+        }
+
+    def test_only_the_helm_program_is_asked_to_print_logs(self, rendered: Rendered, tmp_path: Path) -> None:
+        annotation = "helm.sh/hook-output-log-policy"
+        assert annotation in only(rendered("defaults"), "Job", "peerd-uninstall-wait")["metadata"]["annotations"]
+        # Helm as a library, as in Flux, has a version without a commit. No option of the program sets that.
+        chart = shutil.copytree(CHART, tmp_path / "chart")
+        (chart / "templates" / "as-library.yaml").write_text(
+            '{{ $root := omit . "Capabilities" }}'
+            '{{ $_ := set $root "Capabilities" (dict "HelmVersion" (dict "GitCommit" "")) }}'
+            '{{ include "peerd.uninstallJob" (dict "root" $root "step" "flux" "weight" "0" "daemonSet" "a" "app" "a") }}'
+        )
+        assert annotation not in only(template(chart), "Job", "peerd-uninstall-flux")["metadata"]["annotations"]
 
     def test_script(self, rendered: Rendered) -> None:
         script = only(rendered("defaults"), "ConfigMap", "peerd-uninstaller")["data"]["uninstall.py"]

@@ -15,6 +15,9 @@ spec:
   selector:
     matchLabels:
       app: peerd-restore
+  # With another strategy, Argo CD would wait for a pod on every node, also on dead ones. The last Job does the waiting.
+  updateStrategy:
+    type: OnDelete
   template:
     metadata:
       labels:

@@ -22,8 +22,11 @@ metadata:
     {{- include "peerd.labels" .root | nindent 4 }}
   annotations:
     {{- include "peerd.hook" .weight | nindent 4 }}
+    {{- /* Only builds of the program `helm` name their commit. Flux uses Helm's library, and its helm-controller 1.4 to 1.6 crashes on this annotation. */}}
+    {{- if .root.Capabilities.HelmVersion.GitCommit }}
     # Helm 3.18 and newer then print which nodes were skipped.
     helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
+    {{- end }}
 spec:
   # Helm does not delete a Job that has failed.
   ttlSecondsAfterFinished: 600
