@@ -51,7 +51,7 @@ test-packages:
 
 # With a low priority, because it can use all cores, and the other steps only one each.
 test-go:
-	nice scripts/go_programs.sh containerd
+	nice scripts/go_programs.sh containerd oras
 
 test-conda:
 	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd crane oras

@@ -13,6 +13,7 @@ packages() {
             module=github.com/containerd/containerd/v2/cmd
             echo "$module/containerd@$version $module/ctr@$version $module/containerd-shim-runc-v2@$version"
             ;;
+        oras) echo "oras.land/oras/cmd/oras@v1.3.6" ;;
         *)
             echo "$0: unknown program $1" >&2
             return 1
@@ -37,7 +38,7 @@ for name in "$@"; do
     wanted=$(packages "$name")
     folder=$cache/$name-${wanted##*@}
     if [ ! -d "$folder" ] && ! command -v go >/dev/null; then
-        echo "A current containerd is built with Go: install Go" >&2
+        echo "A current $name is built with Go: install Go" >&2
     elif [ -d "$folder" ] || install "$folder" "$wanted"; then
         echo "$folder"
     else

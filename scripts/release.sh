@@ -38,8 +38,9 @@ exists() {
 refuse() { fail "$1:$version exists, but not from this commit. A release is never replaced; raise the version"; }
 
 # attached SUBJECT TYPE prints the digest of the first such artifact, if there is one.
+# oras calls the list `referrers` from 1.3 on, and `manifests` before.
 attached() {
-    oras discover --artifact-type "$2" --format 'go-template={{range .manifests}}{{.digest}}{{break}}{{end}}' "$1"
+    oras discover --artifact-type "$2" --format 'go-template={{range or .referrers .manifests}}{{.digest}}{{break}}{{end}}' "$1"
 }
 sbom_of() { echo "peerd-$version-$(echo "$1" | tr / -).spdx.json"; }
 

@@ -15,6 +15,7 @@ from app import __version__
 from tests.helm.chart import helm_program
 from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
+from tests.support.go_programs import folder_of
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port
 from tests.support.registry import Registry, running_registry
@@ -56,7 +57,7 @@ PYTHON = """for folder; do :; done; echo $$ >"$folder/peerd-0.whl" """
 class Clone:
     """A repository with the files that a release reads."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, oras: Path) -> None:
         self.path = home / "clone"
         self.dist = self.path / "dist"
         self._environment = {"HOME": str(home), "PATH": f"{home / 'bin'}:{os.environ['PATH']}", "PLAIN_HTTP": "true"}
@@ -65,7 +66,7 @@ class Clone:
             (self.path / name).parent.mkdir(exist_ok=True)
             shutil.copy(ROOT / name, self.path / name)
         for name, body in {
-            "bin/oras": f'"{conda_folder("oras")}/oras" "$@"',
+            "bin/oras": f'"{oras}" "$@"',
             "bin/helm": f'"{helm_program()}" "$@"',
             "bin/buildah": BUILDAH,
             "bin/syft": SYFT,
@@ -104,7 +105,7 @@ class Clone:
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Clone:
-    return Clone(tmp_path)
+    return Clone(tmp_path, conda_folder("oras") / "oras")
 
 
 @pytest.fixture
@@ -121,6 +122,16 @@ def scripted() -> Iterator[Origin]:
         for name in (IMAGE, CHART):
             origin.at(f"/v2/{name}/blobs/uploads/", always(response(202, Location=upload)))
         yield origin
+
+
+def test_release_can_be_repeated_with_a_current_oras(tmp_path: Path, registry: Registry) -> None:
+    clone = Clone(tmp_path, folder_of("oras") / "oras")
+    files = clone.release(registry.netloc)
+    assert clone.release(registry.netloc) == files
+    discover = (
+        f"oras discover --plain-http --format json --platform linux/amd64 {registry.netloc}/{IMAGE}:{__version__}"
+    )
+    assert len(json.loads(clone.output(discover))["referrers"]) == 1
 
 
 def test_release_is_completed_after_failures_and_never_replaced(clone: Clone, registry: Registry) -> None:
