@@ -37,7 +37,7 @@ venv: $(VENV)/.installed-dev  ## Create .venv with all development tools
 
 demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where their bytes come from
 	@$(BIN)/peerd demo $(DEMO)
-	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page. README.md explains how to install peerd in a cluster."
+	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page."
 
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
 	$(PYTEST) -m "not system and not slow" $(TESTS)

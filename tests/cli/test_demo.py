@@ -1,21 +1,26 @@
 """The demo: its images, the counters of its registry, and the check of its results."""
 
+import io
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from rich.console import Console
 
 from app.cli import main
+from app.cli.demo_output import show_totals, show_verdict
 from app.content.manifest_document import Platform
 from app.demo.image import Image, make_image
 from app.demo.registry import Registry
-from app.demo.steps import Row, SentBlob, Step, problems_in
+from app.demo.steps import SentBlob, Step, Traffic, problems_in
 from tests.support.waiting import becomes_true
 from tests.support.wire import Wire
 
@@ -74,15 +79,10 @@ class TestRegistry:
         assert (status, headers["content-range"]) == (416, f"bytes */{len(blob.data)}")
 
 
-def row(node: str, *, peer: int, upstream: int) -> Row:
-    served = {"cache": 0, "peer": peer, "upstream": upstream}
-    return Row(node, 1.0, peer + upstream, "8 digests", served, {"peer": peer, "upstream": upstream})
-
-
 GOOD = Step(
     "in turn",
-    (row("node-1", peer=0, upstream=100), row("node-2", peer=95, upstream=5), row("node-3", peer=100, upstream=0)),
-    (SentBlob("a", 100, 1, 100), SentBlob("b", 50, 3, 51)),
+    (Traffic("node-1", 200, 0, 390), Traffic("node-2", 10, 190, 0), Traffic("node-3", 0, 200, 0)),
+    (SentBlob("a", 150, 150), SentBlob("b", 50, 51)),
 )
 
 
@@ -91,21 +91,37 @@ class TestProblems:
         assert problems_in(GOOD) == []
 
     def test_too_few_bytes_from_peers_are_a_problem(self) -> None:
-        rows = (GOOD.rows[0], row("node-2", peer=94, upstream=6), GOOD.rows[2])
-        (fault,) = problems_in(replace(GOOD, rows=rows))
+        traffic = (GOOD.traffic[0], Traffic("node-2", 12, 188, 0), GOOD.traffic[2])
+        (fault,) = problems_in(replace(GOOD, traffic=traffic))
         assert fault.startswith("node-2 got only 94.0%")
 
     @pytest.mark.parametrize("sent", [99, 102, 200], ids=["less than once", "a little more", "twice"])
     def test_blob_not_sent_exactly_once_is_a_problem(self, sent: int) -> None:
-        (fault,) = problems_in(replace(GOOD, blobs=(SentBlob("a", 100, 1, sent),)))
+        (fault,) = problems_in(replace(GOOD, blobs=(SentBlob("a", 100, sent),)))
         assert f"sent {sent} bytes of a" in fault
 
-    def test_copies_are_counted_over_all_blobs(self) -> None:
-        assert replace(GOOD, blobs=(SentBlob("a", 100, 1, 100), SentBlob("b", 100, 1, 200))).copies == 1.5
+
+class TestOutput:
+    COSTLY = replace(GOOD, blobs=(SentBlob("a", 150, 430), SentBlob("b", 50, 50)))
+
+    @staticmethod
+    def printed(show: Callable[[Sequence[Step], Console], None], *steps: Step) -> str:
+        output = io.StringIO()
+        show(steps, Console(file=output, force_terminal=True, color_system="standard", no_color=False, highlight=False))
+        return output.getvalue()
+
+    def test_totals_include_every_step(self) -> None:
+        assert re.findall(r"[\d.]+ \w*B", self.printed(show_totals, GOOD, self.COSTLY)) == ["1.2 KiB", "681 B"]
+
+    def test_verdict_is_green_only_if_every_step_cost_one_copy(self) -> None:
+        green = "\x1b[32m"
+        assert green in self.printed(show_verdict, GOOD, GOOD)
+        verdict = self.printed(show_verdict, GOOD, self.COSTLY)
+        assert green not in verdict
+        assert "step 2 cost 2.40 copies" in verdict
 
 
 def test_too_small_image_is_refused() -> None:
-    """The demo would fail at its last step, because an empty file has no ranges."""
     result = CliRunner().invoke(main, ["demo", "--image-size", "0"])
     assert result.exit_code == 2
     assert "'0' is too small" in result.output
@@ -131,7 +147,10 @@ def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
     code = demo.wait(120)
     output = (tmp_path / "log").read_text()
     assert code == 0, output
-    assert output.count("Upstream copies: ") == 3
+    assert len(re.findall(r"The registry sent [\d.]+ copies for 3 nodes", output)) == 2
+    assert re.search(r"would have sent +12\.\d MiB", output)
+    assert len(output.splitlines()) < 24
+    assert max(map(len, output.splitlines())) <= 80
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
 
 

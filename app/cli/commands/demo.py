@@ -8,16 +8,15 @@ from pathlib import Path
 
 import click
 from rich.console import Console
-from rich.table import Table
 
+from app.cli.demo_output import show_step, show_totals, show_verdict
 from app.cli.options import ExampleCommand, parsed_by
-from app.cli.texts import bytes_text, new_table, share_text
 from app.demo.nodes import Cluster, NodeFailed, RunningNode
 from app.demo.registry import Registry, serving
-from app.demo.steps import REGISTRY, REPOSITORY, Step, problems_in, run_steps
+from app.demo.steps import REGISTRY, REPOSITORY, problems_in, run_steps
 from app.settings.values import parse_size
 
-_IMAGE_BYTES_MIN = 1024  # A quarter of it is the file of which the demo reads ranges.
+_IMAGE_BYTES_MIN = 1024
 
 
 def _size(text: str) -> int:
@@ -45,13 +44,13 @@ _SIZE = parsed_by(_size, "expected a size, e.g. 64MiB")
 def command(*, count: int, keep: bool, image_size: int) -> None:
     """Run a cluster and a registry on this machine, and show where the bytes come from.
 
-    The demo pulls an image through each node in turn, then another image through all nodes at once, and reads ranges of
-    a file as overlaybd does. Exits with 0 if all bytes were correct, all nodes but the first got at least 95 % of the
-    first image from peers, and the registry sent each of its blobs once.
+    The nodes pull an image one after another, and then a new image at the same time. Exits with 0 if all bytes were
+    correct, all nodes but the first got at least 95 % of the first image from peers, and the registry sent each of its
+    blobs once. If the second image costs more than 1.1 copies, as on an overloaded machine, the last line says so.
     """
     # Treat SIGTERM like Ctrl-C, so that the nodes are stopped.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    console = Console()
+    console = Console(highlight=False)
     steps = []
     registry = Registry()
     with tempfile.TemporaryDirectory(prefix="peerd-demo-") as directory, serving(registry):
@@ -59,49 +58,20 @@ def command(*, count: int, keep: bool, image_size: int) -> None:
         with Cluster(Path(directory), REGISTRY, registry.port) as cluster:
             for _ in range(count):
                 cluster.add_node()
-            for step in run_steps(cluster, registry, image_size):
+            for number, step in enumerate(run_steps(cluster, registry, image_size), 1):
                 steps.append(step)
-                _show(step, console)
+                show_step(number, step, console)
+            show_totals(steps, console)
+            problems = problems_in(steps[0])
+            if not problems:
+                show_verdict(steps, console)
             if keep:
                 try:
                     _wait_for_interrupt(cluster.nodes, registry, Path(directory))
                 except KeyboardInterrupt:
                     click.echo("Stopping …")
-    if problems := problems_in(steps[0]):
+    if problems:
         raise NodeFailed("\n".join(problems))
-    console.print(
-        "[green]All digests are correct. All nodes but the first got the image from peers, and the registry sent the image once.[/]"
-    )
-
-
-def _show(step: Step, console: Console) -> None:
-    table = _table(step.title, "node", "seconds", "bytes", "cache", "peers", "upstream", "peers %", "verified")
-    for row in step.rows:
-        table.add_row(
-            row.node,
-            f"{row.seconds:.2f}",
-            bytes_text(row.size),
-            *(bytes_text(row.served.get(source, 0)) for source in ("cache", "peer", "upstream")),
-            share_text(row.served.get("peer", 0), row.size),
-            row.checked,
-        )
-    console.print(table)
-    sent = _table("Sent by the registry", "blob", "size", "requests", "sent", "copies")
-    for blob in step.blobs:
-        sent.add_row(blob.name, bytes_text(blob.size), str(blob.requests), bytes_text(blob.sent), f"{blob.copies:.2f}")
-    console.print(sent)
-    console.print(
-        f"Upstream copies: {step.copies:.2f}. The nodes received {bytes_text(step.received('upstream'))} from upstream and "
-        f"{bytes_text(step.received('peer'))} from each other.\n"
-    )
-
-
-def _table(title: str, first: str, *numbers: str) -> Table:
-    """Create a table that fits in 80 columns: a name, then numbers."""
-    table = new_table(title, first, *(f"{heading} " for heading in numbers))
-    for column in table.columns:
-        column.no_wrap, column.overflow = True, "ellipsis"
-    return table
 
 
 def _wait_for_interrupt(nodes: list[RunningNode], registry: Registry, directory: Path) -> None:
