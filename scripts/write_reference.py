@@ -12,6 +12,7 @@ import click
 
 from app import cli
 from app.settings import Settings
+from app.settings.helm import HELM_VALUES
 from app.settings.loading import is_list, notation_of, option_of, shown_default
 from app.settings.options import GROUPS
 
@@ -20,70 +21,6 @@ BEGIN = "<!-- options: written by scripts/write_reference.py from app/settings; 
 END = "<!-- end of options -->"
 # The page explains these once.
 EXPLAINED = ("SIZE", "TIME", "HOST:PORT")
-# The value below `peerd` that sets each option in the chart.
-HELM_VALUES = {
-    "http_addr": "addresses.http",
-    "metrics_addr": "addresses.metrics",
-    "hub_addr": "addresses.hub",
-    "hub_allow": "hubAllow",
-    "peer_addr": "addresses.peer",
-    "gossip_addr": "addresses.gossip",
-    "advertise_host": None,
-    "node_name": None,
-    "zone": "zone",
-    "membership": "membership",
-    "join": "join",
-    "serf_bind": "addresses.serf",
-    "serf_rpc_addr": "serf.rpcAddr",
-    "serf_rpc_auth_file": "serf.rpcAuthSecret",
-    "serf_previous_port": "serf.previousPort",
-    "serf_key_file": "serf.existingSecret",
-    "filter_fp_rate": "filterFalsePositiveRate",
-    "tls_ca": "tls.volume",
-    "tls_cert": "tls.volume",
-    "tls_key": "tls.volume",
-    "insecure_peers": None,
-    "cache_dir": "cache.hostPath",
-    "cache_size": "cache.size",
-    "cache_min_free": "cache.minFree",
-    "chunk_size": "cache.chunkSize",
-    "prefetch": "cache.prefetch",
-    "keep_file": "keep",
-    "keep_interval": "keepInterval",
-    "keep_grace": "keepGrace",
-    "node_label": None,
-    "registry": "upstream.registries",
-    "default_registry": "upstream.defaultRegistry",
-    "hub": "upstream.hubs",
-    "tag_ttl": "upstream.tagTTL",
-    "trust_peer_tags": "upstream.trustPeerTags",
-    "registry_auth": "upstream.credentialsSecret",
-    "pull_through": "upstream.pullThrough",
-    "upstream_allow": "upstream.allow",
-    "upstream_deny_unlisted": "upstream.denyUnlisted",
-    "upstream_ca": "upstream.caConfigMap",
-    "air_gapped": "upstream.airGapped",
-    "consent": "upstream.consent",
-    "consent_ttl": "upstream.consentTTL",
-    "mirror_timeout": "upstream.mirrorTimeout",
-    "containerd_socket": "containerd.socket",
-    "containerd_namespace": "containerd.namespace",
-    "containerd_content_dir": "containerd.contentDir",
-    "share_filter": "containerd.shareFilter",
-    "prepare": "prepare",
-    "hosts": "hosts",
-    "hosts_dir": "containerd.hostsDir",
-    "containerd_config": "containerd.config",
-    "startup_taint": "startupTaint.key",
-    "download_limit": "downloads.limit",
-    "cluster_upstream_limit": "upstream.clusterLimit",
-    "upload_limit": "uploads.limit",
-    "max_uploads": "uploads.max",
-    "drain_timeout": "drainSeconds",
-    "take_over": "takeOver",
-    "log_level": "logLevel",
-    "log_format": "logFormat",
-}
 COMMANDS_HEAD = """# Commands
 
 <!-- written by scripts/write_reference.py from app/cli; `make generate` writes it again -->
