@@ -17,7 +17,9 @@ from app.configured import certificates_of, opened_upstream
 from app.consent.build import Consent
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs
-from app.doctor.watch import watched_mirroring
+from app.content.manifest_document import BlobDescriptor
+from app.doctor.chart import Release
+from app.doctor.health import Health
 from app.hub.hub import open_hubs
 from app.keeping.build import Keeping
 from app.keeping.facts import Facts
@@ -28,6 +30,7 @@ from app.observability.history import History
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
 from app.observability.request import RequestLog
+from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
 from app.operations.loads import load_of
@@ -81,7 +84,7 @@ async def running(
         sockets = stack.enter_context(listening(settings, inherited))
         listeners = await stack.enter_async_context(Listeners(sockets, settings.drain_timeout))
         base = await _open(settings, environ, sockets.get("peer"), stack)
-        node, for_peers = await _build(settings, base, stack, recent_errors, read_labels)
+        node, for_peers = await _build(settings, base, stack, recent_errors, read_labels, Release.of(environ))
         node.doors |= bound(sockets)
 
         app = application(node)
@@ -93,9 +96,7 @@ async def running(
 
         # Last, when this node can serve: containerd reads the mirror files at its next pull.
         await stack.enter_async_context(kept_mirrors(settings, base.threads.disk))
-        node.mirroring = await stack.enter_async_context(
-            watched_mirroring(settings, base.threads.disk, base.metrics.set_mirror_faults)
-        )
+        await stack.enter_async_context(node.health.watching())
         stack.enter_context(handover.offered(settings.cache_dir))
         node.state = "ready"
         yield node
@@ -147,7 +148,12 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
 
 
 async def _build(
-    settings: Settings, base: _Base, stack: AsyncExitStack, recent_errors: RecentErrors, read_labels: ReadLabels | None
+    settings: Settings,
+    base: _Base,
+    stack: AsyncExitStack,
+    recent_errors: RecentErrors,
+    read_labels: ReadLabels | None,
+    release: Release | None,
 ) -> tuple[Node, App | None]:
     """Build the parts, from the sources up. Returns what clients use, and the application for other nodes."""
     cache, upstream, gossip, metrics, threads = base.cache, base.upstream, base.gossip, base.metrics, base.threads
@@ -161,6 +167,14 @@ async def _build(
     client = stack.enter_context(closing(PeerClient(settings.node_name, base.certificates, threads.peers)))
     cluster = Cluster(settings, gossip, client, store, shared, upstream, metrics=metrics, tasks=tasks, rng=_RANDOM)
 
+    # What the node reports about itself
+    savings = SavingsCounter(settings, copies)
+    health = Health(settings, release, store, cluster.others, metrics=metrics, disk=threads.disk)
+
+    def written_to_containerd(layer: BlobDescriptor) -> None:
+        savings.unpacked(layer.size)
+        health.bypasses.supplies.add(layer.digest, layer.size)
+
     # Reading, behind the gate
     core = Core(
         settings,
@@ -168,7 +182,7 @@ async def _build(
         cluster.sources,
         names=base.advertiser.holder(),
         tally=metrics,
-        from_upstream=copies.record_upstream_bytes,
+        from_upstream=savings.from_upstream,
         threads=threads,
         tasks=tasks,
     )
@@ -189,7 +203,7 @@ async def _build(
     hubs = open_hubs(settings.hub, upstream.hub_api, core, consent.own_access, consent.labels)
 
     # Background work. It ends before what it uses, and keeping also before a handover.
-    jobs, pursuits, load = Tasks(), Tasks(), partial(load_of, cache, metrics, copies)
+    jobs, pursuits, load = Tasks(), Tasks(), partial(load_of, cache, metrics, savings, copies)
     operations = Operations(
         settings, core, consent, hubs, store, cluster.others, load=load, threads=threads, tasks=jobs, rng=_RANDOM
     )
@@ -204,6 +218,7 @@ async def _build(
         consent,
         operations.puller,
         has_clients=lambda: bool(transfers),
+        on_written=written_to_containerd,
         read_labels=read_labels,
         tasks=pursuits,
         rng=_RANDOM,
@@ -217,6 +232,8 @@ async def _build(
         hubs=hubs,
         operations=operations,
         goals=goals,
+        health=health,
+        savings=savings,
         copies=copies,
         history=History(metrics, tasks),
         recent_errors=recent_errors,
@@ -228,7 +245,7 @@ async def _build(
         certificates=base.certificates,
         doors={"metrics": None, "hub": None, "peer": None, "gossip": gossip.me.gossip_addr if gossip else None},
     )
-    calls = [*operations.routes, *keeping.routes]
+    calls = [*operations.routes, *keeping.routes, *health.routes]
     return node, cluster.listener(core, consent, hubs, threads, calls) if gossip else None
 
 

@@ -17,6 +17,7 @@ PeerdError
 │   ├── UpstreamRefused             401, 403: it requires another credential
 │   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
 │   │   ├── UpstreamDown                no connection, no response, or 5xx: an outage
+│   │   │   └── UpstreamUnresolved          DNS gives no address
 │   │   ├── UpstreamRejected            another 4xx, such as 400 for an expired signature
 │   │   └── UpstreamUntrusted           its certificate is not trusted
 │   └── UpstreamForbidden           this node's own policy forbids requests to this host
@@ -119,6 +120,10 @@ class UpstreamUnavailable(UpstreamError):
 
 class UpstreamDown(UpstreamUnavailable):
     """Upstream has an outage, as far as this node can tell: no address, no connection, no response, or status 5xx."""
+
+
+class UpstreamUnresolved(UpstreamDown):
+    """DNS does not answer, or has no address for upstream's name."""
 
 
 class UpstreamRejected(UpstreamUnavailable):

@@ -908,6 +908,8 @@ paths:
                 members: { alive: 3, failed: 0, left: 1 }
                 transfers: 1
                 saved_upstream_bytes: 81301825
+                balance: { delivered: 84447553, upstream: 3145728, bypassed: 0 }
+                report: { nodes: 1, findings: [], unknown: [], remedy: null }
                 recent_errors:
                   - { at: "2025-06-01T09:20:11Z", message: "account.blob.core.windows.net keeps answering 503", count: 3 }
         "500": { $ref: "#/components/responses/InternalError" }
@@ -944,6 +946,7 @@ paths:
                       served: { cache: 17301504, containerd: 0, peer: 64000321, upstream: 3145728 }
                       received: { peer: 64000321, upstream: 3145728 }
                       uploaded: 25165824
+                      balance: { delivered: 84447553, upstream: 3145728, bypassed: 0 }
                   - name: node-b
                     zone: westeurope-2
                     state: alive
@@ -972,7 +975,38 @@ paths:
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Savings" }
-              example: { nodes: 4, unanswered: [], served_bytes: 268435456, upstream_bytes: 67108864, saved_share: 0.75 }
+              example: { nodes: 4, unanswered: [], served_bytes: 201326592, delivered_bytes: 268435456, upstream_bytes: 67108864, bypassed_bytes: 0, saved_share: 0.75 }
+        "500": { $ref: "#/components/responses/InternalError" }
+
+  /api/v1/findings:
+    get:
+      operationId: get_findings
+      tags: [operations]
+      summary: List what keeps nodes from sharing
+      description: Asks all live members, which takes at most 20 seconds. `/api/v1/status` has the findings of this node alone.
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "200":
+          description: The findings of the nodes that answered.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Report" }
+              example:
+                nodes: 3
+                findings:
+                  - verdict: warning
+                    subject: registry.example
+                    seen: "downloads bypassed peerd: it is not mirrored"
+                    advice: add it to --hosts
+                    lines: []
+                    size_bytes: 67108864
+                    addition: { option: hosts, value: registry.example }
+                    nodes: [node-a, node-b]
+                unknown:
+                  - { why: its version of peerd reports no findings, nodes: [node-d] }
+                remedy: "--hosts 'docker.io registry.example'"
         "500": { $ref: "#/components/responses/InternalError" }
 
   /api/v1/items:
@@ -2203,14 +2237,82 @@ components:
         saved_upstream_bytes:
           type: integer
           description: >-
-            Bytes sent to this node's clients minus bytes downloaded from upstream. Negative on a node that downloaded more for other nodes
+            `delivered` minus `upstream` of `balance`. Negative on a node that downloaded more for other nodes
             than for its own clients. The sum over all nodes is what the cluster saved.
+        balance: { $ref: "#/components/schemas/Balance" }
+        report: { $ref: "#/components/schemas/Report" }
         recent_errors:
           type: array
           description: The latest warnings and errors in the node's log, newest first. `--log-level` applies.
           maxItems: 20
           default: []
           items: { $ref: "#/components/schemas/LoggedError" }
+    Balance:
+      type: object
+      description: What a node has saved and missed since its start, in bytes. `peerd selftest` does not count.
+      required: [delivered, upstream, bypassed]
+      properties:
+        delivered: { type: integer, minimum: 0, description: "Sent to clients, or given to containerd to be unpacked before a pull." }
+        upstream: { type: integer, minimum: 0, description: "Received from upstream, also in advance." }
+        bypassed: { type: integer, minimum: 0, description: Layers that containerd has pulled without the node. }
+    Report:
+      type: object
+      description: What keeps one node, or the nodes of the cluster, from sharing.
+      required: [nodes, findings, unknown, remedy]
+      properties:
+        nodes: { type: integer, minimum: 0, description: How many nodes have reported. }
+        findings:
+          type: array
+          description: Failures first. Equal findings of several nodes are listed once.
+          items: { $ref: "#/components/schemas/Finding" }
+        unknown:
+          type: array
+          description: The nodes that have not reported. They may or may not work.
+          items: { $ref: "#/components/schemas/UnknownNodes" }
+        remedy:
+          type: [string, "null"]
+          description: "The Helm command, or without the chart the options, with the additions of all findings; null if there are none."
+    Finding:
+      type: object
+      description: A problem, and what to do about it.
+      required: [verdict, subject, seen, advice, lines, size_bytes, nodes]
+      properties:
+        verdict: { type: string, enum: [warning, failed], description: "`failed` if it needs a repair; a warning may pass, or be intended." }
+        subject: { type: string, description: "A registry, a node or a setting." }
+        seen: { type: string, description: What the nodes have observed. }
+        advice: { type: [string, "null"], description: "What to do. Under the chart, it names Helm values instead of options." }
+        lines:
+          type: array
+          description: The text to write where `advice` says.
+          items: { type: string }
+        size_bytes: { type: integer, minimum: 0, description: How much content it is about on all these nodes; 0 if that does not apply. }
+        addition:
+          description: Its part of the report's remedy.
+          default: null
+          oneOf:
+            - { $ref: "#/components/schemas/Addition" }
+            - { type: "null" }
+        nodes:
+          type: array
+          description: The nodes that report it.
+          items: { type: string }
+    Addition:
+      type: object
+      description: An item that the list of an option lacks.
+      required: [option, value]
+      properties:
+        option: { type: string, description: "The option, e.g. `hosts` or `upstream_allow`." }
+        value: { type: string, pattern: "^[!-~]+$", description: The item. }
+    UnknownNodes:
+      type: object
+      description: Nodes whose findings are missing for the same reason.
+      required: [why, nodes]
+      properties:
+        why: { type: string, description: "The reason, for people." }
+        nodes:
+          type: array
+          description: Their names.
+          items: { type: string }
     LoggedError:
       type: object
       description: A log message. Repeated messages are combined.
@@ -2351,6 +2453,7 @@ components:
         served: { $ref: "#/components/schemas/BytesBySource" }
         received: { $ref: "#/components/schemas/ReceivedBytes" }
         uploaded: { type: integer, minimum: 0, description: Sent to other nodes. }
+        balance: { $ref: "#/components/schemas/Balance" }
 
     Savings:
       type: object
@@ -2363,10 +2466,12 @@ components:
           description: Live nodes that did not answer. They are not counted.
           items: { type: string }
         served_bytes: { type: integer, minimum: 0, description: Sent to clients. }
-        upstream_bytes: { type: integer, minimum: 0, description: "Received from upstream, also in advance." }
+        delivered_bytes: { type: integer, minimum: 0, description: "`served_bytes`, and the layers that containerd unpacked before a pull." }
+        upstream_bytes: { type: integer, minimum: 0, description: "Received from upstream, also in advance, but not from `peerd selftest`." }
+        bypassed_bytes: { type: integer, minimum: 0, description: Layers that containerd has pulled without peerd. They are in no other sum. }
         saved_share:
           type: [number, "null"]
-          description: 1 minus `upstream_bytes` divided by `served_bytes`, which may be negative; null until a client has read something.
+          description: 1 minus `upstream_bytes` divided by `delivered_bytes`, which may be negative; null until a client has read something.
 
     GoalList:
       type: object

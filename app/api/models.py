@@ -52,6 +52,33 @@ class HubError(BaseModel):
     error: Annotated[str, Field(description="The error message.")]
 
 
+class Balance(BaseModel):
+    """What a node has saved and missed since its start, in bytes. `peerd selftest` does not count."""
+
+    model_config = ConfigDict(frozen=True)
+    delivered: Annotated[
+        int, Field(description="Sent to clients, or given to containerd to be unpacked before a pull.", ge=0)
+    ]
+    upstream: Annotated[int, Field(description="Received from upstream, also in advance.", ge=0)]
+    bypassed: Annotated[int, Field(description="Layers that containerd has pulled without the node.", ge=0)]
+
+
+class Addition(BaseModel):
+    """An item that the list of an option lacks."""
+
+    model_config = ConfigDict(frozen=True)
+    option: Annotated[str, Field(description="The option, e.g. `hosts` or `upstream_allow`.")]
+    value: Annotated[str, Field(description="The item.", pattern="^[!-~]+$")]
+
+
+class UnknownNodes(BaseModel):
+    """Nodes whose findings are missing for the same reason."""
+
+    model_config = ConfigDict(frozen=True)
+    why: Annotated[str, Field(description="The reason, for people.")]
+    nodes: Annotated[list[str], Field(description="Their names.")]
+
+
 class LoggedError(BaseModel):
     """A log message. Repeated messages are combined."""
 
@@ -131,6 +158,7 @@ class MemberLoad(BaseModel):
     served: BytesBySource
     received: ReceivedBytes
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
+    balance: Balance | None = None
 
 
 class Savings(BaseModel):
@@ -140,11 +168,20 @@ class Savings(BaseModel):
     nodes: Annotated[int, Field(description="How many nodes are counted.", ge=1)]
     unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
     served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
-    upstream_bytes: Annotated[int, Field(description="Received from upstream, also in advance.", ge=0)]
+    delivered_bytes: Annotated[
+        int | None, Field(description="`served_bytes`, and the layers that containerd unpacked before a pull.", ge=0)
+    ] = None
+    upstream_bytes: Annotated[
+        int, Field(description="Received from upstream, also in advance, but not from `peerd selftest`.", ge=0)
+    ]
+    bypassed_bytes: Annotated[
+        int | None,
+        Field(description="Layers that containerd has pulled without peerd. They are in no other sum.", ge=0),
+    ] = None
     saved_share: Annotated[
         float | None,
         Field(
-            description="1 minus `upstream_bytes` divided by `served_bytes`, which may be negative; null until a client has read something."
+            description="1 minus `upstream_bytes` divided by `delivered_bytes`, which may be negative; null until a client has read something."
         ),
     ]
 
@@ -354,6 +391,27 @@ class OciError(BaseModel):
     ]
     message: Annotated[str, Field(description="The error message.")]
     detail: Annotated[OciErrorDetail | None, Field(description="How to fix the error, if known.")]
+
+
+class Finding(BaseModel):
+    """A problem, and what to do about it."""
+
+    model_config = ConfigDict(frozen=True)
+    verdict: Annotated[
+        Literal["warning", "failed"],
+        Field(description="`failed` if it needs a repair; a warning may pass, or be intended."),
+    ]
+    subject: Annotated[str, Field(description="A registry, a node or a setting.")]
+    seen: Annotated[str, Field(description="What the nodes have observed.")]
+    advice: Annotated[
+        str | None, Field(description="What to do. Under the chart, it names Helm values instead of options.")
+    ]
+    lines: Annotated[list[str], Field(description="The text to write where `advice` says.")]
+    size_bytes: Annotated[
+        int, Field(description="How much content it is about on all these nodes; 0 if that does not apply.", ge=0)
+    ]
+    addition: Annotated[Addition | None, Field(description="Its part of the report's remedy.")] = None
+    nodes: Annotated[list[str], Field(description="The nodes that report it.")]
 
 
 class Node(BaseModel):
@@ -575,29 +633,23 @@ class OciErrors(BaseModel):
     errors: Annotated[list[OciError], Field(description="A list with one error.", min_length=1)]
 
 
-class Status(BaseModel):
-    """The status of one node. Byte counts start at 0 when the node starts."""
+class Report(BaseModel):
+    """What keeps one node, or the nodes of the cluster, from sharing."""
 
     model_config = ConfigDict(frozen=True)
-    node: Node
-    cache: Cache
-    bytes: Bytes
-    members: MemberCounts
-    transfers: Annotated[int, Field(description="Number of running transfers to clients.", ge=0)]
-    saved_upstream_bytes: Annotated[
-        int,
+    nodes: Annotated[int, Field(description="How many nodes have reported.", ge=0)]
+    findings: Annotated[
+        list[Finding], Field(description="Failures first. Equal findings of several nodes are listed once.")
+    ]
+    unknown: Annotated[
+        list[UnknownNodes], Field(description="The nodes that have not reported. They may or may not work.")
+    ]
+    remedy: Annotated[
+        str | None,
         Field(
-            description="Bytes sent to this node's clients minus bytes downloaded from upstream. Negative on a node that downloaded more for other nodes than for its own clients. The sum over all nodes is what the cluster saved."
+            description="The Helm command, or without the chart the options, with the additions of all findings; null if there are none."
         ),
     ]
-    recent_errors: Annotated[
-        list[LoggedError],
-        Field(
-            description="The latest warnings and errors in the node's log, newest first. `--log-level` applies.",
-            max_length=20,
-            validate_default=True,
-        ),
-    ] = []
 
 
 class MemberList(BaseModel):
@@ -621,20 +673,47 @@ class GoalList(BaseModel):
     ]
 
 
-class StatusEvent(BaseModel):
-    """This node's status has changed."""
-
-    model_config = ConfigDict(frozen=True)
-    event: Annotated[Literal["status"], Field(description="The event's name.")]
-    data: Status
-
-
 class MembersEvent(BaseModel):
     """A member has joined, left or changed."""
 
     model_config = ConfigDict(frozen=True)
     event: Annotated[Literal["members"], Field(description="The event's name.")]
     data: MemberList
+
+
+class Status(BaseModel):
+    """The status of one node. Byte counts start at 0 when the node starts."""
+
+    model_config = ConfigDict(frozen=True)
+    node: Node
+    cache: Cache
+    bytes: Bytes
+    members: MemberCounts
+    transfers: Annotated[int, Field(description="Number of running transfers to clients.", ge=0)]
+    saved_upstream_bytes: Annotated[
+        int,
+        Field(
+            description="`delivered` minus `upstream` of `balance`. Negative on a node that downloaded more for other nodes than for its own clients. The sum over all nodes is what the cluster saved."
+        ),
+    ]
+    balance: Balance | None = None
+    report: Report | None = None
+    recent_errors: Annotated[
+        list[LoggedError],
+        Field(
+            description="The latest warnings and errors in the node's log, newest first. `--log-level` applies.",
+            max_length=20,
+            validate_default=True,
+        ),
+    ] = []
+
+
+class StatusEvent(BaseModel):
+    """This node's status has changed."""
+
+    model_config = ConfigDict(frozen=True)
+    event: Annotated[Literal["status"], Field(description="The event's name.")]
+    data: Status
 
 
 class Event(RootModel[Union[StatusEvent, MembersEvent, TransfersEvent, ImagesEvent]]):

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, NamedTuple, Self
 
 from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, StrictBool
 
-from app.api.models import Item
+from app.api.models import Finding, Item
 from app.content.byte_range import chunk_count
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.reference import ALL_FILES, Selection
@@ -22,12 +22,16 @@ REFERENCES_MAX = 100
 PARTS_MAX = 800
 """Maximum number of digests in a document. An index of 20 platforms with 30 layers each has 641."""
 
+FINDINGS_MAX = 200
+"""Maximum number of findings of one node."""
+
 COUNT_MAX = 1 << 60
 """Maximum number of bytes in a counter: more than any node transfers, and small enough to add up over all nodes."""
 
 PullState = Literal["waiting", "running", "finished", "failed"]
 GoalState = Literal["waiting", "fetching", "unpacking", "ready", "failed", "skipped"]
 GoalReason = Literal["kept", "prepared"]
+ReachFault = Literal["connection", "certificate", "silence"]
 
 _Digests = Annotated[
     frozenset[DigestText],
@@ -185,7 +189,11 @@ _Received = Annotated[Received, PlainValidator(_from_row), PlainSerializer(_to_r
 class Load(Document):
     """Cache size and traffic of a node since its start, in bytes.
 
-    `from_upstream` lists what upstream has sent to the node recently, newest first.
+    Attributes:
+        from_upstream: what upstream has sent to the node recently, newest first.
+        unpacked: layers that the node has written to containerd, without a request.
+        selftest: the part of `received_upstream` that came from `peerd selftest`.
+        bypassed: layers that containerd has pulled without the node.
     """
 
     cache_used: Count
@@ -198,6 +206,32 @@ class Load(Document):
     received_upstream: Count
     uploaded: Count
     from_upstream: Annotated[tuple[_Received, ...], Field(max_length=CONTENTS_REPORTED_MAX)] = ()
+    unpacked: Count = 0
+    selftest: Count = 0
+    bypassed: Count = 0
+
+    @property
+    def served(self) -> int:
+        """The bytes of all responses to clients."""
+        return self.served_cache + self.served_containerd + self.served_peer + self.served_upstream
+
+    @property
+    def delivered(self) -> int:
+        """All that clients have got."""
+        return self.served + self.unpacked
+
+    @property
+    def upstream(self) -> int:
+        """All that a real upstream has sent."""
+        return max(0, self.received_upstream - self.selftest)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeHealth(Document):
+    """The findings of a node, and the neighbours that it cannot reach."""
+
+    findings: Annotated[tuple[Finding, ...], Field(max_length=FINDINGS_MAX)]
+    unreachable: Mapping[str, ReachFault]
 
 
 @dataclass(frozen=True, slots=True)

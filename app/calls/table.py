@@ -66,6 +66,7 @@ PURGE = Call("POST", "/orders/purge", documents.PurgeInstruction, documents.Purg
 PULL = Call("POST", "/orders/bring", documents.PullInstruction, documents.PullProgress, is_instruction=True)
 PROGRESS = Call("GET", "/orders/bring/{id}", documents.JobId, documents.PullProgress)
 LOAD = Call("GET", "/load", Document, documents.Load)
+HEALTH = Call("POST", "/health", Document, documents.NodeHealth)
 ITEMS = Call("POST", "/items", documents.ItemsRequest, documents.NodeItems)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)

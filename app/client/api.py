@@ -8,7 +8,18 @@ from urllib.parse import quote
 import httpx
 from pydantic import BaseModel, ValidationError
 
-from app.api.models import GoalList, ItemList, MemberList, Preheat, Purge, Savings, Status, TransferList
+from app.api.models import (
+    GoalList,
+    ItemList,
+    MemberList,
+    Preheat,
+    Purge,
+    Report,
+    Savings,
+    Status,
+    TransferList,
+    UnknownNodes,
+)
 from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
 from app.content.reference import ALL_FILES, Selection
 
@@ -43,6 +54,14 @@ def savings(node: Node) -> Savings:
     if (found := _if_known(node, Savings, "/api/v1/savings")) is None:
         raise NodeUnreachable(f"{node.url} runs an older version of peerd, which shows this only on its web page")
     return found
+
+
+def findings(node: Node) -> Report:
+    """Return the findings of all nodes. Of an older version of peerd, they are unknown."""
+    if (found := _if_known(node, Report, "/api/v1/findings")) is not None:
+        return found
+    unknown = UnknownNodes(why="its version of peerd reports no findings", nodes=[status(node).node.name])
+    return Report(nodes=0, findings=[], unknown=[unknown], remedy=None)
 
 
 def goals(node: Node, reference: str | None = None) -> GoalList | None:

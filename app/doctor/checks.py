@@ -21,7 +21,8 @@ from app.calls.table import LOAD
 from app.client import api
 from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recognise
 from app.containerd.mirrors import mirror_url, node_url
-from app.doctor.finding import Finding, Severity, counted, failed, ok, size_text, warning
+from app.doctor.chart import Release, worded
+from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
 from app.doctor.mirroring import check_logins, examine_mirroring, nearest_existing, observe_mirroring
 from app.doctor.overlaybd import check_overlaybd
 from app.doctor.pem import PemUnreadable, read_certificates, read_key
@@ -43,14 +44,35 @@ _TIME_ERROR = 5
 _GOSSIP_ALPN = "h2"
 
 
-def examine(settings: Settings, node: Node, overlaybd_config: Path, now: dt.datetime) -> Iterator[Finding]:
-    """All findings, in the order in which an operator should deal with them. Takes seconds if something is silent."""
+@dataclass(frozen=True, slots=True)
+class Examination:
+    """The findings of the checks, followed by those that only the running node knows, and its remedy."""
+
+    findings: list[Finding]
+    remedy: str | None
+
+
+def examine(
+    settings: Settings, node: Node, overlaybd_config: Path, now: dt.datetime, release: Release | None = None
+) -> Examination:
+    """Run all checks. Takes seconds if something is silent."""
     try:
         recognise(node)
         status = api.status(node)
         about_node = check_node(node.url, status)
     except PeerdError as error:
         status, about_node = None, failed("node", str(error), None)
+    findings = [worded(one, release) for one in _checks(settings, node, status, about_node, overlaybd_config, now)]
+    if status is None or status.report is None:
+        return Examination(findings, None)
+    observed = [Finding.of_api(one) for one in status.report.findings]
+    return Examination([*findings, *(one for one in observed if one not in findings)], status.report.remedy)
+
+
+def _checks(
+    settings: Settings, node: Node, status: Status | None, about_node: Finding, overlaybd_config: Path, now: dt.datetime
+) -> Iterator[Finding]:
+    """In the order in which an operator should deal with them."""
     url, listener = mirror_url(settings), settings.http_addr
     if status:
         # The node may run with other options than these.
@@ -60,8 +82,6 @@ def examine(settings: Settings, node: Node, overlaybd_config: Path, now: dt.date
     for findings in examine_mirroring(mirroring).values():
         yield from findings
     yield from check_logins(mirroring)
-    if status and status.node.unmirrored:
-        yield Finding("other registries", Severity.WARNING, status.node.unmirrored)
     if mirroring.mirrors:
         yield check_endpoint(url)
     if overlaybd := check_overlaybd(overlaybd_config, listener, (socket.gethostname(), settings.advertise_host)):

@@ -2,6 +2,9 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import NamedTuple, Self
+
+from app.api import models
 
 
 class Severity(StrEnum):
@@ -12,9 +15,16 @@ class Severity(StrEnum):
     FAILED = "failed"
 
 
+class Addition(NamedTuple):
+    """An item that the list of an option lacks. `option` is a field of `Settings`."""
+
+    option: str
+    value: str
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One line of `peerd doctor`.
+    """One line of `peerd doctor`, `peerd status` and the web page.
 
     Attributes:
         subject: what was checked, e.g. `config_path`.
@@ -22,6 +32,8 @@ class Finding:
         seen: what was found, as a clause.
         advice: what to do, as an imperative; None if there is nothing to do, or `seen` says it.
         lines: the exact text to write where `advice` says.
+        size_bytes: how much content it is about; 0 if that is unknown or does not apply.
+        addition: the part of `advice` that a command can carry out.
     """
 
     subject: str
@@ -29,17 +41,48 @@ class Finding:
     seen: str
     advice: str | None = None
     lines: tuple[str, ...] = ()
+    size_bytes: int = 0
+    addition: Addition | None = None
+
+    @classmethod
+    def of_api(cls, found: models.Finding) -> Self:
+        """The finding that a node has sent."""
+        addition = Addition(found.addition.option, found.addition.value) if found.addition else None
+        verdict = Severity(found.verdict)
+        return cls(found.subject, verdict, found.seen, found.advice, tuple(found.lines), found.size_bytes, addition)
+
+    def to_api(self, nodes: list[str]) -> models.Finding:
+        """The document for a warning or a failure that these nodes report."""
+        return models.Finding(
+            verdict="failed" if self.verdict is Severity.FAILED else "warning",
+            subject=self.subject,
+            seen=self.seen,
+            advice=self.advice,
+            lines=list(self.lines),
+            size_bytes=self.size_bytes,
+            addition=models.Addition(option=self.addition.option, value=self.addition.value) if self.addition else None,
+            nodes=nodes,
+        )
 
     @property
     def line(self) -> str:
         """Everything except the verdict, on one line."""
-        text = f"{self.subject}: {self.seen}; {self.advice}" if self.advice else f"{self.subject}: {self.seen}"
-        return " ".join([text, *(line.strip() for line in self.lines)])
+        return " ".join([self._sentence, *(line.strip() for line in self.lines)])
+
+    @property
+    def _sentence(self) -> str:
+        size = f" ({size_text(self.size_bytes)})" if self.size_bytes else ""
+        advice = f"; {self.advice}" if self.advice else ""
+        return f"{self.subject}{size}: {self.seen}{advice}"
 
     def __str__(self) -> str:
-        advice = f"; {self.advice}" if self.advice else ""
-        lines = "".join(f"\n             {line}" for line in self.lines)
-        return f"{self.verdict:<7}  {self.subject}: {self.seen}{advice}{lines}"
+        lines = "".join(f"\n             {_printable(line)}" for line in self.lines)
+        return f"{self.verdict:<7}  {_printable(self._sentence)}{lines}"
+
+
+def _printable(text: str) -> str:
+    """Another node's text must not control the terminal."""
+    return "".join(character if character.isprintable() else " " for character in text)
 
 
 def ok(subject: str, seen: str) -> Finding:

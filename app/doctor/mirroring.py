@@ -152,7 +152,7 @@ def check_config(facts: ConfigFacts, version: str | None) -> Finding:
         return failed(
             subject,
             f"{facts.path} names {names}, and mirror files are written to {facts.mirror_folder}",
-            f"set --hosts-dir {config.config_path[0]} (in the chart: peerd.containerd.hostsDir) or leave it out, and run `peerd hosts install`",
+            f"set --hosts-dir {config.config_path[0]} or leave it out, and run `peerd hosts install`",
         )
     if config.is_joined and not facts.is_linked:
         return failed(
@@ -201,7 +201,7 @@ def check_mirror_file(facts: MirrorFileFacts, url: str) -> Finding:
     advice = f"run `peerd hosts install --hosts {facts.registry}`"
     if not facts.is_writable:
         folder = facts.file.parent.parent
-        advice = f"let peerd write to {folder} (in the chart: peerd.containerd.hostsDir), then {advice}"
+        advice = f"let peerd write to {folder}, or set --hosts-dir, then {advice}"
     if facts.error is not None:
         return failed(subject, facts.error, "correct the file, then " + advice)
     if facts.hosts is None:
@@ -226,8 +226,8 @@ def check_logins(facts: MirroringFacts) -> list[Finding]:
         warning(
             f"login at {host}",
             f"containerd does not send peerd the password in registry.configs of {facts.config.path}, so private images are not shared",
-            "give pods a pull secret, or name the file with the password in --registry-auth (in the chart: "
-            "peerd.upstream.credentialsSecret), which lets all clients of this node pull them",
+            "give pods a pull secret, or name the file with the password in --registry-auth, "
+            "which lets all clients of this node pull them",
         )
         for host in facts.unknown_passwords
     ]
@@ -238,8 +238,11 @@ def unmirrored_text(found: Sequence[Unmirrored], hosts: Sequence[MirroredRegistr
     if not found:
         return None
     pulls = ", ".join(f"{one.registry} ({counted(one.images, 'image')}, {size_text(one.size_bytes)})" for one in found)
-    value = " ".join([*(str(one).removeprefix("https://") for one in hosts), *(one.registry for one in found)])
-    return f'pulls from {pulls} bypass peerd; to share them, set peerd.hosts (without the chart: --hosts) to "{value}"'
+    value = " ".join(dict.fromkeys([*map(str, hosts), *(one.registry.lower() for one in found)]))
+    advice = f'set peerd.hosts (without the chart: --hosts) to "{value}"'
+    if any(one.registry != one.registry.lower() for one in found):
+        advice = f"write registries in lower case in the names of images, and {advice}"
+    return f"pulls from {pulls} bypass peerd; to share them, {advice}"
 
 
 def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFacts:
@@ -305,10 +308,12 @@ def _modified_at(path: Path) -> float:
         return 0.0
 
 
-def observe_mirrors(settings: Settings, running: Release | None = None) -> tuple[MirrorFileFacts, ...]:
-    """What containerd, of the release `running`, reads for each registry that should be mirrored."""
+def observe_mirrors(
+    settings: Settings, running: Release | None = None, registries: Sequence[str] = ()
+) -> tuple[MirrorFileFacts, ...]:
+    """What containerd, of the release `running`, reads for `registries`, or else for all that should be mirrored."""
     folder, folders = mirror_folder(settings), search_path(settings)
-    names = [one.name for one in mirrored_registries(settings, folder)]
+    names = registries or [one.name for one in mirrored_registries(settings, folder)]
     return tuple(_observe_mirror(folders, folder.path, name, running) for name in names)
 
 

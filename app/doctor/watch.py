@@ -5,13 +5,16 @@ The checks are those of `peerd doctor`. The log has one line for each change, an
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
+from typing import Protocol, TypeVar
 
-from app.concurrency.tasks import Tasks
+from app.containerd.config import Release
+from app.doctor import causes
+from app.doctor.bypasses import Bypasses
 from app.doctor.finding import Finding, Severity
-from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring, observe_mirroring
+from app.doctor.mirroring import MirroringFacts, check_logins, examine_mirroring, observe_mirroring, observe_mirrors
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -20,8 +23,14 @@ CHECK_SECONDS = 30.0
 """Longer than it takes to add peerd again to a mirror file that another program rewrote
 (`app/containerd/mirrors/watcher.py`)."""
 
-_Disk = Callable[[Callable[[], MirroringFacts]], Awaitable[MirroringFacts]]
-_Report = Callable[[frozenset[str]], None]
+_Result = TypeVar("_Result")
+
+
+class Disk(Protocol):
+    """Calls a function that reads files."""
+
+    def __call__(self, function: Callable[[], _Result], /) -> Awaitable[_Result]:
+        """Call it in a thread."""
 
 
 class MirroringFaults:
@@ -59,32 +68,60 @@ class MirroringFaults:
         return next((finding.line for finding in self.by_reason.values()), None)
 
 
-@asynccontextmanager
-async def watched_mirroring(settings: Settings, disk: _Disk, report: _Report) -> AsyncIterator[MirroringFaults]:
-    """Provide the current faults within this block.
+class MirroringWatch:
+    """Reads containerd's configuration regularly, for its faults and for the causes of `bypasses`.
 
-    `disk` calls a function in a thread. `report` is called with the reasons after each check.
+    `report` is called with the reasons of `faults` after each check.
     """
-    faults = MirroringFaults()
-    async with Tasks() as tasks:
-        if settings.hosts:
-            tasks.create_task(_watch(faults, settings, disk, report), name="checking containerd")
-        yield faults
 
+    def __init__(
+        self, settings: Settings, bypasses: Bypasses, disk: Disk, report: Callable[[frozenset[str]], None]
+    ) -> None:
+        self.faults = MirroringFaults()
+        self.logins: list[Finding] = []
+        self._settings = settings
+        self._bypasses = bypasses
+        self._disk = disk
+        self._report = report
+        self._is_due = asyncio.Event()
 
-async def _watch(faults: MirroringFaults, settings: Settings, disk: _Disk, report: _Report) -> None:
-    logins: list[Finding] = []
-    while True:
-        previous, facts = faults.first, await disk(partial(observe_mirroring, settings))
-        logged, logins = logins, check_logins(facts)
-        for finding in logins:
+    def check_soon(self) -> None:
+        """Have the next check begin now."""
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Check, forever."""
+        while True:
+            self._is_due.clear()
+            registries = self._bypasses.to_explain()  # First, because the facts must be newer than the pulls.
+            facts = await self._disk(partial(observe_mirroring, self._settings))
+            self._check_logins(facts)
+            self._check_faults(facts)
+            if registries:
+                await self._explain(facts, registries)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_SECONDS):
+                    await self._is_due.wait()
+
+    def _check_logins(self, facts: MirroringFacts) -> None:
+        logged = self.logins
+        self.logins = check_logins(facts)
+        for finding in self.logins:
             if finding not in logged:
                 log.warning("%s", finding.line)
+
+    def _check_faults(self, facts: MirroringFacts) -> None:
+        faults = self.faults
+        previous = faults.first
         faults.check(examine_mirroring(facts))
-        report(frozenset(faults.by_reason))
+        self._report(frozenset(faults.by_reason))
         if faults.first != previous:
             if faults.first is not None:
                 log.warning("containerd does not ask this node for images: %s", faults.first)
             else:
                 log.info("containerd is configured to ask this node for images again")
-        await asyncio.sleep(CHECK_SECONDS)
+
+    async def _explain(self, facts: MirroringFacts, registries: list[str]) -> None:
+        running = Release.parse(facts.containerd.version)
+        files = await self._disk(partial(observe_mirrors, self._settings, running, registries))
+        self._bypasses.explain({file.registry: causes.of_configuration(facts, file) for file in files})

@@ -12,6 +12,7 @@ from app.calls.table import GOALS, PULLED
 from app.concurrency.tasks import Tasks
 from app.consent.build import Consent
 from app.containerd.store import ContainerdStore
+from app.content.manifest_document import BlobDescriptor
 from app.content.reference import ImageReference
 from app.keeping.facts import Facts
 from app.keeping.fetcher import Fetcher
@@ -57,6 +58,7 @@ class Keeping:
         puller: Puller,
         *,
         has_clients: Callable[[], bool],
+        on_written: Callable[[BlobDescriptor], None],
         read_labels: ReadLabels | None,
         tasks: Tasks,
         rng: random.Random,
@@ -76,7 +78,14 @@ class Keeping:
             releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
             tasks.create_task(releases.run(), name="releases of kept content")
         unpacker = Unpacker(
-            settings, cache, access, puller, kept.facts, is_pulled=self._next.is_pulled, has_clients=has_clients
+            settings,
+            cache,
+            access,
+            puller,
+            kept.facts,
+            is_pulled=self._next.is_pulled,
+            has_clients=has_clients,
+            on_written=on_written,
         )
         keeper = Keeper(
             sources,

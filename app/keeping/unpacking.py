@@ -104,6 +104,7 @@ class Unpacker:
         facts: tell other nodes of pulls.
         is_pulled: whether containerd has an image.
         has_clients: whether clients of this node are downloading.
+        on_written: called with each layer that containerd has got.
     """
 
     def __init__(
@@ -116,6 +117,7 @@ class Unpacker:
         *,
         is_pulled: Callable[[ImageReference], bool],
         has_clients: Callable[[], bool],
+        on_written: Callable[[BlobDescriptor], None],
     ) -> None:
         self._settings = settings
         self._cache = cache
@@ -124,6 +126,7 @@ class Unpacker:
         self._facts = facts
         self._is_pulled = is_pulled
         self._has_clients = has_clients
+        self._on_written = on_written
         self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace)
         self._folder = settings.containerd_content_dir
         self._plans: dict[Goal, _Plan] = {}
@@ -208,7 +211,8 @@ class Unpacker:
         try:
             for layer in await self._missing(containerd, plan):
                 async with aclosing(self._pieces(plan.image, layer.blob)) as pieces:
-                    await containerd.write(layer.blob, pieces, work)
+                    if await containerd.write(layer.blob, pieces, work):
+                        self._on_written(layer.blob)
                 await containerd.unpack(layer, work, flushes=goal.reason == "kept" or layer is plan.layers[-1])
         finally:
             self._discard(work)

@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING, TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.tasks import Tasks
+from app.content.source import SourceKind
 from app.doctor.mirroring import unmirrored_text
 from app.keeping.kept_list import ReadLabels
 from app.kubernetes.events import Event, EventQueue, Unavailable, pod_of
 from app.kubernetes.lifecycle import Lifecycle, NodeState, Occurrence, is_taint_removal_due
 from app.observability.logs import remove_secrets
-from app.operations.loads import load_of
+from app.observability.metrics import value_of
 from app.routes.node import Node
 from app.settings import Settings
 from app.settings.values import ZoneName
@@ -196,7 +197,7 @@ def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None
 
 
 def _facts(node: Node) -> NodeState:
-    mirror_fault = node.mirroring.first if node.mirroring else None
+    mirror_fault = node.health.mirroring.faults.first
     unmirrored = frozenset(one.registry for one in node.store.unmirrored)
     text = unmirrored_text(node.store.unmirrored, node.settings.hosts)
     if node.gossip is None:
@@ -204,7 +205,7 @@ def _facts(node: Node) -> NodeState:
     _, *others = node.gossip.members()
     alive = frozenset(member.name for member, state in others if state is MemberState.ALIVE)
     exchanged = node.gossip.statistics().exchanged_with
-    return NodeState(alive, exchanged, load_of(node.cache, node.metrics).served_peer, mirror_fault, unmirrored, text)
+    return NodeState(alive, exchanged, value_of(node.metrics.served[SourceKind.PEER]), mirror_fault, unmirrored, text)
 
 
 async def _zone(server: "ApiServer") -> str | None:

@@ -23,11 +23,16 @@ _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 45
 
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
 FILTER_REFUSALS = ("claims_everything", "impostor", "index_full", "malformed", "member", "oversize", "protocol")
+FINDING_KINDS = ("mirroring", "certificate", "peers", "bypass", "unmirrored", "login")
+FINDING_VERDICTS = ("warning", "failed")
 GOAL_REASONS = ("kept", "prepared")
 GOAL_STATES = ("waiting", "fetching", "unpacking", "ready", "failed", "skipped")
 MIRROR_FAULTS = ("containerd", "config_path", "mirror_file")
 STALE_KINDS = ("file", "model", "tag")
 UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
+
+REGISTRIES_MAX = 256
+"""Bypassed bytes of further registries are counted as `other`."""
 
 
 class Metrics:
@@ -41,6 +46,7 @@ class Metrics:
         self._declare_durations(partial(Histogram, registry=registry))
         gauge = partial(Gauge, registry=registry)
         self._declare_bytes(self._counter, gauge)
+        self._declare_savings(self._counter)
         self._declare_sources(self._counter, gauge)
         self._declare_state(gauge)
 
@@ -109,6 +115,23 @@ class Metrics:
             "Chunks that could not be written to the cache's disk; they were served from memory and are not cached.",
         )
 
+    def _declare_savings(self, counter: Callable[..., Counter]) -> None:
+        self.delivered = counter(
+            "peerd_delivered_bytes_total",
+            "Bytes that clients of this node got: responses, and layers that containerd unpacked before a pull.",
+        )
+        self.upstream_sent = counter(
+            "peerd_upstream_bytes_total", "Bytes that upstream sent to this node, without those of `peerd selftest`."
+        )
+        self.bypassed = counter(
+            "peerd_bypassed_bytes_total", "Bytes of layers that containerd has pulled without this node."
+        )
+        # Prometheus misses the first increase of a new series, so the sum is a separate metric.
+        self._bypassed_by_registry = counter(
+            "peerd_registry_bypassed_bytes_total", "As peerd_bypassed_bytes_total, by registry.", registry=["other"]
+        )
+        self._bypassed_registries: set[str] = set()
+
     def _declare_sources(self, counter: Callable[..., Counter], gauge: Callable[..., Gauge]) -> None:
         self.members = gauge("peerd_members", "Members of the cluster, including this node.", ["state"])
         self.index_keys = gauge("peerd_index_keys", "Keys of all members, by their filters' own counts.")
@@ -167,6 +190,8 @@ class Metrics:
             "Size of the images that containerd has pulled from a registry that is not in --hosts.",
             ["registry"],
         )
+        self._findings = gauge("peerd_findings", "Findings that `peerd status` shows.", ["kind", "verdict"])
+        self.set_findings({})
 
         self._goals = gauge("peerd_goals", "Images, files and models that this node should have.", ["reason", "state"])
         self.set_goals({})
@@ -234,6 +259,18 @@ class Metrics:
         """Set which of MIRROR_FAULTS prevent containerd from using this node."""
         for reason in MIRROR_FAULTS:
             self._mirror_faults.labels(reason).set(reason in reasons)
+
+    def count_bypassed(self, registry: str, count: int) -> None:
+        """Count bytes that containerd has pulled from a registry without this node."""
+        if len(self._bypassed_registries) < REGISTRIES_MAX:
+            self._bypassed_registries.add(registry)
+        self._bypassed_by_registry.labels(registry if registry in self._bypassed_registries else "other").inc(count)
+        self.bypassed.inc(count)
+
+    def set_findings(self, counts: Mapping[tuple[str, str], int]) -> None:
+        """Set the number of findings by kind and verdict."""
+        for labels in product(FINDING_KINDS, FINDING_VERDICTS):
+            self._findings.labels(*labels).set(counts.get(labels, 0))
 
     def set_unmirrored(self, registries: Iterable[tuple[str, int, int]]) -> None:
         """Replace the registries that are not mirrored. Each has a name, a number of images, and their bytes."""

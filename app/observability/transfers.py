@@ -26,7 +26,7 @@ Kind = Literal["blob", "manifest", "file"]
 
 @dataclass(slots=True)
 class Transfer:
-    """One response to one client. Sizes are in bytes."""
+    """One response to one client. Sizes are in bytes, and `on_sent` is called with each that is added to `done`."""
 
     id: str
     key: str
@@ -34,6 +34,7 @@ class Transfer:
     total: int | None
     correlation_id: str
     started_at: float
+    on_sent: Callable[[int], None] | None = None
     state: Literal["waiting", "running", "finished", "broken"] = "waiting"
     closed_by_client: bool = False
     done: int = 0
@@ -105,3 +106,5 @@ class Transfers:
         transfer.done += count
         transfer.by_source[kind] += count
         self._sent(kind, count)
+        if transfer.on_sent is not None:
+            transfer.on_sent(count)

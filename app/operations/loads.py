@@ -17,6 +17,7 @@ from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.observability.copies import CONTENTS_REPORTED_MAX, Copies, Received, combined
 from app.observability.metrics import Metrics, value_of
+from app.observability.savings import SavingsCounter
 from app.operations.items import CLUSTER_SECONDS
 
 POLL_SECONDS = 2.0
@@ -24,13 +25,21 @@ REQUESTS_PER_SECOND = 50
 """Maximum request rate to all nodes together; with more than a hundred, each is asked less often."""
 
 
-def load_of(cache: ChunkCache, metrics: Metrics, copies: Copies | None = None) -> Load:
+def load_of(cache: ChunkCache, metrics: Metrics, savings: SavingsCounter, copies: Copies | None = None) -> Load:
     """Return the values of this node. For other nodes, `copies` adds what upstream has sent to it recently."""
     served = {f"served_{kind.value}": value_of(counter) for kind, counter in metrics.served.items()}
     received = {f"received_{kind.value}": value_of(counter) for kind, counter in metrics.received.items()}
-    recent = tuple(copies.newest_first()[:CONTENTS_REPORTED_MAX]) if copies else ()
-    uploaded = value_of(metrics.uploaded)
-    return Load(cache.used_bytes, cache.quota, **served, **received, uploaded=uploaded, from_upstream=recent)
+    return Load(
+        cache.used_bytes,
+        cache.quota,
+        **served,
+        **received,
+        uploaded=value_of(metrics.uploaded),
+        from_upstream=tuple(copies.newest_first()[:CONTENTS_REPORTED_MAX]) if copies else (),
+        unpacked=savings.unpacked_bytes,
+        selftest=savings.selftest_bytes,
+        bypassed=value_of(metrics.bypassed),
+    )
 
 
 class Loads:
@@ -53,14 +62,16 @@ class Loads:
     async def _sum(self, own: Load) -> Savings:
         answers, _ = await self._others.ask_all(names := self._others.live(), LOAD, Document(), CLUSTER_SECONDS)
         loads = [own, *answers.values()]
-        served = sum(one.served_cache + one.served_containerd + one.served_peer + one.served_upstream for one in loads)
-        upstream = sum(one.received_upstream for one in loads)
+        delivered = sum(one.delivered for one in loads)
+        upstream = sum(one.upstream for one in loads)
         return Savings(
             nodes=len(loads),
             unanswered=sorted(names.keys() - answers),
-            served_bytes=served,
+            served_bytes=sum(one.served for one in loads),
+            delivered_bytes=delivered,
             upstream_bytes=upstream,
-            saved_share=1 - upstream / served if served else None,
+            bypassed_bytes=sum(one.bypassed for one in loads),
+            saved_share=1 - upstream / delivered if delivered else None,
         )
 
     def of(self, name: str) -> Load | None:

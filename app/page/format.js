@@ -44,3 +44,11 @@ export function shortKey(key) {
 export const shortName = (name) => shortKey(name).replace(/^https?:\/\//, "");
 
 export const plural = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;
+
+const NAMES_MAX = 3;
+
+// The first names of nodes. `count` is their number, if `list` is incomplete.
+export function names(list, count = list.length) {
+  const shown = list.slice(0, NAMES_MAX);
+  return shown.join(", ") + (count > shown.length ? ` and ${count - shown.length} more` : "");
+}

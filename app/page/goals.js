@@ -1,10 +1,9 @@
 // What the cluster keeps or prepares. The node asks other nodes for it, so it is not an event. Hidden if there is nothing.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { bytes, shortName } from "./format.js";
+import { bytes, names, shortName } from "./format.js";
 
 const PAUSE_MS = 3000;
-const NAMES_MAX = 3;
 
 export async function goals() {
   try {
@@ -17,7 +16,7 @@ export async function goals() {
 }
 
 function show({ goals: list, unanswered, faults }) {
-  const notes = [...faults, ...(unanswered.length > 0 ? [`No answer from ${nodes(unanswered, unanswered.length)}.`] : [])];
+  const notes = [...faults, ...(unanswered.length > 0 ? [`No answer from ${names(unanswered)}.`] : [])];
   const ready = list.filter((one) => one.ready_nodes === one.wanted_nodes).length;
   byId("goals-panel").hidden = list.length + notes.length === 0;
   byId("goals-notes").hidden = notes.length === 0;
@@ -26,13 +25,8 @@ function show({ goals: list, unanswered, faults }) {
   renew(byId("goals"), list, (one) => one.id, create, update);
 }
 
-function nodes(names, count) {
-  const shown = names.slice(0, NAMES_MAX);
-  return shown.join(", ") + (count > shown.length ? ` and ${count - shown.length} more` : "");
-}
-
-function remark({ state, why, count, names }) {
-  return [count > 0 ? `${state} on ${nodes(names, count)}` : null, why].filter(Boolean).join(": ");
+function remark({ state, why, count, names: nodes }) {
+  return [count > 0 ? `${state} on ${names(nodes, count)}` : null, why].filter(Boolean).join(": ");
 }
 
 function create(one) {

@@ -3,6 +3,7 @@
 import { chart } from "./chart.js";
 import { contents } from "./contents.js";
 import { errors } from "./errors.js";
+import { findings } from "./findings.js";
 import { goals } from "./goals.js";
 import { History } from "./history.js";
 import { images } from "./images.js";
@@ -22,10 +23,16 @@ goals();
 let status = null;
 let known = null;
 let received = null;
+let report = null;
 
 function summed() {
-  if (status !== null && known !== null) summary(status, known);
+  if (status !== null && known !== null) summary(status, known, report ?? status.report);
 }
+
+findings((document) => {
+  report = document;
+  summed();
+});
 
 // The node remembers its own counters. Those of other members are only collected while a page is open.
 async function recall() {

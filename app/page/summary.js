@@ -4,13 +4,13 @@ import { byId, setText } from "./dom.js";
 import { bytes, duration, plural, share } from "./format.js";
 import { added, split, total } from "./sources.js";
 
-export function summary(status, members) {
+export function summary(status, members, report) {
   head(status);
-  health(status, members);
+  health(status, members, report);
   const loads = members.filter((member) => member.load).map((member) => member.load);
   const served = added(loads.map((load) => load.served));
-  const upstream = loads.reduce((sum, load) => sum + load.received.upstream, 0);
-  saved(total(served), upstream, plural(loads.length, "member"));
+  const sum = (name) => loads.reduce((count, load) => count + load.balance[name], 0);
+  saved(sum("delivered"), sum("upstream"), sum("bypassed"), plural(loads.length, "member"));
   setText(byId("served"), bytes(total(served)));
   split(byId("served-split"), served);
   setText(byId("served-remark"), byId("served-split").title);
@@ -22,29 +22,37 @@ function head({ node }) {
   setText(byId("node-name"), node.name);
   const facts = [node.zone, node.state, `up ${duration(node.uptime_seconds)}`, `version ${node.version}`];
   setText(byId("node-facts"), facts.filter(Boolean).join(" · "));
-  byId("unmirrored").hidden = !node.unmirrored;
-  setText(byId("unmirrored"), `Warning: ${node.unmirrored}`);
 }
 
-function health(status, members) {
+function health(status, members, report) {
   const counts = { alive: 0, failed: 0, left: 0 };
   for (const member of members) counts[member.state] += 1;
   const alone = status.node.membership === "alone";
-  const state = counts.failed > 0 ? "failed" : alone ? "alone" : "alive";
-  byId("tile-health").dataset.state = state;
+  const unknown = report.unknown.reduce((count, one) => count + one.nodes.length, 0);
+  byId("tile-health").dataset.state = stateOf(counts, report, alone);
   setText(byId("health"), alone ? "alone" : counts.failed > 0 ? `${counts.failed} of ${counts.failed + counts.alive} failed` : `${counts.alive} alive`);
   const zones = new Set(members.filter((member) => member.state === "alive").map((member) => member.zone)).size;
+  const found = report.findings.length > 0 ? plural(report.findings.length, "finding") : "";
+  const answers = unknown > 0 ? `${unknown} unknown` : "all members respond";
   const remarks = alone
-    ? ["no peers: set --tls-ca, --tls-cert and --tls-key"]
+    ? [found, "no peers: set --tls-ca, --tls-cert and --tls-key"]
     : [
-        counts.failed > 0 ? plural(counts.alive, "member is", "members are") + " alive" : "all members respond",
+        found,
+        counts.failed > 0 ? plural(counts.alive, "member is", "members are") + " alive" : answers,
         zones > 1 ? `${zones} zones` : "",
         counts.left > 0 ? `${counts.left} left` : "",
       ];
   setText(byId("health-remark"), remarks.filter(Boolean).join(" · "));
 }
 
-function saved(served, upstream, who) {
+function stateOf(counts, report, alone) {
+  if (counts.failed > 0 || report.findings.some((one) => one.verdict === "failed")) return "failed";
+  if (report.findings.length > 0) return "warning";
+  if (report.unknown.length > 0) return "unknown";
+  return alone ? "alone" : "alive";
+}
+
+function saved(served, upstream, bypassed, who) {
   const spared = served - upstream;
   setText(byId("saved"), served > 0 ? share(Math.max(0, spared), served) : "–");
   const words =
@@ -53,7 +61,7 @@ function saved(served, upstream, who) {
       : spared >= 0
         ? `clients of ${who} got ${bytes(served)}, for which upstream sent ${bytes(upstream)}`
         : `${bytes(upstream)} prefetched for ${who}`;
-  setText(byId("saved-remark"), words);
+  setText(byId("saved-remark"), bypassed > 0 ? `${words} · ${bytes(bypassed)} bypassed peerd` : words);
 }
 
 function cache({ used_bytes: used, quota_bytes: quota, contents, chunks }) {

@@ -9,6 +9,7 @@ import logging
 import time
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import replace
+from functools import partial
 from urllib.parse import urlencode
 
 from fastapi import Request
@@ -163,7 +164,9 @@ async def get_blob(
     if is_pull := clients.is_containerd(request.scope["headers"]):
         found = _for_containerd(request, found)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
-    if not is_pull:
+    if is_pull:
+        content = replace(content, on_sent=partial(node.health.bypasses.supplies.add, wanted))
+    else:
         node.shortcut.remember(request, content)
     requested = parse_range(range_) if conditions.if_range_holds(if_range, etag, None) else None
     return await content.respond(requested, request.scope, time.monotonic() - began)

@@ -11,13 +11,14 @@ from app.cache.chunk_cache import ChunkCache
 from app.consent.access import Access
 from app.consent.logins import Logins
 from app.containerd.store import ContainerdStore
-from app.doctor.watch import MirroringFaults
+from app.doctor.health import Health
 from app.hub.hub import Hub
 from app.keeping.overview import Overview
 from app.observability.copies import Copies
 from app.observability.history import History
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
+from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
 from app.routes.responses.mirror_timeout import MirrorTimeout
@@ -34,7 +35,6 @@ class Node:
     Attributes:
         gossip: None if the node runs alone.
         containerd_asked_at: time of containerd's last request for an image; None if there was none since the start.
-        mirroring: faults that keep containerd from sending requests; None until the first check.
     """
 
     settings: Settings
@@ -44,6 +44,8 @@ class Node:
     hubs: Mapping[str, Hub]
     operations: Operations
     goals: Overview
+    health: Health
+    savings: SavingsCounter
     copies: Copies
     history: History
     recent_errors: RecentErrors
@@ -57,7 +59,6 @@ class Node:
     started_at: float = field(default_factory=time.time)
     state: Literal["starting", "ready", "draining"] = "starting"
     containerd_asked_at: float | None = None
-    mirroring: MirroringFaults | None = None
     logins: Logins = field(default_factory=Logins)
 
 

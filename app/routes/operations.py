@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from itertools import islice
 
+import prometheus_client
 from fastapi import Request
 from prometheus_client.exposition import choose_encoder
 from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
@@ -67,6 +68,11 @@ def _refresh_gauges(node: Node) -> None:
     metrics.cache_disk_full.set(node.cache.room.spare < 0)
     metrics.kept_bytes.set(node.cache.kept_bytes)
     node.goals.refresh(metrics)
+    findings = node.health.by_kind()
+    metrics.set_findings(Counter((kind, one.verdict.value) for kind in findings for one in findings[kind]))
+    load = _own_load(node)
+    _raise_to(metrics.delivered, load.delivered)
+    _raise_to(metrics.upstream_sent, load.upstream)
     metrics.tasks.set(len(asyncio.all_tasks()))
     if node.certificates is not None:
         node.certificates.refresh()
@@ -85,14 +91,19 @@ def _refresh_gauges(node: Node) -> None:
         (metrics.gossip_deltas.labels("received"), seen.deltas_received),
         *((metrics.filters_refused.labels(reason), count) for reason, count in seen.refused.items()),
     ):
-        counter.inc(max(0, value - value_of(counter)))
+        _raise_to(counter, value)
+
+
+def _raise_to(counter: prometheus_client.Counter, value: int) -> None:
+    counter.inc(max(0, value - value_of(counter)))
 
 
 async def get_status(request: Request) -> models.Status:
     """The state of the node itself."""
     node = node_of(request)
     settings = node.settings
-    load = _member_load_of(load_of(node.cache, node.metrics))
+    own = _own_load(node)
+    load = _member_load_of(own)
     asked = node.containerd_asked_at
     by_state = Counter(state.value for _, state in node.gossip.members()) if node.gossip else Counter(alive=1)
     return models.Status(
@@ -106,7 +117,7 @@ async def get_status(request: Request) -> models.Status:
             started_at=datetime.fromtimestamp(node.started_at, UTC),
             uptime_seconds=round(time.time() - node.started_at, 3),
             containerd_asked_at=datetime.fromtimestamp(asked, UTC) if asked else None,
-            containerd_fault=node.mirroring.first if node.mirroring else None,
+            containerd_fault=node.health.mirroring.faults.first,
             unmirrored=unmirrored_text(node.store.unmirrored, settings.hosts),
         ),
         cache=models.Cache(
@@ -122,7 +133,9 @@ async def get_status(request: Request) -> models.Status:
         bytes=models.Bytes(served=load.served, received=load.received, uploaded=load.uploaded),
         members=models.MemberCounts(alive=by_state["alive"], failed=by_state["failed"], left=by_state["left"]),
         transfers=len(node.transfers),
-        saved_upstream_bytes=sum(load.served.model_dump().values()) - load.received.upstream,
+        saved_upstream_bytes=own.delivered - own.upstream,
+        balance=load.balance,
+        report=node.health.of_node(),
         recent_errors=node.recent_errors.newest_first(),
     )
 
@@ -131,7 +144,7 @@ async def list_members(request: Request) -> models.MemberList:
     """The members that a node knows, including itself."""
     node = node_of(request)
     settings, gossip = node.settings, node.gossip
-    own = _member_load_of(load_of(node.cache, node.metrics))
+    own = _member_load_of(_own_load(node))
     if gossip is None:
         alone = models.Member(
             name=settings.node_name,
@@ -171,7 +184,12 @@ async def list_members(request: Request) -> models.MemberList:
 async def get_savings(request: Request) -> models.Savings:
     """What the cluster has saved."""
     node = node_of(request)
-    return await node.operations.loads.savings(load_of(node.cache, node.metrics))
+    return await node.operations.loads.savings(_own_load(node))
+
+
+async def get_findings(request: Request) -> models.Report:
+    """The findings of all nodes."""
+    return await node_of(request).health.of_cluster()
 
 
 async def list_items(request: Request, *, all_nodes: bool, limit: int) -> models.ItemList:
@@ -315,6 +333,10 @@ async def purge_content(request: Request, *, key: str, all_nodes: bool) -> model
     )
 
 
+def _own_load(node: Node) -> Load:
+    return load_of(node.cache, node.metrics, node.savings)
+
+
 def _member_load_of(load: Load) -> models.MemberLoad:
     """A node's cache and traffic."""
     return models.MemberLoad(
@@ -328,6 +350,7 @@ def _member_load_of(load: Load) -> models.MemberLoad:
         ),
         received=models.ReceivedBytes(peer=load.received_peer, upstream=load.received_upstream),
         uploaded=load.uploaded,
+        balance=models.Balance(delivered=load.delivered, upstream=load.upstream, bypassed=load.bypassed),
     )
 
 

@@ -256,6 +256,8 @@ peerd:
     # The alerts of docs/operations.md, for the Prometheus operator.
     prometheusRule:
       enabled: false
+      # The URL at which you publish docs/operations.md. Each alert's runbook_url then links to its section there.
+      runbookUrl: ""
       labels: {}
     # A ConfigMap for Grafana's sidecar.
     grafanaDashboard:

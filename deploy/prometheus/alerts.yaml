@@ -12,9 +12,16 @@ groups:
       - record: job:peerd_upstream_received_bytes:rate1h
         expr: sum by (job) (rate(peerd_received_bytes_total{source="upstream"}[1h]))
 
-      # Bytes from upstream for each byte sent to clients: 1 / nodes if all nodes pull the same images, 1 if nothing is shared.
+      # These two include prepared images, and leave out `peerd selftest`. Nodes up to 0.4.0 have only the two above.
+      - record: job:peerd_delivered_bytes:rate1h
+        expr: sum by (job) (rate(peerd_delivered_bytes_total[1h])) or job:peerd_served_bytes:rate1h
+
+      - record: job:peerd_upstream_bytes:rate1h
+        expr: sum by (job) (rate(peerd_upstream_bytes_total[1h])) or job:peerd_upstream_received_bytes:rate1h
+
+      # Bytes from upstream for each byte that clients got: 1 / nodes if all nodes pull the same images, 1 if nothing is shared.
       - record: job:peerd_upstream_share:ratio_rate1h
-        expr: job:peerd_upstream_received_bytes:rate1h / (job:peerd_served_bytes:rate1h > 0)
+        expr: job:peerd_upstream_bytes:rate1h / (job:peerd_delivered_bytes:rate1h > 0)
 
       - record: job_handler:peerd_requests:rate5m
         expr: sum by (job, handler) (rate(peerd_request_duration_seconds_count{handler=~"oci|files"}[5m]))
@@ -80,7 +87,7 @@ groups:
       - alert: PeerdUpstreamShareHigh
         expr: |-
           job:peerd_upstream_share:ratio_rate1h > 0.5
-            and job:peerd_upstream_received_bytes:rate1h > 1e6
+            and job:peerd_upstream_bytes:rate1h > 1e6
             and count by (job) (peerd_members{state="alive"}) >= 3
         for: 15m
         labels: { severity: warning }

@@ -128,6 +128,21 @@ tests:
               description: "For each byte sent to clients, 0.75 bytes came from upstream in the last hour, so the nodes hardly share."
               runbook_url: docs/operations.md#peerdupstreamsharehigh
 
+  - name: prepared images, which reach containerd without a response
+    interval: 1m
+    input_series:
+      - { series: 'peerd_served_bytes_total{job="peerd",instance="a",source="upstream"}', values: 0+600000000x90 }
+      - { series: 'peerd_received_bytes_total{job="peerd",instance="a",source="upstream"}', values: 0+600000000x90 }
+      - { series: 'peerd_upstream_bytes_total{job="peerd",instance="a"}', values: 0+600000000x90 }
+      - { series: 'peerd_delivered_bytes_total{job="peerd",instance="a"}', values: 0+600000000x90 }
+      - { series: 'peerd_delivered_bytes_total{job="peerd",instance="b"}', values: 0+600000000x90 }
+      - { series: 'peerd_delivered_bytes_total{job="peerd",instance="c"}', values: 0+600000000x90 }
+      - { series: 'peerd_members{job="peerd",instance="a",state="alive"}', values: 3x90 }
+      - { series: 'peerd_members{job="peerd",instance="b",state="alive"}', values: 3x90 }
+      - { series: 'peerd_members{job="peerd",instance="c",state="alive"}', values: 3x90 }
+    alert_rule_test:
+      - { eval_time: 80m, alertname: PeerdUpstreamShareHigh, exp_alerts: [] }
+
   - name: clients that get 5xx, and a mirror that is passed by
     interval: 1m
     input_series:

@@ -42,6 +42,7 @@ ROUTES = {
     "/api/v1/status": {"get"},
     "/api/v1/members": {"get"},
     "/api/v1/savings": {"get"},
+    "/api/v1/findings": {"get"},
     "/api/v1/items": {"get"},
     "/api/v1/goals": {"get"},
     "/api/v1/contents": {"get"},

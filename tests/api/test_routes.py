@@ -66,6 +66,7 @@ READS = [
     ("/metrics/prometheus", "operations.get_metrics", {"accept": "text/html"}),
     ("/api/v1/status", "operations.get_status", {}),
     ("/api/v1/members", "operations.list_members", {}),
+    ("/api/v1/findings", "operations.get_findings", {}),
     ("/api/v1/savings", "operations.get_savings", {}),
     ("/api/v1/contents", "operations.list_contents", {"limit": 100, "after": None}),
     ("/api/v1/contents?limit=7&after=url:ff", "operations.list_contents", {"limit": 7, "after": "url:ff"}),

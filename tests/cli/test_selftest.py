@@ -1,5 +1,6 @@
 """`peerd selftest`: whether nodes share a test file, and the errors if they do not."""
 
+import json
 import socket
 from pathlib import Path
 
@@ -26,6 +27,10 @@ def test_other_nodes_get_the_file_from_peers(peerd: Peerd, cluster: Cluster, opt
     assert received[0] == 0
     assert min(received[1:]) >= 16 << 20
     assert [node.metric("peerd_cache_bytes") for node in nodes] == [0, 0, 0]
+    savings = json.loads(nodes[0].ask("/api/v1/savings").body)
+    assert (savings["delivered_bytes"], savings["upstream_bytes"]) == (0, 0)
+    assert nodes[0].metric("peerd_upstream_bytes_total") == 0
+    assert nodes[0].metric("peerd_received_bytes_total", source="upstream") == 16 << 20
 
 
 def test_containerd_that_does_not_use_the_node_is_reported(
@@ -38,7 +43,7 @@ def test_containerd_that_does_not_use_the_node_is_reported(
     run = peerd("selftest", "--node", url, "--registry", option)
     assert "Sharing works" in run.stdout
     assert run.exit_code == 1
-    assert "containerd does not ask this node for images: containerd: no answer at" in run.stderr
+    assert "failed   containerd: no answer at" in run.stdout
 
 
 def test_single_node_cannot_share(peerd: Peerd, cluster: Cluster, option: str, monkeypatch: pytest.MonkeyPatch) -> None:

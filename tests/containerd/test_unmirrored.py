@@ -66,6 +66,12 @@ async def test_imported_and_renamed_images_do_not_count() -> None:
     assert await store.unmirrored() == []
 
 
+async def test_pinned_image_does_not_count_under_any_name() -> None:
+    store = Store()
+    store.images.append(Image("localhost/kubernetes/pause:latest", store.add("ecr.test/pause:3"), is_pinned=True))
+    assert await store.unmirrored() == []
+
+
 async def test_no_warning_if_all_are_mirrored_or_the_filter_excludes_the_image() -> None:
     store = Store()
     store.add("other.test/a:1")
@@ -86,7 +92,13 @@ def test_advice_keeps_the_mirrored_registries() -> None:
     assert str(text).endswith('"a.test http://b.test:5000 c.test"')
 
 
-def test_commands_warn_until_the_image_is_removed(new_folder: Callable[[], Path]) -> None:
+def test_advice_for_capitals_is_lower_case() -> None:
+    text = str(unmirrored_text([Unmirrored("A.test", 2, 1)], load_settings({"hosts": "a.test"}, {}).hosts))
+    assert "in lower case" in text
+    assert text.endswith('"a.test"')
+
+
+def test_commands_warn_of_a_pull_and_the_metric_ends_with_its_image(new_folder: Callable[[], Path]) -> None:
     image, option = build_image(layers=1, layer_size=1 << 20), ("--registry", "selftest.test=http://127.0.0.1:5007")
     with running_fleet(new_folder(), 2, *option) as fleet:
         machine, registry = fleet.machines[0], fleet.registry.netloc
@@ -104,8 +116,8 @@ def test_commands_warn_until_the_image_is_removed(new_folder: Callable[[], Path]
             run = completed(command, timeout=120)
             output = " ".join((run.stdout + run.stderr).split())
             assert run.returncode == 0, output
-            assert f"{registry} (1 image, 1.0 MiB)" in output
-            assert f'"{REGISTRY_NAME} {registry}"' in output
+            assert f"warning {registry} (1.0 MiB): downloads bypassed peerd: it is not mirrored" in output
+            assert f"--hosts '{REGISTRY_NAME} {registry}'" in output
             assert "secret" not in output
         machine.containerd.remove_images()
         machine.node.program.wait_until(lambda: not has_metric(), "forgetting the registry")

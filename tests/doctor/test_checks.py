@@ -52,10 +52,10 @@ GOLDEN = read_golden()
 def report(**faults: Any) -> list[str]:
     """The output if the machine and the node answer with these faults."""
     given = faults.pop
-    node = Mock(state=given("state", "ready"), version="1.0.0", membership=given("membership", "serf"), unmirrored=None)
+    node = Mock(state=given("state", "ready"), version="1.0.0", membership=given("membership", "serf"))
     node.doors.http = "127.0.0.1:30000"
     members = SimpleNamespace(alive=given("alive", 3), failed=given("failed", 0))
-    status = SimpleNamespace(node=node, members=members, cache=Cache(**CACHE | given("disk", {})))
+    status = SimpleNamespace(node=node, members=members, report=None, cache=Cache(**CACHE | given("disk", {})))
     own, settings = given("certificate", CERTIFICATE), SETTINGS.model_copy(update=given("tls", TLS))
     with patch.multiple(
         checks,
@@ -71,7 +71,7 @@ def report(**faults: Any) -> list[str]:
         check_overlaybd=Mock(return_value=None),
         observe_mirroring=Mock(return_value=replace(MIRRORING, **faults)),
     ):
-        return "\n".join(map(str, checks.examine(settings, Node(URL), Path(), NOW))).splitlines()
+        return "\n".join(map(str, checks.examine(settings, Node(URL), Path(), NOW).findings)).splitlines()
 
 
 def test_good_node_has_only_ok_findings() -> None:

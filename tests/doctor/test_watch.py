@@ -6,10 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from app.concurrency.tasks import Tasks
 from app.containerd.mirrors import install
 from app.doctor import watch
+from app.doctor.bypasses import Bypasses
 from app.doctor.finding import Finding, Severity
-from app.doctor.watch import MirroringFaults, watched_mirroring
+from app.doctor.watch import MirroringFaults, MirroringWatch
 from app.observability.metrics import Metrics
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
@@ -63,7 +65,11 @@ async def test_fault_is_reported_until_advice_is_followed(
                 await asyncio.sleep(0.01)
         return caplog.messages[-1]
 
-    async with watched_mirroring(settings, asyncio.to_thread, metrics.set_mirror_faults):
+    bypasses = Bypasses(settings.hosts, metrics.count_bypassed)
+    async with Tasks() as tasks:
+        tasks.create_task(
+            MirroringWatch(settings, bypasses, asyncio.to_thread, metrics.set_mirror_faults).run(), name=""
+        )
         warning = await logged("containerd does not ask this node for images: config_path: not set in ")
         assert faults() == 1
         section, setting = warning.partition("(add the section only if it is missing): ")[2].split("] ", 1)

@@ -101,6 +101,10 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     assert "16.0 MiB came from other nodes" in administrator.run("peerd selftest", code=1), (
         "containerd does not run in this test"
     )
+    findings = administrator.run("peerd status --cluster")
+    assert "name its socket with peerd.containerd.socket" in findings
+    assert "reported by node-1" in findings
+    assert "reported by node-2" in findings
     assert "2 members alive" in administrator.run("peerd doctor", code=1)
     assert mirrored_registries(cluster) == [{"registry.example", "docker.io", "registry.k8s.io"}] * 2
 

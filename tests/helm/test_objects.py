@@ -451,6 +451,14 @@ class TestMonitoring:
         assert rule["metadata"]["labels"]["role"] == "alert-rules"
         assert "PrometheusRule" not in {one["kind"] for one in render()}
 
+    def test_runbook_links(self) -> None:
+        url = "https://git.example/operations.md"
+        objects = render({"peerd": {"metrics": {"prometheusRule": {"enabled": True, "runbookUrl": url}}}})
+        (group,) = only(objects, "PrometheusRule", "peerd")["spec"]["groups"]
+        links = {rule["alert"]: rule["annotations"]["runbook_url"] for rule in group["rules"] if "alert" in rule}
+        assert links
+        assert links == {name: f"{url}#{name.lower()}" for name in links}
+
 
 class TestUninstall:
     def test_order_of_hooks(self, rendered: Rendered) -> None:

@@ -87,14 +87,14 @@ def check_install(cluster: Cluster) -> None:
         f"{NODE_URL}/blobs",
         "5005 and 5002 (TCP), 5003 (TCP and UDP)",
         "Mirrored registries: mcr.microsoft.com ghcr.io docker.io",
-        "--set peerd.hosts=_default",
+        "--reset-then-reuse-values --set-json 'peerd.hosts=[",
         "port-forward daemonset/peerd 30000",
         "helm rollback peerd",
     ):
         assert wanted in notes
     assert "DISK PRESSURE" not in notes
     named = re.findall(r" -- peerd (\w+)", notes)
-    assert set(named) == {"doctor", "selftest"}
+    assert set(named) == {"doctor", "selftest", "status"}
     assert all(main.get_command(click.Context(main), name) for name in named)
 
 

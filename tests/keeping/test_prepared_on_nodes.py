@@ -59,6 +59,7 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
     first, *others = fleet.machines
     image = image_of([BASE, random_layer("2/1", 3 << 20), random_layer("2/2", 50_000)], label="2")
     name, new_layers = fleet.registry.publish(image, "app", "2"), set(map(str, image.layers[1:]))
+    new_bytes = sum(len(image.blobs[layer]) for layer in image.layers[1:])
     pull(first, name)
     for machine in others:
         wait_for_log(machine, image, "ready")
@@ -82,6 +83,10 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
         node.program.wait_until(lambda c=containerd: "peerd" not in c.ctr("leases", "ls").stdout, "without a lease")
         node.program.wait_until(lambda c=containerd, left=left: c.blobs() & new_layers == left, "with these layers")
         assert containerd.ctr("snapshots", "ls").stdout.count("Committed") == 3
+        assert node.metric("peerd_delivered_bytes_total") - sum(machine.served().values()) == new_bytes
+    assert [machine.node.metric("peerd_bypassed_bytes_total") for machine in fleet.machines] == [0] * 5
+    savings = json.loads(first.node.ask("/api/v1/savings").body)
+    assert savings["saved_share"] == pytest.approx(4 / 5, abs=0.01)
     assert others[0].containerd.ctr("images", "check", f"name=={name}").stdout.count("complete (4/4)") == 1
     goals = json.loads(first.node.ask("/api/v1/goals").body)["goals"]
     (remarks,) = (goal["remarks"] for goal in goals if goal["version"] == str(image.target))

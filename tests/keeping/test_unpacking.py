@@ -110,6 +110,7 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
             facts,
             is_pulled=lambda _: False,
             has_clients=lambda: False,
+            on_written=lambda _: None,
         )
         tasks.create_task(unpacker.run(), name="leases")
         await asyncio.sleep(0)

@@ -131,7 +131,7 @@ def test_healthy_cluster_has_dashboard_data_and_no_alerts(
     def all_have_results() -> bool:
         pull()
         for query in list(without_result):
-            if prometheus.query(query.replace("$__rate_interval", "10s")):
+            if prometheus.query(query.replace("$__rate_interval", "10s").replace("$__range", "1m")):
                 del without_result[query]
         return not without_result
 

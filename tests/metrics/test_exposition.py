@@ -10,7 +10,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as text_format
 
 from app.calls.documents import GoalReason, GoalState
-from app.observability.metrics import FILTER_REFUSALS, MIRROR_FAULTS, UPSTREAM_REFUSALS
+from app.observability.metrics import FILTER_REFUSALS, FINDING_KINDS, MIRROR_FAULTS, UPSTREAM_REFUSALS
 from tests.conftest import Cluster
 from tests.metrics.prometheus import ROOT, promtool
 from tests.support import made
@@ -34,6 +34,11 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_upstream_response_speed_mib_per_second": ("histogram", {"self": {"node-1", "node-2"}, "op": {"pread"}}),
     "peerd_served_bytes": ("counter", {"source": SOURCES}),
     "peerd_received_bytes": ("counter", {"source": {"peer", "upstream"}}),
+    "peerd_delivered_bytes": ("counter", {}),
+    "peerd_upstream_bytes": ("counter", {}),
+    "peerd_bypassed_bytes": ("counter", {}),
+    "peerd_registry_bypassed_bytes": ("counter", {"registry": {"other"}}),
+    "peerd_findings": ("gauge", {"kind": set(FINDING_KINDS), "verdict": {"warning", "failed"}}),
     "peerd_uploaded_bytes": ("counter", {}),
     "peerd_limit_wait_seconds": ("counter", {"limit": {"download", "cluster_upstream"}}),
     "peerd_cache_bytes": ("gauge", {}),

@@ -195,4 +195,7 @@ def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_p
             "to clients     4.0 MiB",
             "from upstream  1.0 MiB",
             "saved          75.0 %",
+            "bypassed       0 B",
+            "",
+            "ok       findings: none on 2 nodes",
         ]

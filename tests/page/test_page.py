@@ -31,7 +31,7 @@ def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: Ga
     row = f'#transfers li:has(code[title^="{blob}"])'
     assert page.text(row) == ""
     assert page.run("document.getElementById('goals-panel').hidden"), "nothing is kept"
-    assert page.run("document.getElementById('unmirrored').hidden")
+    assert page.run("document.getElementById('findings-panel').hidden")
     with images.shut(), ThreadPoolExecutor(1) as thread:
         download = thread.submit(nodes[0].ask, f"/v2/watched/blobs/{blob}?ns={NAME}")
         # The node forwards partial chunks at once.
@@ -86,7 +86,9 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
 def test_unmirrored_registry(browser: Browser, tmp_path: Path) -> None:
     with unmirrored_image(tmp_path) as options, running_alone(tmp_path, *options) as node:
         browser.open(f"http://{node.netloc}/")
-        browser.wait_for("#unmirrored:not([hidden])", "other.test (1 image")
+        browser.wait_for("#findings-panel:not([hidden])", "other.test (1.00 GiB)")
+        assert browser.text("#remedy pre") == "--hosts 'mirrored.test other.test'"
+        assert browser.run("document.getElementById('tile-health').dataset.state") in ("warning", "failed")
         browser.open("about:blank")
 
 

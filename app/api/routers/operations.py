@@ -16,6 +16,7 @@ from app.api.models import (
     Preheat,
     PreheatRequest,
     Purge,
+    Report,
     SampleList,
     Savings,
     Status,
@@ -66,6 +67,13 @@ async def get_savings(request: Request) -> Savings | Response:
     """Show what the cluster has saved."""
     require_exact_path(request)
     return await operations.get_savings(request)
+
+
+@router.api_route("/api/v1/findings", methods=["GET", "HEAD"], response_model=Report)
+async def get_findings(request: Request) -> Report | Response:
+    """List what keeps nodes from sharing."""
+    require_exact_path(request)
+    return await operations.get_findings(request)
 
 
 @router.api_route("/api/v1/items", methods=["GET", "HEAD"], response_model=ItemList)

@@ -1,6 +1,7 @@
 """`peerd doctor`: diagnoses a node."""
 
 import json
+import os
 import sys
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -8,15 +9,15 @@ from pathlib import Path
 
 import click
 
+from app.cli.findings import show_finding, show_remedy
 from app.cli.node_option import configured_node_option, json_option, node_at
 from app.cli.options import ExampleCommand, settings_options
 from app.client.node import Node
+from app.doctor.chart import Release
 from app.doctor.checks import examine
 from app.doctor.finding import Severity
 from app.doctor.overlaybd import USUAL_CONFIG
 from app.settings import Settings
-
-_COLOURS = {Severity.OK: "green", Severity.WARNING: "yellow", Severity.FAILED: "red"}
 
 
 @click.command(
@@ -52,14 +53,17 @@ _COLOURS = {Severity.OK: "green", Severity.WARNING: "yellow", Severity.FAILED: "
 def command(*, settings: Settings, node: Node | None, overlaybd_config: Path, as_json: bool) -> None:
     """Check containerd and its mirror files, overlaybd, the node, its peers, its certificate, the clock and the disk.
 
-    Prints a line for each check: ok, warning or failed, with a suggested fix. Exits with 1 if a check failed.
+    Prints a line for each check: ok, warning or failed, with a suggested fix. Then come the findings of the running
+    node, such as pulls that have bypassed it. Exits with 1 if a line says failed.
     """
-    findings = list(examine(settings, node or node_at(settings.http_addr), overlaybd_config, datetime.now(UTC)))
+    node = node or node_at(settings.http_addr)
+    examination = examine(settings, node, overlaybd_config, datetime.now(UTC), Release.of(os.environ))
+    findings = examination.findings
     if as_json:
         click.echo(json.dumps([asdict(finding) for finding in findings], indent=2))
     else:
         for finding in findings:
-            verdict, line = finding.verdict, str(finding)
-            click.echo(click.style(verdict, fg=_COLOURS[verdict]) + line.removeprefix(verdict))
+            show_finding(finding)
+        show_remedy(examination.remedy)
     if any(finding.verdict is Severity.FAILED for finding in findings):
         sys.exit(1)

@@ -9,6 +9,7 @@ import click
 
 from app.api.models import Preheat
 from app.cli.commands.preheat import wait_for
+from app.cli.findings import show_report
 from app.cli.node_option import configured_node_option, node_at
 from app.cli.options import ExampleCommand, settings_options
 from app.cli.texts import bytes_text
@@ -17,11 +18,9 @@ from app.client.node import Node, NodeRefused, recognise
 from app.demo.image import Document
 from app.demo.registry import Registry, serving
 from app.errors import BadRequest, Unobtainable
+from app.observability.savings import SELFTEST_REGISTRY
 from app.settings import Settings
 from app.upstream.policy.url import UpstreamUrl
-
-REGISTRY: Final = "selftest.test"
-"""The name in `--registry` by which nodes may use the test's server (`test` is reserved by RFC 6761)."""
 
 _SIZE_BYTES: Final = 16 << 20
 _PEERS_SECONDS_MAX: Final = 15.0
@@ -39,8 +38,9 @@ def command(*, settings: Settings, node: Node | None) -> None:
     """Send a random file of 16 MiB to this node, from it to all others, and show where each node got it from.
 
     This command serves the file at the loopback address in --registry selftest.test=http://127.0.0.1:5007. Nodes need
-    the same option, which the Helm chart sets. Afterwards, the file is removed from all nodes. Exits with 1 if a node
-    did not get it from a peer, or if containerd is not configured to use this node.
+    the same option, which the Helm chart sets. Afterwards, the file is removed from all nodes. The file says nothing
+    about pulls, so the findings of all nodes follow. Exits with 1 if a node did not get the file from a peer, or if a
+    finding says failed.
     """
     port = _port(settings)
     node = node or node_at(settings.http_addr)
@@ -58,18 +58,19 @@ def command(*, settings: Settings, node: Node | None) -> None:
             preheat = wait_for(node, api.start_preheat(node, [url], "all"))
     except OSError as error:
         raise Unobtainable(
-            f"cannot serve the test file at 127.0.0.1:{port}: {error.strerror}; free the port, or change --registry {REGISTRY} here "
+            f"cannot serve the test file at 127.0.0.1:{port}: {error.strerror}; free the port, or change --registry {SELFTEST_REGISTRY} here "
             "and on all nodes"
         ) from error
     finally:
         with suppress(NodeRefused):  # No node has the file if the test failed early.
             api.purge(node, url, all_nodes=True)
-    _report(preheat, registry.bytes_sent_of(file))
-    facts = api.status(node).node
-    if facts.unmirrored:
-        click.echo(f"Warning: {facts.unmirrored}", err=True)
-    if fault := facts.containerd_fault:
-        raise Unobtainable(f"containerd does not ask this node for images: {fault}")
+    report = api.findings(node)
+    try:
+        _report(preheat, registry.bytes_sent_of(file))
+    finally:
+        show_report(report, names_nodes=True)
+    if any(one.verdict == "failed" for one in report.findings):
+        raise Unobtainable("the nodes have shared the test file, but see the findings that say failed")
 
 
 def _has_peers(node: Node) -> bool:
@@ -84,12 +85,12 @@ def _has_peers(node: Node) -> bool:
 
 def _port(settings: Settings) -> int:
     for location in settings.registry:
-        if location.name == REGISTRY:
+        if location.name == SELFTEST_REGISTRY:
             origin = UpstreamUrl.parse(location.url).origin
             if origin.host == "127.0.0.1":
                 return origin.port
             raise BadRequest(f"--registry {location}: expected a URL on loopback, e.g. http://127.0.0.1:5007")
-    raise BadRequest(f"start all nodes and this command with --registry {REGISTRY}=http://127.0.0.1:5007")
+    raise BadRequest(f"start all nodes and this command with --registry {SELFTEST_REGISTRY}=http://127.0.0.1:5007")
 
 
 def _report(preheat: Preheat, served_bytes: int) -> None:

@@ -5,10 +5,10 @@ from datetime import UTC, datetime
 
 import click
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
 
-from app.api.models import MemberList, Savings, Status, TransferList
+from app.api.models import MemberList, Report, Savings, Status, TransferList
+from app.cli.findings import show_report
 from app.cli.node_option import json_option, node_option
 from app.cli.options import ExampleCommand
 from app.cli.texts import bytes_text, name_text, new_table, seconds_text, share_text
@@ -24,38 +24,47 @@ _FINISHED_ROWS = 5
     short_help="Show a node, its peers and its transfers.",
     examples={
         "peerd status": "show the node on this machine",
-        "peerd status --cluster": "show what all nodes together have saved",
+        "peerd status --cluster": "show what all nodes have saved, and their findings",
         "peerd status --json | jq .status.saved_upstream_bytes": "get one number for a script",
     },
 )
-@click.option("--cluster", "--all-nodes", is_flag=True, help="Show only what all nodes together have saved.")
+@click.option("--cluster", "--all-nodes", is_flag=True, help="Show only the savings and findings of all nodes.")
 @node_option
 @json_option
 def command(*, node: Node, cluster: bool, as_json: bool) -> None:
-    """Show a node and its peers: state, zone, cache size, bytes by source, and current transfers."""
+    """Show a node and its peers: findings, state, zone, cache size, bytes by source, and current transfers."""
     recognise(node)
     if cluster:
-        _show_savings(api.savings(node), as_json=as_json)
+        _show_cluster(api.savings(node), api.findings(node), as_json=as_json)
         return
     status, members, transfers = api.status(node), api.members(node), api.transfers(node)
     if as_json:
         documents = {"status": status, "members": members, "transfers": transfers}
         click.echo(json.dumps({name: one.model_dump(mode="json") for name, one in documents.items()}, indent=2))
         return
+    if status.report is not None:
+        show_report(status.report, names_nodes=False)
+        click.echo()
     console = Console()
     for part in (_node_table(status), _bytes_table(status), _members_table(members), _transfers_table(transfers)):
         console.print(part)
 
 
-def _show_savings(savings: Savings, *, as_json: bool) -> None:
-    served, saved = savings.served_bytes, savings.served_bytes - savings.upstream_bytes
-    text = (
-        f"nodes          {savings.nodes}, each since its start\n"
-        f"to clients     {bytes_text(served)}\n"
-        f"from upstream  {bytes_text(savings.upstream_bytes)}\n"
-        f"saved          {share_text(saved, served) if saved >= 0 else 'nothing: clients have read less than that'}"
-    )
-    click.echo(savings.model_dump_json(indent=2) if as_json else text)
+def _show_cluster(savings: Savings, report: Report, *, as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps({**savings.model_dump(mode="json"), "report": report.model_dump(mode="json")}, indent=2))
+    else:
+        delivered = savings.served_bytes if savings.delivered_bytes is None else savings.delivered_bytes
+        saved = delivered - savings.upstream_bytes
+        share = share_text(saved, delivered) if saved >= 0 else "nothing: clients have read less than that"
+        click.echo(
+            f"nodes          {savings.nodes}, each since its start\n"
+            f"to clients     {bytes_text(delivered)}\n"
+            f"from upstream  {bytes_text(savings.upstream_bytes)}\n"
+            f"saved          {share}\n"
+            f"bypassed       {'unknown' if savings.bypassed_bytes is None else bytes_text(savings.bypassed_bytes)}\n"
+        )
+        show_report(report, names_nodes=True)
     if savings.unanswered:
         raise Unobtainable(f"these nodes did not answer, and are not counted: {', '.join(savings.unanswered)}")
 
@@ -87,10 +96,6 @@ def _node_table(status: Status) -> Table:
         table.add_row(
             "containerd", f"asked {seconds_text(seconds)} ago" if last_request else "has not asked since the start"
         )
-    if node.containerd_fault:
-        table.add_row("", f"[red]is not configured to ask this node:[/] {escape(node.containerd_fault)}")
-    if node.unmirrored:
-        table.add_row("[yellow]warning[/]", escape(node.unmirrored))
     saved = status.saved_upstream_bytes
     table.add_row(
         "upstream",
@@ -107,6 +112,9 @@ def _bytes_table(status: Status) -> Table:
     for source, count in served.items():
         table.add_row(f"to clients from {source}", bytes_text(count), share_text(count, sum(served.values())))
     table.add_section()
+    if status.balance is not None:
+        table.add_row("unpacked before a pull", bytes_text(status.balance.delivered - sum(served.values())), "")
+        table.add_row("pulled without peerd", bytes_text(status.balance.bypassed), "")
     table.add_row("received from peers", bytes_text(status.bytes.received.peer), "")
     table.add_row("received from upstream", bytes_text(status.bytes.received.upstream), "")
     table.add_row("sent to peers", bytes_text(status.bytes.uploaded), "")

@@ -15,9 +15,10 @@ import grpc
 import grpc.aio
 from google.protobuf.empty_pb2 import Empty
 
-from app.containerd._pb import content_pb2, events_pb2, images_pb2, version_pb2
+from app.containerd._pb import content_pb2, events_pb2, images_pb2, snapshots_pb2, version_pb2
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
-from app.containerd.store.inventory import HeldBlob, Image
+from app.containerd.store.inventory import HeldBlob, Image, SnapshotName
+from app.containerd.store.pulls import Snapshot
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import SourceUnavailable
@@ -31,6 +32,13 @@ _SOURCE = "containerd.io/distribution.source."
 
 # k3s and RKE2 give that label to imported blobs too. They give this one to the images from their folder `agent/images`.
 _PRELOADED = re.compile(r"io\.cattle\.[^.]+\.pinned")
+
+_PINNED = "io.cri-containerd.pinned"
+
+# An image's configuration names its top snapshot in a label with this prefix and the snapshotter's name. Lazy
+# snapshotters are left out: they have snapshots of layers that containerd has never downloaded.
+_SNAPSHOT = "containerd.io/gc.ref.snapshot."
+_UNPACKING_SNAPSHOTTERS = ("overlayfs", "native", "fuse-overlayfs", "btrfs", "zfs", "devmapper", "erofs", "blockfile")
 
 # The filter language: https://github.com/containerd/containerd/blob/main/pkg/filters/filter.go
 _EVENT_FILTERS = ('topic~="^/images/"', 'topic=="/content/delete"')
@@ -88,8 +96,9 @@ class ContainerdApi:
             digest = Digest.if_valid(image.target.digest)
             if digest is not None:
                 target = BlobDescriptor(image.target.media_type, digest, image.target.size)
-                updated_at = image.updated_at.seconds + image.updated_at.nanos / 1e9
-                images.append(Image(image.name, target, updated_at, any(map(_PRELOADED.fullmatch, image.labels))))
+                is_preloaded = any(map(_PRELOADED.fullmatch, image.labels))
+                is_pinned = image.labels.get(_PINNED) == "pinned"
+                images.append(Image(image.name, target, _seconds(image.updated_at), is_preloaded, is_pinned))
         return images
 
     async def blobs(self) -> dict[Digest, HeldBlob]:
@@ -99,8 +108,23 @@ class ContainerdApi:
             digest = Digest.if_valid(info.digest)
             if digest is not None:
                 is_pulled = any(name.startswith(_SOURCE) for name in info.labels)
-                held[digest] = HeldBlob(info.size, _protected_by(info.labels), is_pulled)
+                held[digest] = HeldBlob(
+                    info.size,
+                    _protected_by(info.labels),
+                    is_pulled,
+                    _seconds(info.created_at),
+                    _snapshot_in(info.labels),
+                )
         return held
+
+    async def snapshot(self, name: SnapshotName) -> Snapshot | None:
+        """A snapshot; None if it is deleted, or its snapshotter does not answer."""
+        request = snapshots_pb2.StatSnapshotRequest(snapshotter=name.snapshotter, key=name.key)
+        try:
+            info = (await self._call(snapshots_pb2, "Snapshots", "Stat", request)).info
+        except ContainerdUnavailable:
+            return None
+        return Snapshot(SnapshotName(name.snapshotter, info.parent) if info.parent else None, _seconds(info.created_at))
 
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:
         """`size` bytes of a blob from `offset` on, in pieces as containerd sends them (1 MiB); `size` is at least 1.
@@ -172,6 +196,15 @@ class ContainerdApi:
             kinds = {grpc.StatusCode.ALREADY_EXISTS: AlreadyExists, grpc.StatusCode.NOT_FOUND: NotFound}
             kind = kinds.get(error.code(), ContainerdUnavailable)
             raise kind(f"containerd at {self._socket}: {reason_of(error)}") from error
+
+
+def _seconds(timestamp: Any) -> float:
+    return float(timestamp.seconds + timestamp.nanos / 1e9)
+
+
+def _snapshot_in(labels: Mapping[str, str]) -> SnapshotName | None:
+    names = (SnapshotName(one, labels[_SNAPSHOT + one]) for one in _UNPACKING_SNAPSHOTTERS if _SNAPSHOT + one in labels)
+    return next(names, None)
 
 
 def _protected_by(labels: Mapping[str, str]) -> frozenset[Digest]:

@@ -13,9 +13,10 @@ Owns the connection, as containerd may restart at any time or be missing, and th
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
@@ -34,6 +35,7 @@ from app.containerd.store.inventory import (
     find_unmirrored,
     take_inventory,
 )
+from app.containerd.store.pulls import Listing, Pull, PullFinder
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -95,6 +97,7 @@ class ContainerdStore:
         self._executor = executor
         self._content_dir = settings.containerd_content_dir
         self._followers: list[Callable[[Change], None]] = []
+        self._pull_followers: dict[PullFinder, Callable[[Pull], None]] = {}
         self._on_listed = on_listed
         self.unmirrored: Sequence[Unmirrored] = ()
         self._timing = timing or Timing()
@@ -116,6 +119,16 @@ class ContainerdStore:
     def follow(self, follower: Callable[[Change], None]) -> None:
         """Have a function called on the event loop with each change of what is shared. It must not block."""
         self._followers.append(follower)
+
+    @contextmanager
+    def following_pulls(self, follower: Callable[[Pull], None]) -> Iterator[None]:
+        """Have a function called on the event loop with each pull that begins and ends within this block."""
+        finder = PullFinder(self._rule, since=time.time())
+        self._pull_followers[finder] = follower
+        try:
+            yield
+        finally:
+            del self._pull_followers[finder]
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
@@ -365,6 +378,9 @@ class ContainerdStore:
             if (self._corrupt | self._unreadable).isdisjoint(inventory.blobs):
                 break
         self._set_shared(inventory)
+        for finder, follower in list(self._pull_followers.items()):
+            for pull in await finder.new_pulls(Listing(images, listed, self._children_of, api.snapshot)):
+                follower(pull)
         self.unmirrored = await find_unmirrored(images, held, self._rule, self._children_of)
         self._on_listed(self.unmirrored)
 

@@ -30,12 +30,14 @@ class Image:
     Attributes:
         updated_at: in seconds since the epoch.
         is_preloaded: whether the operator has put it on the node, whatever the labels of its blobs say.
+        is_pinned: whether the kubelet never removes it, and so never pulls it again, as with the sandbox image.
     """
 
     name: str
     target: BlobDescriptor
     updated_at: float = 0.0
     is_preloaded: bool = False
+    is_pinned: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,13 @@ class Unmirrored(NamedTuple):
     size_bytes: int
 
 
+class SnapshotName(NamedTuple):
+    """Identifies a snapshot."""
+
+    snapshotter: str
+    key: str
+
+
 @dataclass(frozen=True, slots=True)
 class HeldBlob:
     """A complete blob in containerd.
@@ -100,11 +109,15 @@ class HeldBlob:
         size: in bytes.
         protects: the blobs that containerd's garbage collector keeps for as long as this one.
         is_pulled: whether it was part of a pull from a registry.
+        created_at: when containerd stored it, in seconds since the epoch.
+        snapshot: for the configuration of an image whose layers were all downloaded and unpacked, the top one.
     """
 
     size: int
     protects: frozenset[Digest] = frozenset()
     is_pulled: bool = False
+    created_at: float = 0.0
+    snapshot: SnapshotName | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,7 +272,7 @@ async def find_unmirrored(
 
     Sizes come from the manifests, because containerd may have discarded the layers.
     """
-    ignored = {image.target.digest for image in images if image.is_preloaded or rule.allows(image.name)}
+    ignored = {one.target.digest for one in images if one.is_preloaded or one.is_pinned or rule.allows(one.name)}
     any_registry, platform = replace(rule, registries=frozenset()), Platform.here()
     roots: dict[str, set[BlobDescriptor]] = {}
     for image in images:

@@ -134,8 +134,8 @@ class Snapshots(ContainerdApi):
 
     # Unpacking
 
-    async def write(self, blob: BlobDescriptor, pieces: AsyncIterator[bytes], lease: str) -> None:
-        """Store a blob, unless containerd has it. containerd verifies its size and digest."""
+    async def write(self, blob: BlobDescriptor, pieces: AsyncIterator[bytes], lease: str) -> bool:
+        """Store a blob, which containerd verifies. Returns False if containerd has it already."""
         # With the `ref` that a pull uses, that pull would wait for this call.
         first = content_pb2.WriteContentRequest(
             ref=f"{lease}-{blob.digest}", total=blob.size, expected=str(blob.digest)
@@ -148,15 +148,18 @@ class Snapshots(ContainerdApi):
             await call.read()
 
         try:
-            with suppress(AlreadyExists), self._calling():
+            with self._calling():
                 await send(first)
                 offset = 0
                 async for piece in pieces:
                     await send(content_pb2.WriteContentRequest(action=content_pb2.WRITE, offset=offset, data=piece))
                     offset += len(piece)
                 await send(content_pb2.WriteContentRequest(action=content_pb2.COMMIT, offset=offset))
+        except AlreadyExists:
+            return False
         finally:
             call.cancel()
+        return True
 
     async def unpack(self, layer: Layer, lease: str, *, flushes: bool = True) -> None:
         """Create the snapshot of a stored layer, as a pull does (`core/unpack/unpacker.go`), unless it exists.

@@ -136,6 +136,7 @@ class FoundContent:
     Attributes:
         headers: of every response.
         mirror_timeout: for clients that can fall back to the registry; None for files.
+        on_sent: called with the number of bytes whenever some were sent.
     """
 
     found: Found
@@ -145,6 +146,7 @@ class FoundContent:
     library: Access | Library
     transfers: Transfers
     mirror_timeout: MirrorTimeout | None = None
+    on_sent: Callable[[int], None] | None = None
 
     async def respond(
         self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any], waited_seconds: float = 0.0
@@ -167,6 +169,7 @@ class FoundContent:
             total = size if ranges is None else sum(map(len, ranges))
             recording = self.transfers.transfer(content.key.text, self.kind, total, scope[CORRELATION_ID])
             transfer = stack.enter_context(recording)
+            transfer.on_sent = self.on_sent
             mirror_timeout = self.mirror_timeout if falls_back(scope["headers"]) else None
             wanted: Sequence[ByteRange | None] = _whole(size) if ranges is None else ranges
             first: Slice | None = None

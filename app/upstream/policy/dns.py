@@ -19,7 +19,7 @@ from ipaddress import ip_address
 from cachetools import LRUCache
 
 from app.concurrency.tasks import Tasks
-from app.errors import UpstreamDown, UpstreamUnavailable
+from app.errors import UpstreamUnavailable, UpstreamUnresolved
 from app.upstream.policy.url import Address
 
 Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
@@ -68,7 +68,7 @@ class Lookups:
         """The addresses of `host`; never empty.
 
         Raises:
-            UpstreamDown: the name has no address, or DNS does not answer.
+            UpstreamUnresolved: the name has no address, or DNS does not answer.
             UpstreamUnavailable: too many other names are being looked up.
         """
         lookup = self._in_progress.get((host, port)) or self._start(host, port)
@@ -76,11 +76,11 @@ class Lookups:
             async with asyncio.timeout_at(lookup.deadline):
                 found = await asyncio.shield(lookup.result)
         except TimeoutError as error:
-            raise UpstreamDown(f"DNS did not answer for {host}") from error
+            raise UpstreamUnresolved(f"DNS did not answer for {host}") from error
         if isinstance(found, OSError):
-            raise UpstreamDown(f"DNS has no address for {host}: {found.strerror}") from found
+            raise UpstreamUnresolved(f"DNS has no address for {host}: {found.strerror}") from found
         if not found:
-            raise UpstreamDown(f"DNS has no address for {host}")
+            raise UpstreamUnresolved(f"DNS has no address for {host}")
         return found
 
     def _start(self, host: str, port: int) -> _Lookup:

@@ -70,7 +70,17 @@ metadata:
   labels:
     {{- include "peerd.merged" (dict "chart" (include "peerd.labels" .) "user" $p.metrics.prometheusRule.labels) | nindent 4 }}
 spec:
-  {{- .Files.Get "files/alerts.yaml" | fromYaml | toYaml | nindent 2 }}
+  {{- $rules := .Files.Get "files/alerts.yaml" | fromYaml }}
+  {{- with $runbook := $p.metrics.prometheusRule.runbookUrl }}
+  {{- range $rules.groups }}
+  {{- range .rules }}
+  {{- with .annotations }}
+  {{- $_ := set . "runbook_url" (replace "docs/operations.md" $runbook .runbook_url) }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- toYaml $rules | nindent 2 }}
 {{- end }}
 {{- with $p.metrics.grafanaDashboard }}
 {{- if .enabled }}

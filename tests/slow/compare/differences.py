@@ -14,7 +14,7 @@ from tests.slow.compare.allowances import allowed_for_pull
 from tests.slow.compare.machines import CONTENT_BYTES, Result
 from tests.slow.compare.situations import MACHINES, Change, Pull, Server, Situation
 
-Aspect = Literal["outcome", "cause", "hosts", "logins", "sharing", "counting", "cost"]
+Aspect = Literal["outcome", "cause", "hosts", "logins", "sharing", "counting", "cost", "report"]
 
 _CAUSES = {
     "denied": r"\b40[13]\b|access denied|authorization failed",
@@ -88,6 +88,7 @@ class Difference:
             traffic = result.traffic
             lines.append(f"  {side}: {result.got or result.error}")
             lines.append(f"    {traffic.failed_logins} failed logins, {traffic.cost}")
+            lines.append(f"    {result.bypassed_bytes} bytes bypassed the node, which reports {result.reported_bytes}")
             lines += [f"    {count} x {line}" for line, count in Counter(traffic.log).items()]
         return "\n".join(lines)
 
@@ -108,6 +109,7 @@ def differences(
             "sharing": through.traffic.cost.sent_bytes >= CONTENT_BYTES // 4,
             "counting": bool(through.got) and through.traffic.manifests == 0 < direct.traffic.manifests,
             "cost": bool(through.traffic.cost.beyond(allowed_for_pull(situation, number, direct))),
+            "report": any(one.reported_bytes != one.bypassed_bytes for one in (direct, through)),
         }
         for aspect in filter(differs.get, differs):
             difference = Difference(situation, number, aspect, without, with_peerd)

@@ -10,12 +10,13 @@ import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import grpc
 
 from tests.containerd.daemon import Containerd
+from tests.containerd.fleet import HostedNode
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
 from tests.containerd.releases import containerd_1, containerd_2
@@ -33,6 +34,7 @@ CONTENT_BYTES = 100_000
 
 # Longer than nodes remember a tag, a consent or a refusal, and than they take to advertise content.
 _PAUSE_SECONDS = 2.5
+_REPORT_SECONDS_MAX = 30.0
 _OPTIONS = (
     *("--tag-ttl", "1s", "--consent-ttl", "1s", "--chunk-size", "64KiB", "--hub", "hf=http://127.0.0.1:9"),
     *("--mirror-timeout", "30s"),  # So that a busy machine makes no difference.
@@ -48,11 +50,18 @@ class Result:
 
     Attributes:
         got: which image, or which status and bytes of which version of a file; None after an error.
+        reported_bytes: what the node of its machine has counted as bypassed.
     """
 
     got: str | None
     error: str
     traffic: Traffic
+    reported_bytes: int = 0
+
+    @property
+    def bypassed_bytes(self) -> int:
+        """The layers that containerd got directly, by the servers' logs. A failed pull leaves none."""
+        return sum(self.traffic.direct_layers.values()) if self.got else 0
 
 
 @dataclass(frozen=True)
@@ -76,11 +85,13 @@ class Machines:
     internet: Internet
     hosts: dict[str, Host]
     containerds: dict[str, Containerd]
+    nodes: dict[str, HostedNode]
     clock: Clock
 
     def play(self, situation: Situation, *, with_peerd: bool) -> dict[int, Result]:
         """The result of each pull, by its place in the history. Each side of a situation can be played once."""
         sites, results = _sites(situation, with_peerd=with_peerd), {}
+        reported = dict.fromkeys(MACHINES, 0)
         for site in sites:
             self.internet.add(site)
         for number, step in enumerate(situation.history):
@@ -94,9 +105,23 @@ class Machines:
             pull = self._download if situation.is_file else self._pull
             results[number] = Result(*pull(step, sites, with_peerd=with_peerd), traffic)
             traffic.cost.silence = self.clock.seconds - began  # containerd shows no bytes, and these few take no time.
-            if with_peerd and number + 1 < len(situation.history):
+            if with_peerd and (number + 1 < len(situation.history) or not situation.is_file):
                 time.sleep(_PAUSE_SECONDS)
+            if not situation.is_file:
+                expected = reported[step.machine] + results[number].bypassed_bytes
+                total = self._reported(step.machine, sites[0].name, expected)
+                results[number] = replace(results[number], reported_bytes=total - reported[step.machine])
+                reported[step.machine] = total
         return results
+
+    def _reported(self, machine: str, registry: str, expected: int) -> int:
+        """The bytes of a registry that a node counts as bypassed. It may need a moment to reach `expected`."""
+        deadline = time.monotonic() + _REPORT_SECONDS_MAX
+        while True:
+            count = int(self.nodes[machine].metric("peerd_registry_bypassed_bytes_total", registry=registry))
+            if count >= expected or time.monotonic() > deadline:
+                return count
+            time.sleep(0.2)
 
     def _pull(self, step: Pull, sites: list[Site], *, with_peerd: bool) -> tuple[str | None, str]:
         name, peerd = sites[0].name, step.peerd if with_peerd else "not installed"
@@ -171,7 +196,7 @@ def running_machines(folder: Path, situations: Sequence[Situation], peerd: Path 
             ]
         options = [*_OPTIONS, *(word for name in listed for word in ("--hosts", name))]
         nodes = stack.enter_context(running_hosted_nodes(folder, hosts, *options, own=own, program=peerd))
-        yield Machines(folder, internet, hosts, containerds, stack.enter_context(running_clock(nodes["a"])))
+        yield Machines(folder, internet, hosts, containerds, nodes, stack.enter_context(running_clock(nodes["a"])))
 
 
 def _name(situation: Situation, role: str, *, with_peerd: bool) -> str:

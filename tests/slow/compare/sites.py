@@ -56,6 +56,7 @@ class Traffic:
         hosts: the servers that were asked, such as `mirror` or `origin-store`.
         manifests: how many were sent. Registries count pulls by them.
         tokens: by server and node.
+        direct_layers: the size of each layer of which containerd itself got bytes.
     """
 
     hosts: set[str] = field(default_factory=set)
@@ -63,6 +64,7 @@ class Traffic:
     cost: Cost = field(default_factory=Cost)
     manifests: int = 0
     tokens: Counter[tuple[str, str]] = field(default_factory=Counter)
+    direct_layers: dict[Digest, int] = field(default_factory=dict)
     log: list[str] = field(default_factory=list)
 
 
@@ -207,6 +209,9 @@ class Site:
 
     def _bytes(self, request: Request, data: bytes) -> Reply:
         status, headers = 200, {"Content-Type": "application/octet-stream"}
+        if request.method == "GET" and request.headers.get("User-Agent", "").startswith("containerd/"):
+            layers = {layer for image in self.versions for layer in image.layers}
+            self.traffic.direct_layers |= dict.fromkeys(layers & {Digest.of(data)}, len(data))
         if self.server.has_etags:
             headers["ETag"] = etag_of(data)
             if request.headers.get("If-None-Match") == headers["ETag"]:

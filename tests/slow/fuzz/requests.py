@@ -46,6 +46,7 @@ TARGETS = {
         "/api/v1/status",
         "/api/v1/members",
         "/api/v1/savings",
+        "/api/v1/findings",
         "/api/v1/contents?limit=3",
         "/api/v1/contents?limit=0&after=%00",
         "/api/v1/transfers",

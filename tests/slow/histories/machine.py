@@ -84,6 +84,9 @@ class Containerd:
             for digest, data in image.parts.items()
         }
 
+    async def snapshot(self, _name: object) -> None:
+        """It unpacks nothing."""
+
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncIterator[bytes]:
         with suppress(FileNotFoundError):
             yield (self.folder / digest.hex).read_bytes()[offset : offset + size]

@@ -1,0 +1,148 @@
+"""Counts the layers that containerd has pulled without this node, and keeps a finding for each registry.
+
+A bypass is observed: containerd has stored a layer that this node has not supplied. The cause only explains it. A
+finding ends when a pull from its registry goes through this node, when its cause in containerd's configuration is gone,
+or after the time of its cause.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from cachetools import LRUCache, TTLCache
+
+from app.containerd.store.pulls import Pull
+from app.content.reference import parse_registry
+from app.doctor import causes
+from app.doctor.causes import Cause
+from app.doctor.finding import Finding
+from app.doctor.supplies import Supplies
+from app.errors import BadRequest, PeerdError
+from app.settings import MirroredRegistry
+
+log = logging.getLogger(__name__)
+
+HOSTS_MAX = 64
+"""Clients choose the names."""
+
+RESOLVING_SECONDS = 60.0
+"""An error of this node explains a pull that stored its manifest up to this much later."""
+
+_ERROR_SECONDS = 6 * 3600.0
+"""Longer than a pull takes."""
+
+
+@dataclass(slots=True)
+class _Bypass:
+    """What has bypassed this node since the finding for a host began.
+
+    Attributes:
+        at: the last time, in seconds since the epoch.
+        cause: None until containerd's configuration has been read.
+        is_of_configuration: whether the cause was found there.
+    """
+
+    size_bytes: int
+    at: float
+    cause: Cause | None
+    is_of_configuration: bool = False
+
+
+class Bypasses:
+    """The bypasses of one node.
+
+    Args:
+        hosts: `--hosts`. Without any, pulls that never asked this node are counted, but are not a finding.
+        count: called with the registry and the bytes of each bypass.
+        clock: returns seconds since the epoch.
+    """
+
+    def __init__(
+        self,
+        hosts: Sequence[MirroredRegistry],
+        count: Callable[[str, int], None],
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self.supplies = Supplies()
+        self._hosts = hosts
+        self._count = count
+        self._clock = clock
+        self._errors: TTLCache[str, tuple[float, Cause]] = TTLCache(HOSTS_MAX, _ERROR_SECONDS, timer=clock)
+        self._by_host: LRUCache[str, _Bypass] = LRUCache(HOSTS_MAX)
+
+    def declined(self, registry: str, error: PeerdError) -> None:
+        """Remember an error that containerd got. It matters only if containerd then pulls without this node."""
+        registry = registry.lower()
+        cause = causes.of_error(registry, error, self._hosts)
+        # A time-out says less than the error of another request of the same pull.
+        if cause is causes.NO_SOURCE:
+            cause = self._error_since(registry, self._clock()) or cause
+        self._errors[registry] = self._clock(), cause
+
+    def pulled(self, pull: Pull) -> None:
+        """Account for a pull that containerd has completed."""
+        balance = self.supplies.settle(pull, self._clock())
+        registry = pull.registry
+        if not is_host(registry):
+            return
+        if balance.bypassed:
+            self._count(registry.lower(), balance.bypassed)
+            cause = causes.of_name(registry, self._hosts) or self._error_since(registry.lower(), pull.began_at)
+            self.add(registry, cause, balance.bypassed)
+        elif balance.supplied:
+            self._errors.pop(registry.lower(), None)
+            self._by_host.pop(registry, None)
+
+    def add(self, host: str, cause: Cause | None, size_bytes: int = 0) -> None:
+        """Begin or renew the finding for a host. With None, `explain` must supply the cause."""
+        known = self._current().get(host)
+        bypass = self._by_host[host] = _Bypass(size_bytes + (known.size_bytes if known else 0), self._clock(), cause)
+        if cause is not None and (known is None or known.cause != cause):
+            log.warning("%s", _finding(host, bypass, cause).line)
+
+    def to_explain(self) -> list[str]:
+        """The registries whose findings depend on containerd's configuration."""
+        return [host for host, one in self._current().items() if one.cause is None or one.is_of_configuration]
+
+    def explain(self, found: Mapping[str, Cause | None]) -> None:
+        """Take the causes in containerd's configuration, for the registries of `to_explain`."""
+        for host in found.keys() & self.to_explain():
+            bypass = self._by_host[host]
+            if found[host] is None and bypass.is_of_configuration:
+                del self._by_host[host]
+                continue
+            cause = found[host] or causes.UNKNOWN
+            if bypass.cause is None:
+                log.warning("%s", _finding(host, bypass, cause).line)
+            bypass.cause = cause
+            bypass.is_of_configuration = found[host] is not None
+
+    def findings(self) -> dict[str, Finding]:
+        """The current findings by host, the largest first."""
+        largest_first = sorted(self._current().items(), key=lambda pair: -pair[1].size_bytes)
+        return {host: _finding(host, one, one.cause) for host, one in largest_first if one.cause is not None}
+
+    def _current(self) -> dict[str, _Bypass]:
+        now = self._clock()
+        return {
+            host: one for host, one in self._by_host.items() if now < one.at + (one.cause or causes.UNKNOWN).seconds
+        }
+
+    def _error_since(self, registry: str, began_at: float) -> Cause | None:
+        at, cause = self._errors.get(registry, (0.0, None))
+        return cause if at >= began_at - RESOLVING_SECONDS else None
+
+
+def _finding(host: str, bypass: _Bypass, cause: Cause) -> Finding:
+    seen = f"downloads bypassed peerd: {cause.why}"
+    return Finding(host, cause.verdict, seen, cause.advice, cause.lines, bypass.size_bytes, cause.addition)
+
+
+def is_host(text: str) -> bool:
+    """Whether a registry in an image's name is valid: a name in containerd is free text."""
+    try:
+        parse_registry(text)
+    except BadRequest:
+        return False
+    return True

@@ -1,0 +1,109 @@
+"""Why a client went to upstream instead of this node, and what to do about it. Pure.
+
+Other nodes and all their clients read these texts. So they name hosts, but no repository, and quote no error.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from app.containerd.mirrors.lookup import DEFAULT
+from app.doctor.finding import Addition, Severity
+from app.doctor.mirroring import MirrorFileFacts, MirroringFacts, check_config, check_mirror_file
+from app.errors import (
+    PeerdError,
+    UpstreamForbidden,
+    UpstreamRefused,
+    UpstreamUnavailable,
+    UpstreamUnresolved,
+    UpstreamUntrusted,
+)
+from app.settings import MirroredRegistry
+
+PASSING_SECONDS = 15 * 60.0
+LASTING_SECONDS = 24 * 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """The cause of a bypass.
+
+    Attributes:
+        why: a clause.
+        advice, lines, addition, verdict: as in `Finding`.
+        seconds: how long the finding stays after the last bypass, unless the node sees that it is over.
+    """
+
+    why: str
+    advice: str
+    verdict: Severity = Severity.WARNING
+    seconds: float = PASSING_SECONDS
+    addition: Addition | None = None
+    lines: tuple[str, ...] = ()
+
+
+UNKNOWN = Cause(
+    "containerd did not ask this node, or did not wait for it",
+    "run `peerd doctor` on this node, and check for other programs that pull without containerd's mirror files",
+)
+
+NO_SOURCE = Cause(
+    "no source sent the image in time, or none has it",
+    "see the node's log, and for a slow registry raise --mirror-timeout",
+)
+
+
+def of_name(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause | None:
+    """The cause if `--hosts` has registries, but not this one, as an image's name spells it."""
+    names = {one.name for one in hosts}
+    if not names or DEFAULT in names or registry in names:
+        return None
+    addition = None if registry.lower() in names else Addition("hosts", registry.lower())
+    if registry == registry.lower():
+        return Cause("it is not mirrored", "add it to --hosts", seconds=LASTING_SECONDS, addition=addition)
+    return Cause(
+        "containerd finds no mirror file for a name with capitals",
+        "write the registry in lower case in the names of images" + (", and add it to --hosts" if addition else ""),
+        seconds=LASTING_SECONDS,
+        addition=addition,
+    )
+
+
+def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]) -> Cause:
+    """The cause if this node has answered containerd with an error."""
+    if isinstance(error, UpstreamForbidden):
+        return _forbidden(registry, hosts)
+    if isinstance(error, UpstreamUntrusted):
+        why = "this node does not trust the certificate of the registry, or of a host that it refers to"
+        return Cause(why, "put its CA into --upstream-ca", Severity.FAILED, LASTING_SECONDS)
+    if isinstance(error, UpstreamRefused):
+        why = "the registry refuses this node, or containerd sent it no credential"
+        return Cause(why, "give pods a pull secret, or the node a credential with --registry-auth")
+    if isinstance(error, UpstreamUnresolved):
+        return Cause("DNS gives this node no address for it", "check the name servers that peerd uses on this node")
+    if isinstance(error, UpstreamUnavailable):
+        why = "this node cannot reach the registry, or gets errors from it"
+        return Cause(why, "see the node's log, and check its firewall and proxy")
+    return NO_SOURCE
+
+
+def _forbidden(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause:
+    if hosts and all(one.name != registry for one in hosts):
+        why = f"{DEFAULT} does not allow a private address or an unlisted host"
+        return Cause(why, "add it to --hosts", Severity.FAILED, LASTING_SECONDS, Addition("hosts", registry))
+    why = "this node may not ask the registry, or a host that it refers to"
+    return Cause(why, "add the host that the node's log names to --upstream-allow", Severity.FAILED, LASTING_SECONDS)
+
+
+def of_configuration(facts: MirroringFacts, file: MirrorFileFacts) -> Cause | None:
+    """The cause if containerd's configuration, or the file that it reads for a registry, does not lead here."""
+    finding = check_config(facts.config, facts.containerd.version)
+    if finding.verdict is Severity.OK:
+        finding = check_mirror_file(file, facts.mirror_url)
+        if finding.verdict is Severity.OK:
+            return None
+        is_listed = any(one.registry == file.registry for one in facts.mirrors)
+        if not is_listed and file.file.parent.name != DEFAULT and file.error is None:
+            why = f"containerd reads {file.file.parent} instead of {DEFAULT}"
+            return Cause(why, "add it to --hosts", Severity.FAILED, LASTING_SECONDS, Addition("hosts", file.registry))
+    why = f"{finding.subject}: {finding.seen}"
+    return Cause(why, finding.advice or "", finding.verdict, LASTING_SECONDS, lines=finding.lines)

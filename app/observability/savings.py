@@ -1,0 +1,36 @@
+"""Counts the bytes by which the savings differ from the traffic of a node's listeners."""
+
+from typing import Final
+
+from app.content.byte_range import ByteRange
+from app.content.location import FileAtUrl
+from app.content.source import Content
+from app.observability.copies import Copies
+from app.settings import Settings
+
+SELFTEST_REGISTRY: Final = "selftest.test"
+"""The name in `--registry` by which nodes may use the server of `peerd selftest` (`test` is reserved by RFC 6761)."""
+
+
+class SavingsCounter:
+    """Layers that containerd gets for unpacking are in no response, but they spare a later pull its download.
+
+    The file of `peerd selftest` is received like any other, but comes from no upstream.
+    """
+
+    def __init__(self, settings: Settings, copies: Copies) -> None:
+        self._selftest_urls = tuple(f"{one.url}/" for one in settings.registry if one.name == SELFTEST_REGISTRY)
+        self._copies = copies
+        self.unpacked_bytes = 0
+        self.selftest_bytes = 0
+
+    def unpacked(self, count: int) -> None:
+        """Count a layer that this node has written to containerd."""
+        self.unpacked_bytes += count
+
+    def from_upstream(self, content: Content, span: ByteRange) -> None:
+        """Take bytes that `Metrics.received` has counted as upstream's."""
+        if isinstance(content.location, FileAtUrl) and content.location.url.startswith(self._selftest_urls):
+            self.selftest_bytes += len(span)
+        else:
+            self._copies.record_upstream_bytes(content, span)

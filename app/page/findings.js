@@ -1,0 +1,62 @@
+// What keeps nodes from sharing, as `peerd status --cluster` lists it. The node asks all others for it, so it is not an event.
+
+import { byId, make, renew, setText } from "./dom.js";
+import { bytes, names } from "./format.js";
+
+const PAUSE_MS = 5000;
+const PAUSE_MS_PER_NODE = 50;
+
+// `onReport` is called with each report.
+export async function findings(onReport) {
+  let nodes = 0;
+  try {
+    const answer = document.hidden ? null : await fetch("api/v1/findings");
+    if (answer?.ok) {
+      const report = await answer.json();
+      nodes = report.nodes;
+      show(report);
+      onReport(report);
+    }
+  } catch {
+    // The node is unreachable, as the top of the page shows.
+  }
+  setTimeout(() => findings(onReport), Math.max(PAUSE_MS, nodes * PAUSE_MS_PER_NODE));
+}
+
+function show(report) {
+  const rows = [...report.findings.map(ofFinding), ...report.unknown.map(ofUnknown)];
+  byId("findings-panel").hidden = rows.length === 0;
+  renew(byId("findings"), rows, (row) => row.key, create, update);
+  byId("remedy").hidden = report.remedy === null;
+  setText(byId("remedy").firstElementChild, report.remedy?.startsWith("helm ") ? "To apply this advice, run:" : "To apply this advice, set:");
+  setText(byId("remedy").lastElementChild, report.remedy ?? "");
+}
+
+function ofFinding({ verdict, subject, seen, advice, lines, size_bytes: size, nodes }) {
+  return {
+    key: JSON.stringify([verdict, subject, seen, advice, lines]),
+    verdict,
+    subject: size > 0 ? `${subject} (${bytes(size)})` : subject,
+    text: [seen, advice].filter(Boolean).join("; "),
+    lines: lines.join("\n"),
+    reporters: `reported by ${names(nodes)}`,
+  };
+}
+
+function ofUnknown({ why, nodes }) {
+  return { key: why, verdict: "unknown", subject: names(nodes), text: why, lines: "", reporters: "" };
+}
+
+function create({ verdict }) {
+  const body = make("div", {}, make("p", {}, make("b"), ": ", make("span")), make("pre"), make("p", { className: "remark" }));
+  return make("li", { dataset: { verdict } }, make("span", { className: "verdict" }, verdict), body);
+}
+
+function update(element, row) {
+  const [sentence, lines, reporters] = element.lastElementChild.children;
+  setText(sentence.firstElementChild, row.subject);
+  setText(sentence.lastElementChild, row.text);
+  lines.hidden = row.lines === "";
+  setText(lines, row.lines);
+  setText(reporters, row.reporters);
+}

@@ -1,0 +1,66 @@
+"""A running node's report about other nodes that are older, silent or unreachable."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+
+from app.calls.documents import NodeHealth
+from app.calls.nodes import UnknownToNode
+from app.doctor import health
+from app.doctor.finding import warning
+from app.doctor.health import Health
+from app.observability.metrics import FINDING_KINDS, Metrics
+from app.settings import load_settings
+from app.swarm.client.peer_client import Unreachable
+
+
+class Others:
+    """The node `a` is older, `c` has a finding, `d` does not answer in time, and `e` is unreachable."""
+
+    def live(self) -> dict[str, str]:
+        return dict.fromkeys("acde", "")
+
+    def failed(self) -> list[str]:
+        return ["f"]
+
+    async def ask_all(self, names: Iterable[str], *_: object) -> tuple[dict[str, Any], dict[str, Any]]:
+        sent = NodeHealth((warning("r.test", "bypassed", "repair it").to_api([]),), {"b": "certificate"})
+        errors = {"a": UnknownToNode(), "e": Unreachable()}
+        answers = {"c": NodeHealth.from_json(sent.to_json())} if "c" in names else {}
+        return answers, {name: error for name, error in errors.items() if name in names}
+
+
+@pytest.fixture
+def node() -> Health:
+    settings = load_settings({"node_name": "b"}, {}).model_copy(update={"insecure_peers": True})
+    return Health(settings, None, MagicMock(unmirrored=()), Others(), metrics=Metrics("b"), disk=asyncio.to_thread)
+
+
+def test_metric_has_all_kinds(node: Health) -> None:
+    assert tuple(node.by_kind()) == FINDING_KINDS
+
+
+async def test_nodes_without_a_report_are_unknown(node: Health) -> None:
+    report = await node.of_cluster()
+    assert [(one.subject, one.nodes) for one in report.findings] == [("r.test", ["c"])]
+    assert report.nodes == 2
+    assert {one.nodes[0]: one.why for one in report.unknown} == {
+        "a": "its version of peerd reports no findings",
+        "d": "it did not answer in time",
+        "e": "connections to its peer port fail",
+        "f": "it has left the cluster without a shutdown",
+    }
+
+
+async def test_complaint_of_a_neighbour_is_a_finding_and_an_older_neighbour_is_none(
+    node: Health, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(health, "NEIGHBOUR_SECONDS", 0)
+    async with node.watching():
+        for _ in range(20):
+            await asyncio.sleep(0)
+        (finding,) = node.of_node().findings
+    assert (finding.subject, "certificates" in finding.seen) == ("node b", True)
