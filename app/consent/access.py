@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from app.consent.authorities import BlobAuthority, FileAuthority, Lookups, ManifestAuthority, ResolvedFile
 from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
+from app.consent.repositories import Repositories, full_name
 from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, copied_in, reach_of
 from app.consent.subject import Subject, Version
 from app.content.digest import Digest
@@ -33,7 +34,7 @@ from app.errors import (
 from app.observability.labels import Label, Labels
 from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests, by_digest
-from app.upstream import ListPage, UpstreamSource, normal_registry, normal_repository
+from app.upstream import ListPage, UpstreamSource
 
 T = TypeVar("T")
 InRegistry = BlobInRegistry | ManifestInRegistry
@@ -66,7 +67,9 @@ class Access:
         manifests: Manifests,
         upstream: UpstreamSource,
         labels: Labels,
+        repositories: Repositories,
     ) -> None:
+        self.repositories = repositories
         self._labels = labels
         self.gate = gate
         self.outages = outages
@@ -200,6 +203,31 @@ class Access:
         for key in map(ContentKey.of_digest, digests):
             await self.gate.ledger.copy_grants(key, scope_of(image), image.host)
 
+    async def note_password(self, image: ManifestInRegistry) -> None:
+        """See `Ledger.note_password`. Raises PeerdError."""
+        if (own := await self._as_node(image)) is not None:
+            await self.gate.ledger.note_password(own, own.client)
+
+    async def record_login(self, image: ManifestInRegistry) -> None:
+        """See `Ledger.record_login`."""
+        if (own := await self._as_node(image)) is not None:
+            await self.gate.ledger.record_login(own, own.client)
+
+    async def renew_grants(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
+        """Pass this node's access to the parts of an image on to its current password, which other nodes have too."""
+        if (own := await self._as_node(image)) is not None:
+            for key in map(ContentKey.of_digest, digests):
+                await self.gate.ledger.record_use(own, own.client, key)
+
+    def claim_own_download(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
+        """See `Ledger.claim_own_download`."""
+        self.gate.ledger.claim_own_download(list(map(ContentKey.of_digest, digests)), scope_of(image))
+
+    async def _as_node(self, image: ManifestInRegistry) -> Subject[None] | None:
+        """A request with this node's credential, if it has one for this registry."""
+        node = await self._sources.node_identity(image)
+        return _request(image, node) if node is not None and node.is_lasting else None
+
     # Tags
 
     async def _resolve(
@@ -257,8 +285,7 @@ class Access:
             await self.gate.ask_again(*self._manifest(replace(tag, reference=known.digest or "")), asked)
 
     async def _refuse(self, tag: ManifestInRegistry, identity: Identity) -> None:
-        subject: Subject[None] = Subject(location=tag, scope=scope_of(tag), client=identity, identities=[identity])
-        await self.gate.refuse(subject, identity)
+        await self.gate.refuse(_request(tag, identity), identity)
 
     async def _last_known(self, location: ManifestInRegistry, tag: Name) -> Resolution | None:
         found = await asyncio.gather(self._manifests.last_known(location), self.gate.kept.resolution(tag))
@@ -301,6 +328,7 @@ class Access:
         return Subject(
             location=replace(location, authorization=None),
             scope=scope,
+            within=self.repositories.of_url(location.url) if isinstance(location, FileAtUrl) else None,
             client=client,
             identities=list(dict.fromkeys(identities)),
             fixed=fixed,
@@ -313,6 +341,7 @@ class Access:
         return Subject(
             location=replace(location, authorization=None),
             scope=Name.of_scope(canonical_url(location.url)),
+            within=self.repositories.of_url(location.url),
             client=client,
             identities=[client],
             stale_kind="file",
@@ -331,4 +360,8 @@ def scope_of(location: InRegistry) -> Name:
 
 
 def _repository(location: InRegistry) -> str:
-    return f"{normal_registry(location.registry)}/{normal_repository(location.registry, location.repository)}"
+    return full_name(location.registry, location.repository)
+
+
+def _request(image: ManifestInRegistry, identity: Identity) -> Subject[None]:
+    return Subject(location=image, scope=scope_of(image), client=identity, identities=[identity])

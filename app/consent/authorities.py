@@ -20,6 +20,7 @@ from app.errors import ContentUnknown, SourceLied, UpstreamDown, UpstreamRefused
 from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests
 from app.upstream import UpstreamSource
+from app.upstream.auth.token import is_own_secret
 
 Reported = TypeVar("Reported")
 Opened = TypeVar("Opened")
@@ -42,7 +43,7 @@ class Lookups:
         if isinstance(location, FileAtUrl) or self.gate.mode is Mode.UPSTREAM:
             return None
         secret = await self.upstream.node_secret(location)
-        return None if secret is None else Identity(secret, is_node=True)
+        return None if secret is None else Identity(secret, is_node=True, is_borrowed=not is_own_secret(secret))
 
 
 class _ByDigest(Authority[Reported | None], Generic[At, Reported, Opened]):

@@ -10,6 +10,7 @@ from app.consent.ledger import Ledger, Witnesses
 from app.consent.outages import Outages
 from app.consent.pulled import PulledImages
 from app.consent.records import Records
+from app.consent.repositories import Repositories
 from app.consent.rule import Mode
 from app.consent.strict import StrictGate
 from app.consent.subject import Kept
@@ -47,6 +48,8 @@ class Consent:
         ttl = min(settings.tag_ttl, settings.consent_ttl)
         outages = Outages(upstream.is_down, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay)
 
+        repositories = Repositories({one.name: one.url for one in settings.registry})
+
         def gated(mode: Mode) -> Access:
             gate = (StrictGate if mode is Mode.UPSTREAM else Gate)(
                 mode,
@@ -58,7 +61,7 @@ class Consent:
                 clock=time.monotonic,
                 kept=kept,
             )
-            return Access(gate, outages, core.library, core.manifests, upstream, self.labels)
+            return Access(gate, outages, core.library, core.manifests, upstream, self.labels, repositories)
 
         self.access = gated(mode := Mode(settings.consent))
         self.own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else self.access

@@ -237,7 +237,7 @@ class Gate:
             self._metrics.consent("refused", "upstream")
             self._memory.put(subject, identity, anew(error), requested_at=began)
             if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
-                self.ledger.record_closed(subject.scope, error)
+                await self._close(subject, authority, error)
             raise
         except Inconclusive:
             raise
@@ -250,6 +250,13 @@ class Gate:
         self._metrics.consent("given", "upstream" if answered_at >= began else "memory")
         self._memory.put(subject, identity, Granted(version.key, version.size), requested_at=min(began, answered_at))
         return version
+
+    async def _close(self, subject: Subject[T], authority: Authority[T], refusal: UpstreamRefused) -> None:
+        """Record the refusal of an anonymous request. Clients can make up any number, except of what was public."""
+        is_new = not self.ledger.record(subject.scope).is_refused
+        self.ledger.record_closed(subject.scope, refusal)
+        if is_new and await authority.last_known(ANONYMOUS) is not None:
+            self.ledger.record_closed(subject.scope, refusal, was_open=True)
 
     async def _accept(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
@@ -286,7 +293,11 @@ class Gate:
     ) -> None:
         """End what a credential was granted on any node, as far as an answer reaches that is no consent."""
         reach = reach_of(answer)
-        if identity == ANONYMOUS or (reach is Reach.CONTENT_UNLESS_DELETED and self._is_deleted(subject)):
+        if identity == ANONYMOUS:
+            return
+        if reach is Reach.CONTENT_UNLESS_DELETED and self._is_deleted(subject):
+            if identity.is_lasting:
+                await self.ledger.record_login(subject, identity)
             return
         if reach is Reach.SCOPE:
             await self.refuse(subject, identity)
@@ -303,14 +314,16 @@ class Gate:
             and await self.was_granted(subject, identity, version)
         ):
             is_at_upstream = await self.kept.is_at_upstream(location)
+            if is_at_upstream and identity.is_lasting:
+                self.ledger.record_hidden(subject.scope)
             await self.refuse(subject, identity, reach_of(answer, is_at_upstream=is_at_upstream), version.key)
 
     async def refuse(
         self, subject: Subject[T], identity: Identity, reach: Reach = Reach.SCOPE, key: ContentKey | None = None
     ) -> None:
         """Give a credential nothing within this reach, until upstream accepts it again."""
-        if reach is Reach.SCOPE:
-            self._memory.end_consent(subject.scope, identity)
+        for scope in subject.scopes if reach is Reach.SCOPE else ():
+            self._memory.end_consent(scope, identity)
         await self._record_refusal(subject, identity, reach, key)
 
     async def ask_again(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> None:
@@ -340,14 +353,13 @@ class Gate:
             reports[key] = reports.get(key) or await self._report(subject, key)
             is_deleted = self.kept.is_deleted(key, subject.scope)
             if verdict := await self._verdict(subject, identity, version, reports[key], is_deleted=is_deleted):
-                serve = partial(self._serve, subject, authority, version, verdict)
+                serve = partial(self._serve, subject, authority, identity, version, verdict)
                 found.append(Substitute(serve, verdict.needs_outage, silent_seconds))
                 if not verdict.needs_outage:
                     return found[-1]
         if subject.is_open_in_outage and subject.fixed is not None:
-            found.append(
-                Substitute(partial(self._serve, subject, authority, subject.fixed, Verdict()), needs_outage=True)
-            )
+            serve = partial(self._serve, subject, authority, ANONYMOUS, subject.fixed, Verdict())
+            found.append(Substitute(serve, needs_outage=True))
         scopes = [self.ledger.record(subject.scope), *(report.scope for report in reports.values())]
         if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
             found.append(
@@ -366,12 +378,20 @@ class Gate:
         return await self.ledger.verdict(subject, identity, version, report, is_deleted=is_deleted)
 
     async def _serve(
-        self, subject: Subject[T], authority: Authority[T], version: Version[T], verdict: Verdict, reason: PeerdError
+        self,
+        subject: Subject[T],
+        authority: Authority[T],
+        identity: Identity,
+        version: Version[T],
+        verdict: Verdict,
+        reason: PeerdError,
     ) -> Version[T]:
         version = replace(version, size=verdict.size)
         await _check_size(subject, authority, version)
         if verdict.needs_outage and subject.fixed is not None and version.key is not None:
             self.ledger.record_opened(version.key, subject.scope)
+        if identity != ANONYMOUS and version.key is not None:
+            await self.ledger.record_use(subject, identity, version.key)
         if subject.stale_kind is not None:
             self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
         return version

@@ -1,22 +1,28 @@
 """What this node and others have recorded about upstream's consent. It feeds `rule`, and never asks upstream."""
 
 import hashlib
-from collections.abc import Mapping, Sequence
-from functools import reduce
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial, reduce
 from typing import Any, Protocol
+
+from cachetools import LRUCache
 
 from app.consent.records import Records
 from app.consent.rule import (
     ANONYMOUS,
+    GRANTS_MAX,
     PUBLIC,
     Identity,
     Reach,
     Record,
     Report,
     Verdict,
+    closed_mark,
     copied_in,
+    hidden_from,
     is_refused,
     mark_of,
+    node_in,
     opened_in,
     without_upstream,
 )
@@ -26,6 +32,9 @@ from app.content.names import Name
 from app.errors import UpstreamRefused
 from app.reading.fingerprints import Fingerprints
 from app.upstream import challenges
+
+PASSWORDS_MAX = 4096
+"""In how many repositories a node remembers its previous password."""
 
 
 class Witnesses(Protocol):
@@ -42,6 +51,7 @@ class Ledger:
         self._records = records
         self._witnesses = witnesses
         self._fingerprints = fingerprints
+        self._passwords: LRUCache[Name, list[str]] = LRUCache(PASSWORDS_MAX)
 
     # Reading
 
@@ -68,18 +78,35 @@ class Ledger:
         self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report, *, is_deleted: bool
     ) -> Verdict | None:
         """Whether an identity may read a version without upstream's answer."""
-        is_anonymous, is_fixed = identity == ANONYMOUS, subject.fixed is not None
-        if version.key is None or not (is_anonymous or report.content.grants or report.scope.grants):
-            return None  # No need to compute a fingerprint.
-        grantee = await self._grantee(subject, identity, is_accepted=False)
-        if is_refused(self._records.refusals, grantee, version.key, is_deleted=is_deleted):
+        if (key := version.key) is None:
             return None
-        standing = version.standing
-        return without_upstream(report, subject.scope, grantee, standing, is_anonymous=is_anonymous, is_fixed=is_fixed)
+        if identity.is_lasting:
+            report |= Report(
+                content=self._own_grant(key, subject.scope), scope=self._own_grant(subject.scope, subject.scope)
+            )
+        is_anonymous = identity == ANONYMOUS
+        if not (is_anonymous or report.content.grants or report.scope.grants):
+            return None  # No need to compute a fingerprint.
+        grantees = await self._grantees(subject, identity, is_accepted=False)
+        refusable = grantees + await self._grantees_within(subject, identity, is_accepted=False)
+        if any(is_refused(self._records.refusals, one, key, is_deleted=is_deleted) for one in refusable):
+            return None
+        decide = partial(without_upstream, is_anonymous=is_anonymous, is_fixed=subject.fixed is not None)
+        former = self._passwords.get(subject.scope, []) if identity.is_lasting else []
+        verdicts = (decide(report, subject.scope, one, version.standing) for one in (*grantees, *former))
+        return next(filter(None, verdicts), None)
+
+    def _own_grant(self, subject: ContentKey | Name, scope: Name) -> Record:
+        """The grant for this node itself, which reports leave out."""
+        return Record(grants={one: size for one, size in self.record(subject).grants.items() if one == node_in(scope)})
+
+    def is_in_containerd(self, key: ContentKey, scope: Name, host: str) -> bool:
+        """Whether this node's containerd has content in an image of the scope."""
+        return self._records.report(key, scope, host).is_in_repository
 
     def grantees(self, key: ContentKey) -> tuple[str, ...]:
         """The grantees of content in the record of this node, except refused ones."""
-        return tuple(self.record(key).without(self._records.refusals).grants)
+        return tuple(self.record(key).for_others(self._records.refusals).grants)
 
     # Upstream's answers
 
@@ -88,32 +115,74 @@ class Ledger:
         if (key := version.key) is None:
             return
         is_public = identity == ANONYMOUS and subject.is_trusted
-        grantee = PUBLIC if is_public else await self._grantee(subject, identity, is_accepted=True)
-        record = self.record(key) | Record(is_private=identity != ANONYMOUS)
-        self._records.put(key, record.granted(grantee, version.size))
+        grantees = [PUBLIC] if is_public else await self._grantees(subject, identity, is_accepted=True)
+        accepted = list(grantees)
+        if subject.within is not None and subject.within.shows_access:
+            accepted += await self._grantees_within(subject, identity, is_accepted=True)
+        self._grant(key, grantees, version.size, is_private=identity != ANONYMOUS)
         if identity != ANONYMOUS:
-            self._records.put(subject.scope, self.record(subject.scope).granted(grantee, None))
-        for reach in Reach:
-            self._records.refusals.discard(mark_of(grantee, reach, key))
+            self._grant(subject.scope, grantees, None, is_private=False)
+        for grantee in accepted:
+            for mark in (hidden_from(grantee), *(mark_of(grantee, reach, key) for reach in Reach)):
+                self._records.refusals.discard(mark)
+
+    def _grant(
+        self, subject: ContentKey | Name, grantees: Sequence[str], size: int | None, *, is_private: bool
+    ) -> None:
+        record = self.record(subject) | Record(is_private=is_private)
+        for grantee in grantees:
+            record = record.granted(grantee, size)
+        self._records.put(subject, record)
+
+    async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> None:
+        """Renew this node's record of a credential's grant, so that others do not push it out.
+
+        A grant for one of this node's passwords passes to the node, and to its current password.
+        """
+        grantees = await self._grantees(subject, identity, is_accepted=False)
+        former = self._passwords.get(subject.scope, []) if identity.is_lasting else []
+        grants = self.record(key).grants
+        sizes = [grants[one] for one in (*grantees, *former) if one in grants]
+        if sizes and not any(one in self._records.refusals for one in grantees):
+            self._grant(key, grantees, sizes[0], is_private=False)
 
     async def record_refusal(
         self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
     ) -> None:
         """Record that upstream has refused a credential."""
-        grantee = await self._grantee(subject, identity, is_accepted=False)
-        was_accepted = grantee in self.record(subject.scope).grants
-        self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted)
+        grantees = await self._grantees(subject, identity, is_accepted=False)
+        if reach is Reach.SCOPE:
+            grantees += await self._grantees_within(subject, identity, is_accepted=False)
+        was_accepted = any(one in self.record(scope).grants for one in grantees for scope in subject.scopes)
+        for grantee in grantees:
+            self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted)
+
+    def record_hidden(self, scope: Name) -> None:
+        """Record that upstream hides a repository from this node's credential with 404."""
+        self._records.refusals.add(hidden_from(node_in(scope)), was_accepted=True)
+
+    async def record_login(self, subject: Subject[Any], node: Identity) -> None:
+        """Record that upstream has answered this node's credential with 404 for a deleted image.
+
+        That ends a 401 or 403, because upstream may have nothing left with which to accept the credential.
+        """
+        if hidden_from(node_in(subject.scope)) not in self._records.refusals:
+            for grantee in await self._grantees(subject, node, is_accepted=True):
+                self._records.refusals.discard(mark_of(grantee, Reach.SCOPE, None))
 
     def record_public(self, scope: Name) -> None:
         """Record that upstream has accepted an anonymous request."""
+        self._records.refusals.discard(closed_mark(scope))
         self._records.put(scope, Record())
 
     def record_private(self, scope: Name) -> None:
         """Record that a credential may have been needed."""
         self._records.put(scope, self.record(scope) | Record(is_private=True))
 
-    def record_closed(self, scope: Name, refusal: UpstreamRefused) -> None:
-        """Record that upstream has refused an anonymous request."""
+    def record_closed(self, scope: Name, refusal: UpstreamRefused, *, was_open: bool = False) -> None:
+        """Record that upstream has refused an anonymous request. The mark holds even if the record is lost."""
+        if was_open or closed_mark(scope) not in self._records.refusals:
+            self._records.refusals.add(closed_mark(scope), was_accepted=was_open)
         schemes = {one.scheme for one in challenges(refusal.challenge)}
         refused = Record(is_private=True, is_refused=True, wants_password=schemes == {"basic"})
         self._records.put(scope, refused | Record(grants=self.record(scope).grants))
@@ -153,10 +222,40 @@ class Ledger:
                 record = record.granted(grantee, size)
         self._records.put(key, record)
 
-    async def _grantee(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> str:
+    def claim_own_download(self, keys: Collection[ContentKey], scope: Name) -> None:
+        """Grant this node a kept image that it has downloaded with its own credential, before it had a grantee.
+
+        Any other copy has the mark `copied_in` on each private part, unless later grants have pushed that out.
+        """
+        private = {key: grants for key in keys if PUBLIC not in (grants := self.record(key).grants)}
+        if any(0 < len(grants) < GRANTS_MAX and copied_in(scope) not in grants for grants in private.values()):
+            for key in private:
+                self._grant(key, [node_in(scope)], None, is_private=True)
+
+    # Grantees
+
+    async def note_password(self, subject: Subject[Any], node: Identity) -> None:
+        """Remember this node's password. After a change, holders know only the previous one for a while."""
+        await self._grantees(subject, node, is_accepted=True)
+
+    async def _grantees(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> list[str]:
+        """The grantee of what an identity presents, and that of the node if it is the node's."""
         host = subject.location.host
+        is_accepted = is_accepted or identity.is_node  # No client can make it up.
         secret = identity.secret and await self._fingerprints.of(identity.secret, host, is_accepted=is_accepted)
-        return grantee_in(subject.scope, secret, identity.signature)
+        grantee = grantee_in(subject.scope, secret, identity.signature)
+        if not identity.is_lasting:
+            return [grantee]
+        if grantee not in (known := self._passwords.get(subject.scope, [])):
+            self._passwords[subject.scope] = [grantee, *known[:1]]
+        return [grantee, node_in(subject.scope)]
+
+    async def _grantees_within(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> list[str]:
+        """The grantee of a credential in the repository to which a URL belongs, if there are both."""
+        if (within := subject.within) is None or identity.secret is None:
+            return []
+        secret = await self._fingerprints.of(identity.secret, within.host, is_accepted=is_accepted)
+        return [grantee_in(within.scope, secret)]
 
 
 def grantee_in(scope: Name, fingerprint: str | None = None, signature: str | None = None) -> str:

@@ -47,7 +47,7 @@ class ConsentMemory:
     def get(self, subject: Subject[Any], identity: Identity, seconds: float = math.inf) -> Decision | None:
         """Upstream's last answer, if it was requested less than `seconds` ago and is no consent that has ended."""
         requested_at, decision = self._decisions.get(self.request(subject, identity), (0.0, None))
-        ended_at, _ = self._decisions.get(self._key(subject.scope, identity), (-math.inf, None))
+        ended_at = max(self._decisions.get(self._key(one, identity), (-math.inf, None))[0] for one in subject.scopes)
         if isinstance(decision, Granted) and requested_at <= ended_at:
             return None
         return decision if self._clock() - requested_at < seconds else None

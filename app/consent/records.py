@@ -10,7 +10,7 @@ from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.table import Table
-from app.consent.rule import BEFORE_RECORDS, PUBLIC, Record, Report, opened_in
+from app.consent.rule import BEFORE_RECORDS, PUBLIC, Record, Report, closed_mark, opened_in
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
@@ -59,7 +59,12 @@ class Records:
 
     def get(self, subject: ContentKey | Name) -> Record:
         """The record of content or of a scope; an empty one if there is none."""
-        identity = _identity(subject)
+        record = self._stored(_identity(subject))
+        if isinstance(subject, Name) and closed_mark(subject) in self.refusals:
+            return record | Record(is_private=True, is_refused=True)
+        return record
+
+    def _stored(self, identity: str) -> Record:
         if (record := self._latest.get(identity) or self._unsaved.get(identity)) is not None:
             return record
         try:
@@ -70,7 +75,8 @@ class Records:
 
     def put(self, subject: ContentKey | Name, record: Record) -> None:
         """Replace a record. This also saves those that the disk has refused before."""
-        if is_new := record != self.get(subject):
+        old = self._stored(_identity(subject))
+        if is_new := record != old or list(record.grants) != list(old.grants):
             self._latest[_identity(subject)] = self._unsaved[_identity(subject)] = record
         try:
             while (identity := next(iter(self._unsaved), None)) is not None:
@@ -83,7 +89,7 @@ class Records:
             self._next_trim = max(self._limit, len(self._table) + self._limit // 10)
 
     def report(self, key: ContentKey, scope: Name, host: str) -> Report:
-        """What this node knows about content that is requested within `scope`, at `host`, without refused grants."""
+        """What this node knows about content that is requested within `scope`, at `host`, as others may see it."""
         digest = Digest.parse(common_name(key.text)) if key.names_digest else None
         keys = [key] if digest is None else [key, ContentKey.of_unverified(digest, host)]
         holding = [
@@ -96,8 +102,8 @@ class Records:
         # Nodes before 0.4.0 take a cached copy for open unless it is reported as private.
         is_unknown = (is_from_host and not record.grants) or not all(is_open for _, is_open in holding)
         return Report(
-            content=record.without(self.refusals) | Record(is_private=is_unknown),
-            scope=self.get(scope).without(self.refusals),
+            content=record.for_others(self.refusals) | Record(is_private=is_unknown),
+            scope=self.get(scope).for_others(self.refusals),
             is_from_host=is_from_host,
             is_in_scope=(scope, True) in holding,
             is_in_closed_image=(scope, False) in holding,
@@ -129,8 +135,8 @@ class Records:
 class Refusals:
     """The credentials that upstream has refused at this node, until it accepts them again. Other nodes do not get them.
 
-    Each refusal is an empty file in `folder`, named by its hexadecimal mark (`rule.mark_of`). Even a full disk usually
-    takes that, and a power loss cannot leave it half-written.
+    Each refusal is an empty file in `folder`, named by its mark (see `rule`). Even a full disk usually takes that, and
+    a power loss cannot leave it half-written.
     """
 
     def __init__(self, folder: Path, limit: int = REFUSALS_MAX) -> None:

@@ -19,7 +19,14 @@ BEFORE_RECORDS: Final = "cached before 0.2.0"
 """The mark of a file that a version without records has cached. Its URL is all that a client needs in an outage."""
 
 GRANTS_MAX: Final = 64
-"""For each content, the latest ones are kept. Every pull with a registry's token adds one."""
+"""For each content, those that were used last are kept. Every pull with a registry's token adds one."""
+
+_NODE: Final = "node-"
+
+
+def node_in(scope: Name) -> str:
+    """The grantee of this node itself, with any of its passwords. It is never sent to other nodes."""
+    return f"{_NODE}{scope.identity[:32]}"
 
 
 def opened_in(scope: Name) -> str:
@@ -51,11 +58,18 @@ class Identity:
         secret: the client's `Authorization`, or a text that identifies the node's own credentials.
         signature: the query of a signed URL.
         is_node: whether `secret` is the node's.
+        is_borrowed: whether the node has no credential for this registry, only for others to which it may redirect.
     """
 
     secret: str | None = field(default=None, repr=False)
     signature: str | None = field(default=None, repr=False)
     is_node: bool = False
+    is_borrowed: bool = False
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether its access belongs to the node, and so outlasts a change of the password."""
+        return self.is_node and not self.is_borrowed
 
     @property
     def authorization(self) -> str | None:
@@ -75,7 +89,7 @@ class Record(BaseModel):
         wants_password: of a scope: whether that refusal asked for `Basic`. Unlike a token, a password stays the same
             between pulls, so it can be recognised during an outage.
         grants: of content: the size that upstream reported, by grantee: PUBLIC, a hash of a scope and an identity,
-            BEFORE_RECORDS, or `opened_in` or `copied_in` a scope.
+            BEFORE_RECORDS, or `node_in`, `opened_in` or `copied_in` a scope.
             A page that asks for a login may have status 200, but it has another size than the content.
             Of a scope: the grantees that got some of its content.
     """
@@ -88,15 +102,24 @@ class Record(BaseModel):
     grants: dict[str, int | None] = {}
 
     def granted(self, grantee: str, size: int | None) -> "Record":
-        """This record with another grant. The oldest ones are dropped, but never PUBLIC."""
+        """This record with a new or renewed grant. The oldest ones are dropped, but never PUBLIC or the node's.
+
+        A grant among the newer half keeps its place, so that its use costs no write.
+        """
+        if (grantee, size) in list(self.grants.items())[-GRANTS_MAX // 2 :]:
+            return self
         grants = {**self.without({grantee}).grants, grantee: size}
-        surplus = [one for one in grants if one != PUBLIC][:-GRANTS_MAX]
+        surplus = [one for one in grants if one != PUBLIC and not one.startswith(_NODE)][:-GRANTS_MAX]
         return self.model_copy(update={"grants": {one: grants[one] for one in grants if one not in surplus}})
 
     def without(self, grantees: Container[str]) -> "Record":
         """This record without some grants."""
         grants = {one: size for one, size in self.grants.items() if one not in grantees}
         return self if len(grants) == len(self.grants) else self.model_copy(update={"grants": grants})
+
+    def for_others(self, refusals: Container[str]) -> "Record":
+        """This record without the refused grantees, and without this node's own."""
+        return self.without({one for one in self.grants if one in refusals or one.startswith(_NODE)})
 
     def __or__(self, other: "Record") -> "Record":
         """What two nodes know together."""
@@ -233,6 +256,16 @@ def mark_of(grantee: str, reach: Reach, key: ContentKey | None) -> str:
     return (
         grantee if reach is Reach.SCOPE else hashlib.sha256(f"{grantee} {reach.name} {key}".encode()).hexdigest()[:32]
     )
+
+
+def hidden_from(grantee: str) -> str:
+    """The mark of a refusal that came as a 404. Another 404 then does not show that the login works again."""
+    return f"hidden-{grantee}"
+
+
+def closed_mark(scope: Name) -> str:
+    """The mark of a scope in which upstream has refused the last anonymous request."""
+    return f"closed-{scope.identity[:32]}"
 
 
 def is_refused(marks: Container[str], grantee: str, key: ContentKey, *, is_deleted: bool) -> bool:

@@ -39,6 +39,18 @@ class Version(Generic[T]):
     standing: Standing = Standing.UNKNOWN
 
 
+@dataclass(frozen=True, slots=True)
+class Within:
+    """The repository at `host` of a request that has a scope of its own. A refusal of either covers both.
+
+    `shows_access`: whether consent to the request ends a refusal of the repository. A gated model's card is public.
+    """
+
+    scope: Name
+    host: str
+    shows_access: bool = True
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject(Generic[T]):
     """A client's request.
@@ -46,6 +58,7 @@ class Subject(Generic[T]):
     Attributes:
         location: at upstream, without `Authorization`.
         scope: the repository or URL within which it is requested (`Name.of_scope`).
+        within: the repository, if `scope` is a URL that belongs to one.
         client: what the client has presented.
         identities: with which to ask upstream, in order; `client` is among them.
         fixed: the content, if it was requested by digest. The gate then remembers consent, else the authority.
@@ -58,6 +71,7 @@ class Subject(Generic[T]):
 
     location: Requested
     scope: Name
+    within: Within | None = None
     client: Identity
     identities: Sequence[Identity]
     fixed: Version[T] | None = None
@@ -66,6 +80,11 @@ class Subject(Generic[T]):
     is_open_in_outage: bool = False
     silent_seconds: float = SILENT_SECONDS
     timeout_seconds: float | None = None
+
+    @property
+    def scopes(self) -> list[Name]:
+        """All that a refusal of this request covers."""
+        return [self.scope, self.within.scope] if self.within else [self.scope]
 
 
 class Authority(ABC, Generic[T]):

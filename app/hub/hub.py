@@ -17,14 +17,14 @@ from typing import TypeVar
 from app.consent.access import Access
 from app.consent.outages import SILENT_SECONDS
 from app.consent.rule import ANONYMOUS, Identity
-from app.consent.subject import Subject, Version
+from app.consent.subject import Subject, Version, Within
 from app.content.json_text import parsed
 from app.content.location import FileAtUrl
 from app.content.names import Name
-from app.errors import ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
+from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.hub.authorities import Answered, Listed, RepositoryAuthority, ResponseAuthority
 from app.hub.files import HubFile, HubFiles
-from app.hub.listing import LISTING_TYPE, Listing, asked_paths
+from app.hub.listing import LISTING_TYPE, Listing, asked_paths, is_card
 from app.hub.memory import HubMemory
 from app.hub.repository import Repository
 from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
@@ -66,6 +66,7 @@ class Hub:
         self.files = HubFiles(name, source, core.library, access, labels)
         self._access = access
         self._gate = access.gate
+        access.repositories.of_hubs.append(self._within_url)
 
     @contextlib.asynccontextmanager
     async def page(self, target: Target, authorization: str | None) -> AsyncIterator[Streamed]:
@@ -203,7 +204,7 @@ class Hub:
         scope = Name.of_scope(f"{self.source.url}/{target.at('')}")
         subject: Subject[Answered] = self._subject(str(target), scope, authorization)
         # The client may already have waited for a listing.
-        subject = replace(subject, silent_seconds=SILENT_SECONDS - LISTING_SECONDS)
+        subject = replace(subject, within=self._within(target), silent_seconds=SILENT_SECONDS - LISTING_SECONDS)
         authority = ResponseAuthority(
             self.memory, self._gate, target, authorization, repository=self._scope(target), host=self.source.host
         )
@@ -211,6 +212,17 @@ class Hub:
         if answered.stored.response.status != 200:
             raise HubRefused(answered.stored.response)
         return answered
+
+    def _within(self, target: Target) -> Within:
+        return Within(self._scope(target), self.source.host, target.is_file and not is_card(target.path))
+
+    def _within_url(self, url: str) -> Within | None:
+        """The repository of a URL of this hub that a client requests through `/blobs`."""
+        base = f"{self.source.url}/"
+        with contextlib.suppress(BadRequest):
+            if url.startswith(base) and (target := parse_target(url.removeprefix(base))) is not None:
+                return self._within(target)
+        return None
 
     def _subject(self, target: str, scope: Name, authorization: str | None) -> Subject[T]:
         client = Identity(authorization)

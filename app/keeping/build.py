@@ -75,6 +75,8 @@ class Keeping:
                 tasks.create_task(kept.follow_labels(read_labels), name="labels of the node")
             tasks.create_task(kept.follow_file(settings.keep_file), name="list of kept content")
             tasks.create_task(kept.holdings.hash_regularly(), name="hashing kept content")
+            if settings.registry_auth is not None:
+                tasks.create_task(fetcher.follow_passwords(settings.keep_interval), name="passwords of the node")
             releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
             tasks.create_task(releases.run(), name="releases of kept content")
         unpacker = Unpacker(

@@ -19,6 +19,7 @@ from app.hub.source import Unlisted
 from app.hub.target import parse_target
 from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holding
+from app.keeping.kept_list import POLL_SECONDS
 from app.keeping.rules import Sighting, version_to_keep
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller, PullJob, Via
@@ -65,6 +66,7 @@ class Fetcher:
         """
         goal, holdings = progress.goal, self._holdings
         holdings.save()
+        self._upgrade(goal)
         wanted, failure, was_available = None, None, progress.upstream == "available"
         try:
             wanted, progress.upstream = await self._current(progress), "available"
@@ -96,14 +98,33 @@ class Fetcher:
 
     async def _check_usable(self, progress: Progress, held: Holding) -> None:
         """Raise ContentError if a complete copy would be of no use to a pull, now or after a restart."""
-        if not self._holdings.is_saved(progress.goal.id):
+        goal = progress.goal
+        if not self._holdings.is_saved(goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
-        if progress.upstream != "available" and isinstance(image := progress.goal.reference, ImageReference):
-            parts = list(map(Digest.parse, held.parts))
-            if not self._access.is_readable(image.location, parts):
+        if isinstance(image := goal.reference, ImageReference):
+            parts, is_alone = list(map(Digest.parse, held.parts)), progress.upstream != "available"
+            if is_alone and not self._access.is_readable(image.location, parts):
                 await self._access.inherit_grants(image.location, parts)
-            if not self._access.is_readable(image.location, parts):
+            await self._access.renew_grants(image.location, parts)
+            if is_alone and not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
+
+    def _upgrade(self, goal: Goal) -> None:
+        """Release 0.4.0 and earlier ones stored no subject, and knew the node's access only by its password."""
+        if (held := self._holdings.get(goal.id)) is not None and held.subject is None:
+            if isinstance(image := goal.reference, ImageReference):
+                self._access.claim_own_download(image.location, map(Digest.parse, held.parts))
+            self._holdings.describe(goal.id, goal.subject)
+
+    async def follow_passwords(self, interval_seconds: float) -> None:
+        """Note this node's password for each listed repository, also if it is no holder. Runs until cancelled."""
+        await asyncio.sleep(POLL_SECONDS)  # For the list.
+        while True:
+            for goal in {goal.subject: goal for goal in self._versions.list.listed()}.values():
+                if isinstance(goal.reference, ImageReference):
+                    with suppress(PeerdError):
+                        await self._access.note_password(goal.reference.location)
+            await asyncio.sleep(interval_seconds)
 
     async def _is_complete(self, goal: Goal, held: Holding, via: Via) -> bool:
         """The records of an image's parts may have been lost, and earlier releases kept fewer of its manifests."""
@@ -162,6 +183,8 @@ class Fetcher:
         is_lost = (is_missing or is_down) and await self._access.may_keep(pinned, is_missing=is_missing)
         if is_lost and is_missing and held is None:  # Upstream may hide it from this node alone.
             is_lost = not await self._versions.is_at_upstream(pinned)
+        if is_lost and is_missing:
+            await self._access.record_login(pinned)
         is_deleted = is_lost and (is_missing or was_deleted)
         if is_deleted and held is not None and progress.upstream != "deleted":  # This copy may outlast all others.
             await self._access.inherit_grants(pinned, map(Digest.parse, held.parts))
@@ -214,7 +237,7 @@ class Fetcher:
                 is_inherited = progress.upstream != "available" or self._versions.list.is_irreplaceable(goal)
                 if isinstance(reference, ImageReference) and is_inherited:
                     await self._access.inherit_grants(reference.location, map(Digest.parse, job.parts))
-                holding = Holding(job.versions[0], wanted.seen_at if wanted else 0.0, job.parts)
+                holding = Holding(job.versions[0], wanted.seen_at if wanted else 0.0, job.parts, subject=goal.subject)
                 is_private, is_deleted = bool(job.private_commits), progress.upstream == "deleted"
                 self._holdings.put(goal.id, replace(holding, is_private=is_private, is_deleted=is_deleted))
 

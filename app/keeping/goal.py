@@ -7,7 +7,15 @@ from functools import cached_property
 from typing import Literal, Protocol
 
 from app.calls.documents import GoalReason, GoalState
-from app.content.reference import ALL_FILES, ImageReference, Reference, Selection, full_text
+from app.content.reference import (
+    ALL_FILES,
+    FileReference,
+    ImageReference,
+    ModelReference,
+    Reference,
+    Selection,
+    full_text,
+)
 from app.errors import PeerdError
 from app.operations.puller import PullJob
 
@@ -33,6 +41,18 @@ class Goal:
         """Identifies the content and the reason, on all nodes and across restarts."""
         parts = (self.reason, full_text(self.reference), *map(sorted, (self.selection.include, self.selection.exclude)))
         return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
+
+    @cached_property
+    def subject(self) -> str:
+        """Identifies the repository or the URL, which stays the same if an entry is edited."""
+        match reference := self.reference:
+            case ImageReference():
+                text = f"image {reference.registry}/{reference.repository}"
+            case ModelReference():
+                text = f"model {reference.hub}/{reference.repository}"
+            case FileReference():
+                text = f"url {reference.url.partition('?')[0]}"
+        return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
 @dataclass(slots=True)

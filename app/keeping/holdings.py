@@ -38,6 +38,7 @@ class Holding:
         keys: under which the cache has them.
         is_private: whether it is a model that needs a token.
         is_deleted: whether it is an image for which upstream's last answer was 404.
+        subject: `Goal.subject`; None if release 0.4.0 or an earlier one has stored it.
     """
 
     version: str
@@ -46,6 +47,7 @@ class Holding:
     keys: tuple[str, ...] = ()
     is_private: bool = False
     is_deleted: bool = False
+    subject: str | None = None
 
 
 _STORED = TypeAdapter(dict[str, Holding])
@@ -178,6 +180,10 @@ class Holdings:
             keys = tuple(found.values())
         self._change(goal_id, replace(holding, keys=keys))
         self._protect()
+
+    def describe(self, goal_id: str, subject: str) -> None:
+        """Add what earlier releases did not store."""
+        self._change(goal_id, replace(self._held[goal_id], subject=subject))
 
     def update(self, goal_id: str, *, is_deleted: bool, seen_at: float = 0.0) -> None:
         """Note upstream's latest answer about the version of a goal, if this node has one."""

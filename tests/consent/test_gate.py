@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from app.consent.gate import REFUSED_SECONDS
-from app.consent.rule import ANONYMOUS, Identity, Mode
+from app.consent.rule import ANONYMOUS, GRANTS_MAX, Identity, Mode
 from app.consent.strict import PUBLIC_SECONDS
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
@@ -138,6 +138,57 @@ async def test_credential_of_a_node_counts_only_on_that_node(gates: Gates) -> No
     for _ in ("normally", "in an outage"):
         assert [await first.admits(LAYER), await second.admits(LAYER)] == [True, False]
         gates.begin_outage()
+
+
+async def test_access_of_a_node_outlasts_its_passwords_and_reaches_no_other_node(gates: Gates) -> None:
+    first, second = await gates.node(), await gates.node()
+    first.credential, second.credential = _of_node("monday"), _of_node("other team")
+    gates.registry.sizes = {first.credential: SIZE}
+    assert await first.admits(LAYER)
+    first.restart()
+    first.credential = _of_node("tuesday")
+    gates.begin_outage()
+    assert [await first.admits(LAYER), await second.admits(LAYER)] == [True, False]
+    second.credential = first.credential
+    assert await second.admits(LAYER)
+
+
+async def test_node_without_its_entry_loses_its_access(gates: Gates) -> None:
+    node = await gates.node()
+    node.credential = _of_node("monday")
+    gates.registry.sizes = {node.credential: SIZE}
+    assert await node.admits(LAYER)
+    node.credential = Identity("for other registries", is_node=True, is_borrowed=True)
+    gates.begin_outage()
+    assert not await node.admits(LAYER)
+
+
+async def test_new_password_does_not_end_the_refusal_of_a_node(gates: Gates) -> None:
+    node = await gates.node()
+    node.credential = _of_node("monday")
+    gates.registry.sizes = {node.credential: SIZE}
+    assert await node.admits(LAYER)
+    gates.registry.sizes = {}
+    assert not await node.admits(MANIFEST)
+    node.credential = _of_node("tuesday")
+    gates.begin_outage()
+    assert not await node.admits(LAYER)
+
+
+async def test_credential_in_use_is_not_pushed_out_by_tokens(gates: Gates) -> None:
+    node, tokens = await gates.node(), [Identity(f"Bearer {number}") for number in range(GRANTS_MAX + 6)]
+    gates.registry.sizes = dict.fromkeys((ALICE, BOB, *tokens), SIZE)
+    with patch("app.reading.fingerprints.ITERATIONS", 1):
+        assert await node.admits(LAYER, BOB)
+        for token in tokens:
+            assert [await node.admits(LAYER, one) for one in (ALICE, token)] == [True, True]
+        node.restart()
+        gates.begin_outage()
+        assert [await node.admits(LAYER, one) for one in (ALICE, BOB)] == [True, False]
+
+
+def _of_node(password: str) -> Identity:
+    return Identity(f"Basic {password}", is_node=True)
 
 
 async def test_strict_node_believes_no_other_and_serves_public_content_for_an_hour(gates: Gates) -> None:

@@ -324,3 +324,8 @@ def _token_of(answer: Answer, realm: UpstreamUrl) -> tuple[str, float]:
         raise UpstreamUnavailable(f"{realm.origin} sent no valid token")
     margin_seconds = min(_MARGIN_SECONDS_MAX, expires_seconds / 4)
     return f"Bearer {token}", expires_seconds - margin_seconds
+
+
+def is_own_secret(secret: str) -> bool:
+    """Whether a `Tokens.node_secret` has a credential for that very registry, rather than only for others."""
+    return bool(set(secret.split()) - {THIS_PROCESS})
