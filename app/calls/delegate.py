@@ -173,7 +173,7 @@ class NameDelegate:
         while True:
             try:
                 async with asyncio.timeout(POLL_SECONDS_MAX + late):
-                    return await self.client.call(member, path, read, text)
+                    return await self.client.call(member, path, read, text, is_optional=True)
             except TimeoutError:
                 raise SourceUnavailable("is overloaded") from None
             except Declined as declined:

@@ -75,11 +75,11 @@ class Names:
             await asyncio.sleep(2 * LATENCY_SECONDS)
         return _DOCUMENT
 
-    async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes) -> T:
+    async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
         """As `PeerClient.call`."""
         server, arrived = self._cluster.node(member.name), asyncio.Event()
         if not server.alive and not (server.without_power and server in self._node.contacts):
-            await asyncio.sleep(self._node.connect_in_vain() if server.without_power else 2 * LATENCY_SECONDS)
+            await asyncio.sleep(self._node.connect_in_vain(server) if server.without_power else 2 * LATENCY_SECONDS)
             raise Unreachable("accepts no connection")
         began, is_new = self._events.now, server not in self._node.contacts
         self._node.send(server, arrived.set)

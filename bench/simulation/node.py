@@ -362,14 +362,14 @@ class Node:
             self._cluster.asked()
             request = self._begin(flight, self._cluster.node(step.member), step.role, without)
             if request.server.without_power and request.server not in self.contacts:
-                self._events.after(self.connect_in_vain(), self.hear, request, ReplyKind.FAILED)
+                self._events.after(self.connect_in_vain(request.server), self.hear, request, ReplyKind.FAILED)
             else:
                 self.send(request.server, partial(request.server._serve, request))
 
-    def connect_in_vain(self) -> float:
+    def connect_in_vain(self, server: "Node") -> float:
         """Return how long this node waits for a machine without power."""
-        seconds = self._delays.connect_seconds()
-        self._events.after(seconds, self._delays.connected, seconds)
+        seconds = self._delays.connect_seconds(server.name)
+        self._events.after(seconds, self._delays.connected, server.name, seconds)
         return seconds
 
     def send(self, server: "Node", serve: Callable[[], None]) -> None:
@@ -379,7 +379,7 @@ class Node:
             self._process.after_request(self._events.after, LATENCY_SECONDS, server._process.after_request, serve)
         else:  # TCP and TLS take one round trip each.
             self.contacts.add(server)
-            self._delays.connected(2 * LATENCY_SECONDS)
+            self._delays.connected(server.name, 2 * LATENCY_SECONDS)
             travel = partial(self._events.after, 5 * LATENCY_SECONDS, server._process.after_first_request, serve)
             self._process.after_request(self._process.after_handshake, travel)
 

@@ -137,7 +137,9 @@ class WithLiar:
             self.known[name] = found or Resolution(3, Digest.of(b"true"))
         return self.known[name]
 
-    async def call(self, member: Member, _path: str, _read: Callable[[bytes], object], body: bytes) -> Resolution:
+    async def call(
+        self, member: Member, _path: str, _read: Callable[[bytes], object], body: bytes, **_: bool
+    ) -> Resolution:
         return await self.resolve(member.name, may_ask=json.loads(body)["hops"] > 0)
 
 

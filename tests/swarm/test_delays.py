@@ -36,9 +36,19 @@ def test_silent_node_is_given_up(delays: list[float], seconds: float) -> None:
 def test_connections_get_less_time_only_where_they_are_quick(delays: list[float], seconds: float) -> None:
     recent = Delays(Clock())
     for delay in delays:
-        recent.connected(delay)
+        recent.connected("near", delay)
         recent.add(2.0)  # A busy node's kernel still accepts at once.
-    assert recent.connect_seconds() == pytest.approx(seconds)
+    assert recent.connect_seconds("another") == pytest.approx(seconds)
+
+
+def test_far_node_gets_the_full_time_among_near_ones() -> None:
+    recent = Delays(Clock())
+    for _ in range(10):
+        recent.connected("near", 0.001)
+    recent.connected("far", 0.36)
+    assert [recent.connect_seconds(one) for one in ("near", "far")] == [0.3, 1.0]
+    recent.connected("far", 0.001)
+    assert recent.connect_seconds("far") == 0.3
 
 
 def test_past_overload_is_forgotten() -> None:

@@ -46,7 +46,9 @@ class Members:
         self.asked = 0
         self.delays = Delays(float)
 
-    async def call(self, member: Member, _path: str, read: Callable[[bytes], object], _question: bytes) -> object:
+    async def call(
+        self, member: Member, _path: str, read: Callable[[bytes], object], _question: bytes, **_: bool
+    ) -> object:
         self.asked += 1
         letter = self._letters[member.name]
         if letter == "-":
@@ -125,7 +127,7 @@ async def test_the_manifest_comes_with_the_resolution(
     manifests.find.side_effect = 2 * [FoundManifest(digest, "type", data, Mock()) if is_held else SourceUnavailable("")]
     routes = NameRoutes(Mock(), manifests, (), Mock(), Mock())
 
-    async def call(_member: Member, path: str, read: Callable[[bytes], object], question: bytes) -> object:
+    async def call(_member: Member, path: str, read: Callable[[bytes], object], question: bytes, **_: bool) -> object:
         if path != RESOLVE_PATH:
             raise SourceUnavailable("the manifest's home is dead")
         return read(await routes._resolve(delegate._Question.model_validate_json(question)))
@@ -168,7 +170,7 @@ async def test_a_home_that_waited_too_long_for_upstream_is_polled_less_for_a_whi
     class Waiting:
         delays = Delays(float)
 
-        async def call(self, _member: Member, _path: str, _read: object, _question: bytes) -> bytes:
+        async def call(self, _member: Member, _path: str, _read: object, _question: bytes, **_: bool) -> bytes:
             nonlocal asked, now
             asked += 1
             if asked > answers_after:
@@ -248,7 +250,7 @@ def test_an_invalid_question_is_refused(text: str) -> None:
 @in_virtual_time
 async def test_the_wait_for_an_overloaded_home_is_limited(usual_delay: float, waited: int) -> None:
     clock = asyncio.get_running_loop().time
-    client = SimpleNamespace(delays=Delays(clock), call=lambda *_: asyncio.Event().wait())
+    client = SimpleNamespace(delays=Delays(clock), call=lambda *_, **_options: asyncio.Event().wait())
     client.delays.add(usual_delay)
     names, began = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", client)), clock()
     assert await names.manifest(TAG) is None

@@ -26,6 +26,7 @@ from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.policy import Delays, Reply, ReplyKind
+from app.swarm.policy.delays import CONNECT_SECONDS_MAX
 from app.swarm.policy.watch import ANSWER_SECONDS
 from peerd_gossip import Member
 
@@ -143,15 +144,23 @@ class PeerClient:
         self._connections.close()
 
     async def call(
-        self, member: Member, path: str, read: Callable[[bytes], T], body: bytes | None = None, seconds: float = 0.0
+        self,
+        member: Member,
+        path: str,
+        read: Callable[[bytes], T],
+        body: bytes | None = None,
+        seconds: float = 0.0,
+        *,
+        is_optional: bool = False,
     ) -> T:
         """Get a document, or post `body`, and return what `read` makes of the response. Raises SourceError.
 
         `read` raises ValueError for an invalid response. `seconds` replaces the usual time-out.
+        `is_optional`: whether upstream can answer instead. Otherwise the node may be the only one that knows.
         """
         seconds = seconds or (DOCUMENT_SECONDS if body is None else QUESTION_SECONDS)
         document = await asyncio.get_running_loop().run_in_executor(
-            self._executor, self._document, member, path, body, seconds
+            self._executor, partial(self._document, member, path, body, seconds, is_optional=is_optional)
         )
         try:
             return read(document)
@@ -159,9 +168,9 @@ class PeerClient:
             log.warning(message := f"{member.name} sent an invalid response to {path}: {error}")
             raise SourceLied(message) from error
 
-    def _document(self, member: Member, path: str, body: bytes | None, seconds: float) -> bytes:
+    def _document(self, member: Member, path: str, body: bytes | None, seconds: float, *, is_optional: bool) -> bytes:
         headers, size_max = ({}, protocol.DOCUMENT_SIZE_MAX) if body is None else (_JSON, ANSWER_SIZE_MAX)
-        with self._answer(member, path, headers, body, seconds) as response:
+        with self._answer(member, path, headers, body, seconds, is_optional=is_optional) as response:
             document = response.read(size_max + 1)
             if len(document) > size_max:
                 raise SourceLied(f"sent more than {size_max} bytes at {path}")
@@ -222,7 +231,9 @@ class PeerClient:
         headers: Mapping[str, str],
         body: bytes | None,
         silence_seconds: float,
+        *,
         asker: object = None,
+        is_optional: bool = True,
     ) -> Iterator[Response]:
         """Send a request, as POST if it has a body; yields the successful response, which must be read completely.
 
@@ -239,9 +250,12 @@ class PeerClient:
         headers = {"Host": member.peer_addr, **self._headers, **headers}
         failure: type[SourceUnavailable] = Unreachable
         began, silence_seconds = time.monotonic(), max(silence_seconds, self.delays.timeout())
+        connect_seconds = self.delays.connect_seconds(member.name) if is_optional else CONNECT_SECONDS_MAX
         try:
             idle = pool.take(key)
-            with pool.using(key, lambda: idle or _connect(member, tls, self.delays), asker) as connection:
+            with pool.using(
+                key, lambda: idle or _connect(member, tls, self.delays, connect_seconds), asker
+            ) as connection:
                 if idle is None and tls is not None:
                     connection.in_thread(connection.shake_hands, silence_seconds)
                     self.delays.add(time.monotonic() - began)
@@ -263,14 +277,14 @@ class PeerClient:
         raise Declined(_reply_in(response))
 
 
-def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays) -> Connection:
+def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays, seconds: float) -> Connection:
     """Connect without the TLS handshake, which takes place later, where the pool can interrupt it."""
     host, _, port = member.peer_addr.rpartition(":")
     began = time.monotonic()
     try:
-        connection = Connection(socket.create_connection((host.strip("[]"), int(port)), delays.connect_seconds()))
+        connection = Connection(socket.create_connection((host.strip("[]"), int(port)), seconds))
     finally:
-        delays.connected(time.monotonic() - began)
+        delays.connected(member.name, time.monotonic() - began)
     if tls is not None:
         connection.start_tls(tls, f"{member.name}.peerd")
     return connection

@@ -11,6 +11,7 @@ time-outs also grow while several peers send slowly.
 import math
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from statistics import median_low
 
 SAMPLES, SAMPLE_SECONDS = 32, 30.0
@@ -25,6 +26,9 @@ NEXT_SECONDS, NEXT_SHARE = 0.25, 0.25
 CONNECT_SECONDS_MIN, CONNECT_SECONDS_MAX = 0.3, 1.0
 """For TCP only, which takes one round trip: the other machine's kernel accepts it even if its processors are busy."""
 
+FAR_MAX = 1024
+"""How many nodes are remembered whose last connection took long."""
+
 
 class Delays:
     """The recent delays of one node's requests. Any thread may use it."""
@@ -34,14 +38,19 @@ class Delays:
         self._delays: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
         self._round_trips: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
         self._paces: dict[str, tuple[float, float]] = {}
+        self._far: frozenset[str] = frozenset()
 
     def add(self, seconds: float) -> None:
         """A response has begun after this time, or a timer of this node was this late."""
         self._delays.append((seconds, self._clock()))
 
-    def connected(self, seconds: float) -> None:
+    def connected(self, member: str, seconds: float) -> None:
         """An attempt to connect has ended after this time. Time-outs count too, because the network may have slowed."""
         self._round_trips.append((seconds, self._clock()))
+        if TIMES * seconds > CONNECT_SECONDS_MAX:
+            self._far = frozenset([member, *islice(self._far, FAR_MAX - 1)])
+        elif member in self._far:
+            self._far -= {member}
 
     def sending(self, member: str, seconds_per_mib: float) -> None:
         """A peer is sending at this pace, in a request that has lasted long enough to be checked."""
@@ -59,8 +68,13 @@ class Delays:
         """How long to wait for a small response before the next node is asked as well."""
         return max(NEXT_SECONDS, NEXT_SHARE * self.timeout())
 
-    def connect_seconds(self) -> float:
-        """How long a connection may take. Where most are quick, a machine without power is noticed sooner."""
+    def connect_seconds(self, member: str) -> float:
+        """How long a connection may take if there are other sources.
+
+        Where most are quick, a machine without power is noticed sooner. A node that is far away gets the full time.
+        """
+        if member in self._far:
+            return CONNECT_SECONDS_MAX
         return min(max(CONNECT_SECONDS_MIN, _limit(self._round_trips, self._clock()) or math.inf), CONNECT_SECONDS_MAX)
 
 
