@@ -80,14 +80,24 @@ class Documents:
             return None
         claimed = key if is_private else ContentKey.of_unverified(digest, source)
         try:
-            entry = self.cache.create(self._meta(claimed, digest, stat.size, stat.media_type, source))
+            entry = self._create(self._meta(claimed, digest, stat.size, stat.media_type, source))
             content = _local(entry)
             with self._reader.reading(content, entry):
                 await self._reader.proofs.prove(content, entry)
+                if (cached := self.cache.get(key)) is not None and cached.whole:
+                    return cached
+                data = b"".join([piece async for piece in self.pieces(entry, 0)])  # The disk has refused it.
         except (PeerdError, OSError) as error:
             log.warning("could not fetch document %s from other nodes: %s", digest, error)
             return None
-        return self.cache.get(key)
+        is_right = Digest.of(data, digest.algorithm) == digest
+        return self.keep(digest, data, stat.media_type, source, is_private=is_private) if is_right else None
+
+    def _create(self, meta: Meta) -> Entry:
+        try:
+            return self.cache.create(meta)
+        except OSError:
+            return self.cache.scratch(meta)
 
     def keep(self, digest: Digest, data: bytes, media_type: str, source: str, *, is_private: bool = False) -> Entry:
         """Store a document whose digest the caller has verified. If the disk refuses it, it is only held in memory."""
