@@ -188,7 +188,7 @@ async def _build(
     )
     store.follow(lambda _change: core.reader.proofs.catch_up())
     facts = Facts(settings.node_name, gossip, base.advertiser.holder())
-    keeping = Keeping(settings, base.holdings, facts, store, cluster.others, upstream, tasks=tasks)
+    keeping = Keeping(settings, base.holdings, facts, store, cluster.others, upstream, core, tasks=tasks)
     consent = Consent(
         settings,
         core,

@@ -271,7 +271,7 @@ class GoalReport:
         name: the reference of a prepared image, if it is public. The names of kept goals are in each node's own list.
         aliases: by which a client can ask for it without learning its name.
         is_required: whether this very node must have it, rather than some number of nodes.
-        is_private, version, seen_at: as in `Holding`.
+        is_private, version, seen_at, content: as in `Holding`.
         stays: whether the node has checked its copy, and will not give it up without asking first.
     """
 
@@ -289,14 +289,19 @@ class GoalReport:
     size: Count | None
     done: Count
     stays: bool = False
+    content: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class GoalQuestion(Document):
-    """Asks for all goals or for one. With `checks`, the holder of an image asks upstream for its version instead."""
+    """Asks for all goals or for one. With `checks`, the holder of an image asks upstream for its version instead.
+
+    With `checks_parts` too, it asks for all its other parts.
+    """
 
     goal: str | None = None
     checks: bool = False
+    checks_parts: bool = False
 
 
 @dataclass(frozen=True, slots=True)

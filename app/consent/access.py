@@ -78,7 +78,7 @@ class Access:
         self._upstream = upstream
         self.registry_hosts = upstream.registry_hosts
         self.reading, self.at_rest = library.reading, library.at_rest  # For content that `find` has admitted.
-        self.last_seen = manifests.last_seen  # It gives no consent.
+        self.last_seen, self.dated = manifests.last_seen, library.resolver.dated  # They give no consent.
         self._hash = KeyedHash()
         self._sources = Lookups(gate, library, manifests, upstream)
 
@@ -214,10 +214,18 @@ class Access:
             await self.gate.ledger.record_login(own, own.client)
 
     async def renew_grants(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
-        """Pass this node's access to the parts of an image on to its current password, which other nodes have too."""
-        if (own := await self._as_node(image)) is not None:
-            for key in map(ContentKey.of_digest, digests):
-                await self.gate.ledger.record_use(own, own.client, key)
+        """Pass this node's access to the parts of an image on to its current password, which other nodes have too.
+
+        Where it has none, another holder may have done so for that password meanwhile.
+        """
+        if (own := await self._as_node(image)) is None:
+            return
+        ledger = self.gate.ledger
+        for key in map(ContentKey.of_digest, digests):
+            if not await ledger.record_use(own, own.client, key):
+                await ledger.copy_grants(key, own.scope, image.host)
+                if not await ledger.record_use(own, own.client, key):
+                    return
 
     def claim_own_download(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
         """See `Ledger.claim_own_download`."""
@@ -288,7 +296,11 @@ class Access:
         await self.gate.refuse(_request(tag, identity), identity)
 
     async def _last_known(self, location: ManifestInRegistry, tag: Name) -> Resolution | None:
-        found = await asyncio.gather(self._manifests.last_known(location), self.gate.kept.resolution(tag))
+        def is_here(found: Resolution) -> bool:
+            key = None if found.digest is None else ContentKey.of_digest(found.digest)
+            return key is not None and self.gate.ledger.is_in_containerd(key, scope_of(location), location.host)
+
+        found = await asyncio.gather(self._manifests.last_known(location, is_here), self.gate.kept.resolution(tag))
         return max(filter(None, found), key=lambda one: one.seen_at, default=None)
 
     # Subjects

@@ -161,13 +161,19 @@ class FileAuthority(Authority[ResolvedFile]):
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
         """See `Authority`."""
-        known = await self._library.resolver.last_known(Name.of_url(self._location.url))
+        known = await self._library.resolver.last_known(Name.of_url(self._location.url), is_here=self._is_cached)
         if known is None:
             return None
         if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
             # `key_of` would compute this in the queue of accepted credentials, which made-up ones must not delay.
             await self._library.fingerprints.of(identity.authorization, self._location.host, is_accepted=False)
         return await self._version(replace(self._location, authorization=identity.authorization), known)
+
+    def _is_cached(self, found: Resolution) -> bool:
+        if found.validator is None:
+            return False
+        entry = self._library.cache.get(ContentKey.of_url(self._location.url, found.validator, found.encoding))
+        return entry is not None and entry.whole
 
     async def _version(self, asked: FileAtUrl, resolution: Resolution) -> Version[ResolvedFile]:
         key = await self._library.key_of(asked, resolution)

@@ -43,7 +43,7 @@ class Consent:
         metrics: Metrics,
         tasks: Tasks,
     ) -> None:
-        self.records = Records(core.cache, store.images)
+        self.records = Records(core.cache, store.images, kept.scopes)
         self.labels = Labels(core.cache.layout, settings.consent)
         ttl = min(settings.tag_ttl, settings.consent_ttl)
         outages = Outages(upstream.is_down, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay)

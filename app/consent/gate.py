@@ -20,7 +20,7 @@ from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substit
 from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Reach, Record, Report, Verdict, reach_of
 from app.consent.subject import Authority, Inconclusive, Kept, StaleKind, Subject, Version
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.source import Delegate
 from app.errors import (
     ContentUnknown,
@@ -310,7 +310,7 @@ class Gate:
         location, is_missing = subject.location, reach is Reach.CONTENT_UNLESS_DELETED
         if (
             is_missing
-            and isinstance(location, ManifestInRegistry)
+            and isinstance(location, BlobInRegistry | ManifestInRegistry)
             and await self.was_granted(subject, identity, version)
         ):
             is_at_upstream = await self.kept.is_at_upstream(location)

@@ -134,8 +134,8 @@ class Ledger:
             record = record.granted(grantee, size)
         self._records.put(subject, record)
 
-    async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> None:
-        """Renew this node's record of a credential's grant, so that others do not push it out.
+    async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> bool:
+        """Renew this node's record of a credential's grant, so that others do not push it out. False if it has none.
 
         A grant for one of this node's passwords passes to the node, and to its current password.
         """
@@ -145,6 +145,8 @@ class Ledger:
         sizes = [grants[one] for one in (*grantees, *former) if one in grants]
         if sizes and not any(one in self._records.refusals for one in grantees):
             self._grant(key, grantees, sizes[0], is_private=False)
+            self._grant(subject.scope, grantees, None, is_private=False)
+        return bool(sizes) or PUBLIC in grants
 
     async def record_refusal(
         self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None

@@ -2,7 +2,7 @@
 
 import hashlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -34,11 +34,20 @@ accepted have a separate limit."""
 
 
 class Records:
-    """The records of one node. `images` returns those that containerd has in each repository."""
+    """The records of one node. `images` returns those that containerd has in each repository.
+
+    `listed` returns the repositories of kept images.
+    """
 
     def __init__(
-        self, cache: ChunkCache, images: Callable[[], Mapping[Name, Sequence[HeldImage]]], *, limit: int = RECORDS_MAX
+        self,
+        cache: ChunkCache,
+        images: Callable[[], Mapping[Name, Sequence[HeldImage]]],
+        listed: Callable[[], Iterable[Name]] = tuple,
+        *,
+        limit: int = RECORDS_MAX,
     ) -> None:
+        self._listed = listed
         self._cache = cache
         self._images = images
         self._table = Table(cache.layout.consents(), cache.layout.consent)
@@ -129,7 +138,7 @@ class Records:
         blobs = (image.blobs for images in repositories.values() for image in images)
         digests = {entry.meta.digest for entry in self._cache}.union(*blobs)
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
-        return {_identity(one) for one in keys} | {_identity(one) for one in repositories}
+        return {_identity(one) for one in keys} | {_identity(one) for one in (*repositories, *self._listed())}
 
 
 class Refusals:

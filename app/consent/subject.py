@@ -1,14 +1,14 @@
 """The gate's inputs and outputs: a `Subject` and its `Authority` go in, and a `Version` comes out."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Generic, Literal, Protocol, TypeVar
 
 from app.consent.outages import SILENT_SECONDS
 from app.consent.rule import Identity, Standing
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry, Requested
+from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.errors import PeerdError
 
@@ -113,8 +113,14 @@ class Kept(Protocol):
     async def resolution(self, tag: Name) -> Resolution | None:
         """The version that nodes keep of a tag; None if it is not kept."""
 
+    def scopes(self) -> Iterable[Name]:
+        """The repositories of the listed images."""
+
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """Whether this is part of an image in a repository, and a holder has found that image deleted."""
 
-    async def is_at_upstream(self, location: ManifestInRegistry) -> bool:
-        """Whether a holder of a manifest gets it from upstream now. After a 404, `is_deleted` knows that at once."""
+    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+        """Whether this is a kept version that a holder gets from upstream now.
+
+        If holders find it or another part of their images deleted, `is_deleted` knows that at once.
+        """

@@ -48,6 +48,11 @@ class Name:
         return cls(hashlib.sha256(f"deleted:{tag.identity}".encode()).hexdigest())
 
     @classmethod
+    def of_kept(cls, name: "Name") -> Self:
+        """What a name stands for in the complete version that a node keeps."""
+        return cls(hashlib.sha256(f"kept:{name.identity}".encode()).hexdigest())
+
+    @classmethod
     def of_url(cls, url: str) -> Self:
         """A URL. Those that differ only in interchangeable signatures have the same name (`named_url`)."""
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())

@@ -141,6 +141,14 @@ class Hub:
             page = following
         raise SourceLied(f"{self.source.url}/{tree} has more than {PAGES_MAX} pages")
 
+    async def commit(self, tree: Target, authorization: str | None) -> str:
+        """The commit of a revision. Raises the errors of `HubMemory`, after a refusal has closed the repository."""
+        try:
+            return (await self.memory.at_commit(tree, authorization)).revision
+        except HubRefused:
+            await self._open(tree, authorization)
+            raise
+
     async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
         """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
         version = await self._last_private(tree, commit)

@@ -6,8 +6,9 @@ does not decide who may read them.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
@@ -294,12 +295,19 @@ class HubMemory:
 
     # Names and documents
 
-    def documents(self, tree: Target, files: Iterable[Target], *, is_private: bool) -> dict[str, int]:
-        """The sizes of what this node has stored to serve files of a commit without the hub, by digest."""
+    def commit_names(self, target: Target, commit: str, *, is_private: bool) -> dict[Name, Resolution]:
+        """What leads from the revision of a target to this commit without the hub."""
+        if target.is_pinned:
+            return {}
+        name = self._commit_names(target, is_private=is_private)[0]
+        return {name: Resolution(None, validator=Validator(commit, None, None))}
+
+    def documents(self, tree: Target, files: Iterable[Target], *, is_private: bool) -> dict[Name, Resolution]:
+        """What this node has stored to serve files of a commit without the hub. Each has a digest and a size."""
         responses = [("response", target) for target in (tree, tree.description, tree.refs, *files)]
-        names = (self._name(*one, is_private=is_private) for one in (("listing", tree), *responses))
-        sizes: dict[str, int] = {}
-        for found in map(self._resolver.remembered, names):
+        stored: dict[Name, Resolution] = {}
+        for name in (self._name(*one, is_private=is_private) for one in (("listing", tree), *responses)):
+            found = self._resolver.remembered(name) or self._resolver.remembered(Name.of_kept(name))
             if found is None or (digest := found.digest) is None:
                 continue
             key, remembered = (
@@ -309,8 +317,15 @@ class HubMemory:
             if self._cache.get(key) is None and remembered is not None:  # Other nodes cannot get it from memory.
                 self._keep(remembered.to_bytes(), found.media_type or MEDIA_TYPE, is_private=is_private)
             if (entry := self._cache.get(key)) is not None and entry.whole:
-                sizes[str(digest)] = entry.meta.size
-        return sizes
+                stored[name] = replace(found, size=entry.meta.size)
+        return stored
+
+    def are_described(
+        self, tree: Target, files: Iterable[Target], stored: Container[Name], *, is_private: bool
+    ) -> bool:
+        """Whether `documents` has found the listing, or else a response for each file."""
+        name = partial(self._name, is_private=is_private)
+        return name("listing", tree) in stored or all(name("response", file) in stored for file in files)
 
     def _name(self, kind: str, subject: Target | str, *, is_private: bool) -> Name:
         return Name.of_hub(self._source.url, f"{kind} {subject}", is_private=is_private)

@@ -26,6 +26,7 @@ from app.keeping.releases import Releases
 from app.keeping.unpacking import Unpacker
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller
+from app.reading.build import Core
 from app.settings import Settings
 from app.upstream import UpstreamSource
 
@@ -41,12 +42,14 @@ class Keeping:
         store: ContainerdStore,
         others: OtherNodes,
         upstream: UpstreamSource,
+        core: Core,
         *,
         tasks: Tasks,
     ) -> None:
         self._settings, self._others, self._upstream = settings, others, upstream
         kept = KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace)
-        self.versions = KeptVersions(kept, others, upstream if settings.pull_through else None)
+        self.versions = KeptVersions(kept, others, upstream, core.manifests)
+        holdings.follow_names(core.resolver.set_kept)
         self._next = NextVersions(settings.prepare, store.images, facts, others, tasks=tasks)
         store.follow(self._next.changed)
         self.routes: list[Route] = []

@@ -5,15 +5,25 @@ If upstream fails, the node keeps the newest version that any holder has, and co
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 from app.calls.documents import PullInstruction
 from app.consent.access import Access, Staleness
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
+from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference, ModelReference, full_text
-from app.errors import ContentError, ContentUnknown, PeerdError, SourceLied, UpstreamRefused, UpstreamUnavailable
+from app.errors import (
+    ContentError,
+    ContentUnknown,
+    NotCached,
+    PeerdError,
+    SourceLied,
+    UpstreamRefused,
+    UpstreamUnavailable,
+)
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import parse_target
@@ -27,8 +37,11 @@ from app.settings import Settings
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
 
-PARALLEL_GOALS = 2
-"""So that one large model does not delay everything else."""
+PARALLEL_GOALS, TURN_SECONDS = 2, 20.0
+"""How many downloads begin together, and for how long each holds up the others at most."""
+
+PARTS_INTERVALS = 10
+"""At each of these many checks, one holder of each platform asks upstream for all parts of an image."""
 
 _OUTAGES = (UpstreamUnavailable, SourceLied)
 
@@ -72,7 +85,8 @@ class Fetcher:
             wanted, progress.upstream = await self._current(progress), "available"
         except PeerdError as error:
             failure = error
-        is_lost = isinstance(failure, _OUTAGES)
+        # In an outage, the gate names a file's kept version. If it does not, clients cannot get the file either.
+        is_lost = isinstance(failure, _OUTAGES) and not isinstance(goal.reference, FileReference)
         if failure is not None and isinstance(goal.reference, ImageReference):
             wanted, is_lost = await self._without_upstream(progress, goal.reference, failure)
         elif failure is not None:
@@ -110,11 +124,11 @@ class Fetcher:
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
 
     def _upgrade(self, goal: Goal) -> None:
-        """Release 0.4.0 and earlier ones stored no subject, and knew the node's access only by its password."""
+        """Releases up to 0.4.0 stored no subject or names, and knew the node's access only by its password."""
         if (held := self._holdings.get(goal.id)) is not None and held.subject is None:
             if isinstance(image := goal.reference, ImageReference):
                 self._access.claim_own_download(image.location, map(Digest.parse, held.parts))
-            self._holdings.describe(goal.id, goal.subject)
+            self._holdings.describe(goal.id, goal.subject, _names(goal, Sighting(held.version, held.seen_at), {}))
 
     async def follow_passwords(self, interval_seconds: float) -> None:
         """Note this node's password for each listed repository, also if it is no holder. Runs until cancelled."""
@@ -127,9 +141,9 @@ class Fetcher:
             await asyncio.sleep(interval_seconds)
 
     async def _is_complete(self, goal: Goal, held: Holding, via: Via) -> bool:
-        """The records of an image's parts may have been lost, and earlier releases kept fewer of its manifests."""
+        """The records of an image's parts may have been lost, and earlier releases kept less."""
         if not isinstance(image := goal.reference, ImageReference):
-            return True
+            return bool(held.names) or Digest.if_valid(held.version) is not None
         plan = PullJob(PullInstruction(goal.id, (str(replace(image, digest=Digest.parse(held.version))),)), via=via)
         for blob in await self._puller.plan(plan):
             if via is Via.ANY and not blob.urls:
@@ -147,18 +161,30 @@ class Fetcher:
         match reference := goal.reference:
             case ImageReference(digest=None):
                 found = await self._access.find_manifest(reference.location, Staleness.NEVER)
+                await self._check_parts(progress, reference, str(found.digest))
                 return Sighting(str(found.digest), found.seen_at)
             case ImageReference():  # It cannot change, so one node is enough to notice its deletion.
                 is_in_doubt = progress.failures or progress.upstream != "available" or (held and held.is_deleted)
                 if self._pull_through and (is_in_doubt or self._versions.list.is_first_holder(goal)):
                     await self._upstream.manifest_stat(reference.location)
+                await self._check_parts(progress, reference, str(reference.digest))
                 return Sighting(str(reference.digest), now)
             case FileReference() if held is not None:
                 return Sighting(await self._puller.file_id(reference), now)
             case ModelReference() if held is not None and (tree := parse_target(reference.files)) is not None:
                 token = await self._token(reference) if held.is_private else None
-                return Sighting((await self._hub(reference).memory.at_commit(tree, token)).revision, now)
+                return Sighting(await self._hub(reference).commit(tree, token), now)
         return None
+
+    async def _check_parts(self, progress: Progress, image: ImageReference, version: str) -> None:
+        """Raise ContentUnknown if upstream still names the version that this node has, but lacks a part of it."""
+        goal, kept = progress.goal, self._versions.list
+        if not self._pull_through or (held := self._holdings.get(goal.id)) is None or held.version != version:
+            return
+        progress.checks += 1
+        is_due = progress.checks % PARTS_INTERVALS == 0 and kept.is_first_holder(goal)
+        if is_due or held.is_deleted or self._versions.is_deleted_somewhere(image, held):
+            await self._versions.check_parts(image, version)
 
     async def _without_upstream(
         self, progress: Progress, image: ImageReference, failure: PeerdError
@@ -192,14 +218,15 @@ class Fetcher:
         return wanted, is_lost
 
     async def is_at_upstream(self, goal: Goal) -> bool | None:
-        """Whether upstream itself says now that a goal could be fetched again; None if it gives no answer."""
+        """Whether upstream itself says now that all of a goal could be fetched; None if it gives no answer."""
         if isinstance(goal.reference, ImageReference) and not self._pull_through:
             return None
         try:
             async with asyncio.timeout(UPSTREAM_SECONDS):
                 match reference := goal.reference:
                     case ImageReference():
-                        await self._upstream.manifest_stat(reference.location)
+                        stat = await self._upstream.manifest_stat(reference.location)
+                        await self._versions.check_parts(reference, str(stat.digest))
                     case FileReference():
                         await self._upstream.stat(FileAtUrl(reference.url))
                     case ModelReference() if (tree := parse_target(reference.files)) is not None:
@@ -228,18 +255,39 @@ class Fetcher:
             return plan.parts
 
         await parts()  # Without a slot, so that a silent host holds up no other goal.
-        async with self._slots:
-            # The parts must be known first: they must fit, and must not evict each other.
-            with self._holdings.downloading(goal.id, await parts(), is_at_upstream=progress.upstream == "available"):
+        async with self._turn():
+            planned = await parts()  # They must fit, and must not evict each other.
+            with self._holdings.downloading(goal.id, planned, instead_of=await self._to_replace(progress, planned)):
                 progress.state, progress.job = "fetching", PullJob(instruction, token, via=via)
                 await self._puller.pull(job := progress.job)
                 job.check()
+                if not job.has_all_names:
+                    raise NotCached("the hub's responses did not stay in the cache; free space, or select fewer files")
                 is_inherited = progress.upstream != "available" or self._versions.list.is_irreplaceable(goal)
                 if isinstance(reference, ImageReference) and is_inherited:
                     await self._access.inherit_grants(reference.location, map(Digest.parse, job.parts))
-                holding = Holding(job.versions[0], wanted.seen_at if wanted else 0.0, job.parts, subject=goal.subject)
+                got = Sighting(job.versions[0], wanted.seen_at if wanted else 0.0)
+                names = _names(goal, got, {name: self._access.dated(name, one) for name, one in job.names.items()})
+                holding = Holding(got.version, got.seen_at, job.parts, subject=goal.subject, names=names)
                 is_private, is_deleted = bool(job.private_commits), progress.upstream == "deleted"
                 self._holdings.put(goal.id, replace(holding, is_private=is_private, is_deleted=is_deleted))
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Wait for a slot. It is free again after this block, or after TURN_SECONDS."""
+        await self._slots.acquire()
+        turn = asyncio.create_task(asyncio.sleep(TURN_SECONDS), name="turn of a kept goal")
+        turn.add_done_callback(lambda _turn: self._slots.release())
+        try:
+            yield
+        finally:
+            turn.cancel()
+
+    async def _to_replace(self, progress: Progress, parts: Mapping[str, int]) -> set[str]:
+        """The holdings that must make room for a new version. They do so only if upstream has just shown all of it."""
+        old = self._versions.list.predecessors(progress.goal)
+        helps = self._holdings.shortage(parts) is not None and self._holdings.shortage(parts, without=old) is None
+        return old if helps and progress.upstream == "available" and await self.is_at_upstream(progress.goal) else set()
 
     def _hub(self, model: ModelReference) -> Hub:
         if (hub := self._puller.hubs.get(model.hub)) is None:
@@ -249,3 +297,12 @@ class Fetcher:
     async def _token(self, model: ModelReference) -> str | None:
         found = await asyncio.to_thread(self._credentials.find, self._hub(model).source.host, model.repository)
         return f"Bearer {found[0].password}" if found else None
+
+
+def _names(goal: Goal, kept: Sighting, planned: Mapping[Name, Resolution]) -> dict[str, str]:
+    """See `Holding.names`. An image is planned by its digest, so its tag is added."""
+    if isinstance(image := goal.reference, ImageReference) and image.name is not None:
+        # Next to a digest, a tag is not followed. It counts only after upstream has deleted it.
+        name = image.name if image.digest is None else Name.of_deleted(image.name)
+        planned = {name: Resolution(None, Digest.parse(kept.version), seen_at=kept.seen_at)}
+    return {name.identity: found.to_json() for name, found in planned.items()}

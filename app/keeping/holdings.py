@@ -1,10 +1,12 @@
 """What this node keeps for each goal. It protects that from eviction, also after a restart, and limits its size."""
 
 import asyncio
+import hashlib
 import logging
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 from pydantic import TypeAdapter
 
@@ -13,6 +15,7 @@ from app.cache.chunk_cache import UNREADABLE_SECONDS, ChunkCache
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cache.room import overhead_of
 from app.content.key import ContentKey
+from app.content.names import Name, Resolution
 from app.errors import ContentError, NotCached
 
 log = logging.getLogger(__name__)
@@ -27,9 +30,9 @@ HASHING_SHARE = 0.25
 """The share of the time for which kept bytes are read and hashed, one chunk at a time, while a check runs."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Holding:
-    """One version of a goal that was completely in the cache. It has no names, because it is stored.
+    """One version of a goal that was completely in the cache. It has names only as hashes, because it is stored.
 
     Attributes:
         version: the digest of an image, the commit of a model, or the ID of a file.
@@ -39,6 +42,7 @@ class Holding:
         is_private: whether it is a model that needs a token.
         is_deleted: whether it is an image for which upstream's last answer was 404.
         subject: `Goal.subject`; None if release 0.4.0 or an earlier one has stored it.
+        names: what leads to this version without upstream: `Resolution.to_json` by `Name.identity`.
     """
 
     version: str
@@ -48,6 +52,19 @@ class Holding:
     is_private: bool = False
     is_deleted: bool = False
     subject: str | None = None
+    names: dict[str, str] = field(default_factory=dict)
+
+    @cached_property
+    def resolutions(self) -> dict[Name, Resolution]:
+        """The parsed `names`. Raises ValueError if they were damaged on disk."""
+        return {Name(identity): Resolution.from_json(text) for identity, text in self.names.items()}
+
+    @cached_property
+    def content(self) -> str:
+        """Equal for holdings that can replace each other. One version of an image has other parts on each platform."""
+        if self.version not in self.parts:  # A model. Nodes may have different responses of the hub about it.
+            return f"commit {self.version}"
+        return hashlib.sha256(" ".join(sorted(self.parts)).encode()).hexdigest()[:32]
 
 
 _STORED = TypeAdapter(dict[str, Holding])
@@ -83,6 +100,19 @@ class Holdings:
         self._is_dirty = False
         self._downloading: dict[str, Mapping[str, int]] = {}
         self._hashing = asyncio.Lock()
+        self._on_names: Callable[[Mapping[Name, Resolution]], None] = lambda _names: None
+
+    def follow_names(self, on_names: Callable[[Mapping[Name, Resolution]], None]) -> None:
+        """Report the names of all holdings, now and after each change."""
+        self._on_names = on_names
+        self._report_names()
+
+    def _report_names(self) -> None:
+        names: dict[Name, Resolution] = {}
+        for held in sorted(self._held.values(), key=lambda one: one.seen_at):
+            with suppress(ValueError):
+                names |= held.resolutions
+        self._on_names(names)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._held)
@@ -94,8 +124,11 @@ class Holdings:
     def whole(self, goal_id: str) -> Holding | None:
         """The version of a goal that the cache has completely now."""
         held = self._held.get(goal_id)
-        entries = (self._cache.get(ContentKey(key)) for key in (held.keys if held else ()))
-        return held if all(entry is not None and advertised.is_whole(entry) for entry in entries) else None
+        return held if held is not None and self._is_whole(held) else None
+
+    def _is_whole(self, held: Holding) -> bool:
+        entries = (self._cache.get(ContentKey(key)) for key in held.keys)
+        return all(entry is not None and advertised.is_whole(entry) for entry in entries)
 
     @property
     def excess_bytes(self) -> int:
@@ -129,31 +162,42 @@ class Holdings:
                     await self._cache.check(entry, index)
                     await asyncio.sleep((clock() - began) * (1 / HASHING_SHARE - 1))
 
-    @contextmanager
-    def downloading(self, goal_id: str, parts: Mapping[str, int], *, is_at_upstream: bool) -> Iterator[None]:
-        """Protect the parts of a version within this block. Raises ContentError if a new one does not fit.
+    def shortage(self, parts: Mapping[str, int], *, without: Collection[str] = ()) -> ContentError | None:
+        """Why these parts do not fit, even `without` some goals; None if they do, or are kept anyway."""
+        if parts.keys() <= parts_of(self._held.values()).keys():
+            return None
+        others = parts_of(held for one, held in self._held.items() if one not in without and self._is_whole(held))
+        for more in self._downloading.values():
+            others.update(more)
+        if (needed := _disk_bytes({**others, **parts})) <= (room := int(self._room() * SHARE_MAX)):
+            return None
+        is_small = self._cache.quota <= self._cache.room.spare
+        return ContentError(
+            f"no room: kept content would take {needed} bytes, and may take {room}, {SHARE_MAX:.0%} of what "
+            f"the cache may use; {'raise --cache-size' if is_small else 'free space on its disk'}"
+        )
 
-        If only one version fits, the old one is given up first, but only for one that upstream provides.
+    @contextmanager
+    def downloading(
+        self, goal_id: str, parts: Mapping[str, int], *, instead_of: Collection[str] = ()
+    ) -> Iterator[None]:
+        """Protect the parts of a version within this block. Raises ContentError if they do not fit.
+
+        The holdings of the goals `instead_of` are given up. They return if the download fails and they are still whole.
         """
-        old = self._held.get(goal_id)
-        if old is None or not parts.keys() <= old.parts.keys():
-            others = parts_of(
-                held for one, held in self._held.items() if (one != goal_id or not is_at_upstream) and self.whole(one)
-            )
-            for more in self._downloading.values():
-                others.update(more)
-            if (needed := _disk_bytes({**others, **parts})) > (room := int(self._room() * SHARE_MAX)):
-                is_small = self._cache.quota <= self._cache.room.spare
-                raise ContentError(
-                    f"no room: kept content would take {needed} bytes, and may take {room}, {SHARE_MAX:.0%} of what "
-                    f"the cache may use; {'raise --cache-size' if is_small else 'free space on its disk'}"
-                )
-            if old is not None and _disk_bytes({**others, **old.parts, **parts}) > room:
-                self.give_up({goal_id})
+        if (error := self.shortage(parts, without=instead_of)) is not None:
+            raise error
+        replaced = {one: held for one, held in self._held.items() if one in instead_of}
         self._downloading[goal_id] = parts
         self._protect()
+        self.give_up(replaced)
         try:
             yield
+        except BaseException:
+            for one, held in replaced.items():
+                if self._is_whole(held):
+                    self._change(one, held)
+            raise
         finally:
             self._downloading.pop(goal_id, None)
             self._protect()
@@ -181,9 +225,9 @@ class Holdings:
         self._change(goal_id, replace(holding, keys=keys))
         self._protect()
 
-    def describe(self, goal_id: str, subject: str) -> None:
+    def describe(self, goal_id: str, subject: str, names: dict[str, str]) -> None:
         """Add what earlier releases did not store."""
-        self._change(goal_id, replace(self._held[goal_id], subject=subject))
+        self._change(goal_id, replace(self._held[goal_id], subject=subject, names=names))
 
     def update(self, goal_id: str, *, is_deleted: bool, seen_at: float = 0.0) -> None:
         """Note upstream's latest answer about the version of a goal, if this node has one."""
@@ -195,6 +239,7 @@ class Holdings:
         if goal_ids:
             self._held = {one: held for one, held in self._held.items() if one not in goal_ids}
             self._protect()
+            self._report_names()
             self.save(is_changed=True)
 
     def is_saved(self, goal_id: str) -> bool:
@@ -219,6 +264,8 @@ class Holdings:
     def _change(self, goal_id: str, holding: Holding) -> None:
         """A later time alone is not saved, because each check brings one."""
         old, self._held[goal_id] = self._held.get(goal_id), holding
+        if old is None or old.names != holding.names:
+            self._report_names()
         self.save(is_changed=old is None or replace(old, seen_at=holding.seen_at) != holding)
 
     def _protect(self) -> None:

@@ -167,7 +167,7 @@ class Keeper:
         for identity in self._holdings:
             is_whole = identity in self._progress and self._progress[identity].state == "ready"  # By `current`.
             if (held := (self._holdings.get if is_whole else self._holdings.whole)(identity)) is not None:
-                yield from (Statement.HOLDS.about(identity), Statement.HOLDS.about(identity, held.version))
+                yield from (Statement.HOLDS.about(identity, *what) for what in ((), (held.version,), (held.content,)))
         for identity, progress in self._progress.items():
             if progress.goal.reason == "kept" and progress.failures:
                 yield Statement.FAILS.about(identity)

@@ -16,6 +16,7 @@ from app.keeping.facts import Facts, Statement
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
 from app.keeping.placement import Placement, View, ranked
+from app.settings.loading import KEEP_KEY
 
 log = logging.getLogger(__name__)
 
@@ -82,8 +83,27 @@ class KeptList:
                 if len(self.holders(goal, held.version) - {self.facts.me}) >= max(one.copies or 1 for one in entries):
                     self.spare[identity] = goal
         if self._is_complete:
-            self.holdings.give_up(set(self.holdings) - self._by_goal.keys())
+            self.holdings.give_up({one for one in self._unlisted() if not self._heirs(one)})
         return self._goals.values()
+
+    def _unlisted(self) -> set[str]:
+        return set(self.holdings) - self._by_goal.keys()
+
+    def _heirs(self, goal_id: str) -> list[Goal]:
+        """The entries that may be edits of an unlisted holding, and whose content no node holds yet."""
+        if (held := self.holdings.get(goal_id)) is None:
+            return []
+
+        def is_held(goal: Goal) -> bool:
+            of_other_platforms = self.holders(goal, held.version) - self.holders(goal, held.content)
+            return bool(self.holders(goal) - of_other_platforms)
+
+        return [goal for goal in self.listed() if held.subject in (None, goal.subject) and not is_held(goal)]
+
+    def predecessors(self, goal: Goal) -> set[str]:
+        """The holdings that a new version of a goal replaces: its own, and unlisted ones that wait only for it."""
+        unlisted = self._unlisted() if self._is_complete else ()
+        return {goal.id, *(one for one in unlisted if [heir.id for heir in self._heirs(one)] == [goal.id])}
 
     def undecided(self, others: Iterable[str]) -> frozenset[str]:
         """The nodes that may yet find that an entry is for them. A list spreads while it is new to any node."""
@@ -119,7 +139,10 @@ class KeptList:
         return self._images.get(name, ())
 
     def holders(self, goal: Goal, *version: str) -> frozenset[str]:
-        """The live nodes that have a complete copy, or one of this version. Nodes before 0.4.0 name no version."""
+        """The live nodes that have a complete copy, or one with this `version` or `Holding.content`.
+
+        Nodes before 0.4.0 name no version, and those of 0.4.0 no content.
+        """
         return self.facts.nodes(Statement.HOLDS.about(goal.id, *version))
 
     def is_irreplaceable(self, goal: Goal) -> bool:
@@ -127,8 +150,15 @@ class KeptList:
         return bool(self.facts.nodes(Statement.IRREPLACEABLE.about(goal.id)))
 
     def is_first_holder(self, goal: Goal) -> bool:
-        """Whether this node comes first among the holders."""
-        return ranked(goal.id, self.holders(goal))[:1] == (self.facts.me,)
+        """Whether this node comes first among those that hold the same as it does."""
+        held = self.holdings.get(goal.id)
+        return held is not None and ranked(goal.id, self.holders(goal, held.content))[:1] == (self.facts.me,)
+
+    def holders_for(self, entry: ListEntry, holders: frozenset[str]) -> frozenset[str]:
+        """Those of a goal's holders that count for one entry. Other entries may be for other platforms."""
+        if len({one.selector for one in self.entries_of(entry.goal.id)}) <= 1:
+            return holders
+        return holders & self.facts.nodes(Statement.CANDIDATE.about(entry.id))
 
     def _statements(self, entries: Sequence[ListEntry], now: float) -> Iterator[str]:
         for identity in self._lately_changed if now < self._spread_at else ():
@@ -200,6 +230,8 @@ class KeptList:
         while True:
             try:
                 text = await asyncio.to_thread(path.read_bytes)
+                if not text.strip() and (self.entries or any(self.holdings)):
+                    raise ValueError(f"it is empty; to remove all entries, write {KEEP_KEY}: []")
                 # A file that is being written may look like a shorter list, so a change must be seen twice.
                 if text != applied and (text == previous or self.entries is None):
                     entries, invalid = await asyncio.to_thread(parse_list, text)

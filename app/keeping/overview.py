@@ -20,6 +20,7 @@ from app.keeping.entries import ListEntry
 from app.keeping.facts import Statement
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
+from app.keeping.kept_list import KeptList
 from app.keeping.versions import KeptVersions
 from app.observability.labels import is_shown
 from app.observability.metrics import Metrics
@@ -66,12 +67,15 @@ class Overview:
         metrics.set_goals(Counter((one.goal.reason, one.state) for one in own))
         wanted = [entry for entry in self._kept.entries or () if entry.copies]
         metrics.missing_copies.set(
-            sum(max(0, (entry.copies or 0) - len(self._kept.holders(entry.goal))) for entry in wanted)
+            sum(max(0, (entry.copies or 0) - len(self._holders(entry))) for entry in wanted)
             + sum(map(self._is_lacking, own))
         )
         metrics.only_in_cluster.set(sum(map(self._is_deleted, own)))
         metrics.excess_bytes.set(self._holdings.excess_bytes)
         metrics.keep_faults.set(len(self._kept.faults))
+
+    def _holders(self, entry: ListEntry) -> frozenset[str]:
+        return self._kept.holders_for(entry, self._kept.holders(entry.goal))
 
     async def of_cluster(self, reference: Reference | None) -> GoalList:
         """The goals of all nodes, or those that a reference names."""
@@ -93,7 +97,7 @@ class Overview:
                 *(a for r in by_node.values() for a in r.aliases),
             ]
             if wanted is None or wanted in aliases:
-                row = _row(identity, self._name(entries, by_node), entries, by_node, undecided)
+                row = _row(identity, self._name(entries, by_node), entries, by_node, undecided, self._kept)
                 is_unknown = row.reason == "kept" and self._kept.is_outdated(identity)
                 rows.append(_waiting_for(self._facts.me, row) if is_unknown else row)
         silent = sorted(node for node, answer in answers.items() if answer is None)
@@ -131,6 +135,7 @@ class Overview:
             is_deleted=self._is_deleted(progress),
             is_private=held is not None and held.is_private,
             version=version,
+            content=held.content if held else None,
             seen_at=held.seen_at if held else 0.0,
             size=size,
             done=job.progress.done if job else size or 0,
@@ -185,6 +190,7 @@ def _row(
     entries: Sequence[ListEntry],
     by_node: Mapping[str, GoalReport],
     undecided: frozenset[str],
+    kept: KeptList,
 ) -> GoalStatus:
     """Combine the reports about one goal. A node is ready only with the newest version that any node has."""
     newest = max(by_node.values(), key=lambda report: (report.seen_at, report.version is not None), default=None)
@@ -196,6 +202,8 @@ def _row(
     if not entries:  # Of another node's list, so the number of copies is unknown.
         wanted = sum(report.state != "skipped" for report in by_node.values())
     ready_count = min(len(ready), wanted - len((required | undecided) - ready))
+    lacking = (entry.copies - len(kept.holders_for(entry, frozenset(ready))) for entry in entries if entry.copies)
+    wanted = max(wanted, ready_count + max(lacking, default=0))
     size = max(filter(None, (report.size for report in by_node.values())), default=None)
     groups: defaultdict[tuple[GoalState, str | None], list[str]] = defaultdict(list)
     for node, state, why in _remarks(by_node, ready, undecided):

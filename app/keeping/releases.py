@@ -86,7 +86,7 @@ class Releases:
             return False
         with self._versions.leaving(goal):
             needs_successor = not is_allowed(has_successor=False)
-            has_successor = needs_successor and await self._versions.has_successor(goal, held.version)
+            has_successor = needs_successor and await self._versions.has_successor(goal, held)
             now = self._holdings.get(goal.id)
             if now is None or now.version != held.version or not is_allowed(has_successor=has_successor):
                 return False

@@ -18,15 +18,18 @@ from app.calls.table import GOALS
 from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
 from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError
 from app.keeping.facts import Statement
 from app.keeping.goal import Goal
+from app.keeping.holdings import Holding
 from app.keeping.kept_list import KeptList
+from app.keeping.parts import check_parts
 from app.keeping.placement import ranked
 from app.keeping.rules import Sighting, version_to_keep
+from app.reading.manifests import Manifests
 from app.upstream import UpstreamSource
 
 log = logging.getLogger(__name__)
@@ -40,14 +43,19 @@ CHECK_SECONDS = 1.5
 GOSSIP_SECONDS = 10.0
 """How long a holder's answer about a deletion is remembered. By then, gossip has brought its statements."""
 
+PARTS_SECONDS = 10.0
+"""How often at most clients' 404s make a holder ask for all parts of an image."""
+
 
 class KeptVersions:
-    """Only the entries of this node's own list count. `upstream` is None if the node does not ask registries."""
+    """Only the entries of this node's own list count."""
 
-    def __init__(self, kept: KeptList, others: OtherNodes, upstream: UpstreamSource | None) -> None:
+    def __init__(self, kept: KeptList, others: OtherNodes, upstream: UpstreamSource, manifests: Manifests) -> None:
         self.list = kept
         self._others = others
         self._upstream = upstream
+        self._manifests = manifests
+        self._checked_parts: TTLCache[str, None] = TTLCache(4096, PARTS_SECONDS, time.monotonic)
         self._leaving: set[str] = set()
         self._deleted: TTLCache[str, None] = TTLCache(4096, GOSSIP_SECONDS, time.monotonic)
 
@@ -60,10 +68,19 @@ class KeptVersions:
                 return Resolution(None, Digest.parse(found.version), seen_at=found.seen_at)
         return None
 
+    def scopes(self) -> list[Name]:
+        """See `Kept`."""
+        references = (goal.reference for goal in self.list.listed())
+        return [scope_of(one.location) for one in references if isinstance(one, ImageReference)]
+
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """See `Kept`."""
         fact = Statement.DELETED.about(key.text, scope.identity)
         return bool(self.list.entries and (fact in self._deleted or self.list.facts.nodes(fact)))
+
+    def is_deleted_somewhere(self, image: ImageReference, held: Holding) -> bool:
+        """Whether another holder has found the version of a holding deleted."""
+        return self.is_deleted(ContentKey(held.version), scope_of(image.location))
 
     async def of_holders(self, goal: Goal) -> list[Sighting]:
         """The versions of an image that nodes have completely, or else this node's own."""
@@ -97,42 +114,65 @@ class KeptVersions:
         """Whether this node will not give up its copy without asking first."""
         return goal.id not in self._leaving and bool(self.list.entries_of(goal.id))
 
-    async def has_successor(self, goal: Goal, version: str) -> bool:
-        """Whether another node says now that it holds this version and stays."""
-        for name in ranked(goal.id, self.list.holders(goal, version) - {self.list.facts.me})[:ASKED_MAX]:
+    async def has_successor(self, goal: Goal, held: Holding) -> bool:
+        """Whether another node says now that it holds the same and stays. Nodes of 0.4.0 name only the version."""
+        same = self.list.holders(goal, held.content)
+        others = ranked(goal.id, self.list.holders(goal, held.version) - {self.list.facts.me})
+        for name in sorted(others, key=lambda one: one not in same)[:ASKED_MAX]:
             reports = (await self._ask(name, GoalQuestion(goal=goal.id))).goals
-            if any(one.stays and one.version == version for one in reports):
+            if any(
+                one.stays and one.version == held.version and one.content in (None, held.content) for one in reports
+            ):
                 return True
         return False
 
     # Telling a deletion from a refusal
 
-    async def is_at_upstream(self, location: ManifestInRegistry) -> bool:
+    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
         """See `Kept`."""
         me, scope = self.list.facts.me, scope_of(location)
-        holders = [
-            (name, GoalQuestion(goal=goal.id, checks=True))
-            for goal, _ in self.list.images_of(scope)
-            for name in ranked(goal.id, self.list.holders(goal, str(location.reference)))
-        ]
-        for name, question in sorted(holders, key=lambda one: one[0] != me)[:ASKED_MAX]:
+        for name, question in sorted(self._questions(location), key=lambda one: one[0] != me)[:ASKED_MAX]:
             answer = await (self.check(question) if name == me else self._ask(name, question))
             self._deleted.update({Statement.DELETED.about(part, scope.identity): None for part in answer.deleted})
-            if answer.is_at_upstream or answer.deleted:
+            if not question.checks_parts and (answer.is_at_upstream or answer.deleted):
                 return answer.is_at_upstream
         return False
+
+    def _questions(self, location: BlobInRegistry | ManifestInRegistry) -> list[tuple[str, GoalQuestion]]:
+        """For the holders of this version. Anything else may be a part of any kept image of the repository."""
+        goals = [goal for goal, _ in self.list.images_of(scope_of(location))]
+        version = str(location.reference) if isinstance(location, ManifestInRegistry) else ""
+        of_version = [
+            (name, GoalQuestion(goal=goal.id, checks=True))
+            for goal in goals
+            for name in ranked(goal.id, self.list.holders(goal, version))
+        ]
+        return of_version or [
+            (name, GoalQuestion(goal=goal.id, checks=True, checks_parts=True))
+            for goal in goals
+            for name in sorted(self.list.holders(goal), key=lambda one: one != self.list.facts.me)[:ASKED_MAX]
+        ]
+
+    async def check_parts(self, image: ImageReference, version: str) -> None:
+        """See `app.keeping.parts`."""
+        await check_parts(replace(image, digest=Digest.parse(version)), self._manifests, self._upstream)
 
     async def check(self, question: GoalQuestion) -> GoalReports:
         """Ask upstream about an image that this node holds. Without a credential, it cannot tell."""
         entries, held = self.list.entries_of(question.goal or ""), self.list.holdings.get(question.goal or "")
         image = entries[0].goal.reference if entries else None
-        if self._upstream is None or held is None or not isinstance(image, ImageReference):
+        if not self._manifests.pull_through or held is None or not isinstance(image, ImageReference):
             return GoalReports()
         location = replace(image, digest=Digest.parse(held.version)).location
         try:
-            if await self._upstream.has_credential(location):
+            if not await self._upstream.has_credential(location):
+                return GoalReports()
+            if not question.checks_parts:
                 await asyncio.wait_for(self._upstream.manifest_stat(location), CHECK_SECONDS)
                 return GoalReports(is_at_upstream=True)
+            if held.version not in self._checked_parts:
+                self._checked_parts[held.version] = None
+                await asyncio.wait_for(self.check_parts(image, held.version), CHECK_SECONDS)
         except ContentUnknown:
             self.list.holdings.update(entries[0].goal.id, is_deleted=True)
             return GoalReports(deleted=list(held.parts))

@@ -23,6 +23,7 @@ from app.content.image_walk import ImageWalk, skipped_layer
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import Platform
+from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference, ModelReference, parse_reference
 from app.content.source import Content
 from app.content.url_digest import digest_in_url
@@ -98,6 +99,8 @@ class PullJob:
         private_commits, grantees: what this job has found out about private models, for the instructions of others.
         versions: the digest, commit or content ID that each reference has led to.
         parts: the sizes of all that belongs to the references, by `Meta.content_id`.
+        names: what leads to these versions of files and models without upstream.
+        has_all_names: whether none of them was lost meanwhile, to a full disk or the limit of their table.
         errors: the first one of each reference, by its position.
         done: number of bytes in complete manifests and blobs.
         total: number of bytes of the whole instruction, as soon as it is known.
@@ -112,6 +115,8 @@ class PullJob:
     grantees: dict[str, tuple[str, ...]] = field(default_factory=dict)
     versions: list[str] = field(default_factory=list)
     parts: dict[str, int] = field(default_factory=dict)
+    names: dict[Name, Resolution] = field(default_factory=dict)
+    has_all_names: bool = True
     errors: dict[int, Exception] = field(default_factory=dict)
     state: PullState = "waiting"
     total: int | None = None
@@ -239,6 +244,8 @@ class Puller:
             )
         job.versions.append(_content_id(found.content))
         job.parts[job.versions[-1]] = found.content.size
+        if found.content.digest is None:
+            job.names[Name.of_url(file.url)] = _resolution_of(found.content)
         return _Download(location, found.content.size)
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:
@@ -255,9 +262,17 @@ class Puller:
                 job.grantees[text] = await hub.grantees(tree, commit)
         selection.check(reference, len(files))
         found = [(file, (await hub.files.find(file)).content) for file in files]
-        tree = tree.at(files[0].target.revision) if files else tree
-        job.versions.append(tree.revision)
-        job.parts |= hub.memory.documents(tree, [file.target for file in files], is_private=commit is not None)
+        pinned = tree.at(files[0].target.revision) if files else tree
+        job.versions.append(pinned.revision)
+        # Without a listing, a gated model has public and private responses.
+        for is_private in {commit is not None, *(file.is_private for file in files)}:
+            targets = [file.target for file in files if file.is_private == is_private]
+            documents = hub.memory.documents(pinned, targets, is_private=is_private)
+            job.has_all_names &= hub.memory.are_described(pinned, targets, documents, is_private=is_private)
+            job.parts |= {str(one.digest): one.size or 0 for one in documents.values()}
+            job.names |= documents
+            if files:
+                job.names |= hub.memory.commit_names(tree, pinned.revision, is_private=is_private)
         job.parts |= {_content_id(content): content.size for _, content in found}
         return [_Download(hub.files.location(file), content.size, model=(hub.files, file)) for file, content in found]
 
@@ -405,6 +420,11 @@ class Puller:
 
 def _content_id(content: Content) -> str:
     return str(content.digest or content.key)
+
+
+def _resolution_of(content: Content) -> Resolution:
+    stat = content.stat
+    return Resolution(stat.size, None, stat.media_type, stat.validator, stat.last_modified, stat.ranged, stat.encoding)
 
 
 async def _when_announced(copy: Callable[[], Awaitable[list[HubFile]]]) -> list[HubFile]:

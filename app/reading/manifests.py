@@ -9,6 +9,7 @@ returned, from this node or from the registry. A digest without a manifest would
 """
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -93,15 +94,19 @@ class Manifests:
             usable=partial(self._is_usable, location, may_ask=True),
         )
 
-    async def last_known(self, location: ManifestInRegistry) -> Resolution | None:
-        """The newest resolution of a tag whose manifest a node has, however old it is. Does not ask upstream."""
+    async def last_known(
+        self, location: ManifestInRegistry, is_here: Callable[[Resolution], bool]
+    ) -> Resolution | None:
+        """As `Resolver.last_known`, of the resolutions whose manifest a node has. Does not ask upstream."""
         if not self.pull_through:
             return None
-        return await self._resolver.last_known(_name(location), partial(self._is_usable, location, may_ask=False))
+        usable = partial(self._is_usable, location, may_ask=False)
+        return await self._resolver.last_known(_name(location), usable, is_here=is_here)
 
     async def last_seen(self, location: ManifestInRegistry) -> Resolution | None:
         """As `last_known`, but also for a tag that upstream has deleted. The result is not stored for the tag."""
-        for found in await self._resolver.known(_name(location), Name.of_deleted(_name(location))):
+        names = _name(location), Name.of_deleted(_name(location))
+        for found in (*await self._resolver.known(*map(Name.of_kept, names)), *await self._resolver.known(*names)):
             if await self._is_usable(location, found, may_ask=False):
                 return found
         return None

@@ -2,10 +2,11 @@
 
 Upstream's response is reused for a while, for the same credential only. Of a credential, only a keyed hash is kept. The
 last response is also stored, but `resolve` never falls back to it: `app.consent` decides who may get an old version.
+The names of kept content have a second resolution, that of the complete version, which no limit displaces.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import replace
 
 from aiocache import SimpleMemoryCache
@@ -25,6 +26,10 @@ Usable = Callable[[Resolution], Awaitable[bool]]
 
 async def _always(_resolution: Resolution) -> bool:
     return True
+
+
+def _never(_resolution: Resolution) -> bool:
+    return False
 
 
 class Resolver:
@@ -63,6 +68,7 @@ class Resolver:
         self._hash = KeyedHash()
         self._asking_nodes: SingleFlight[Hashable, Resolution | None] = SingleFlight()
         self._asking_upstream: SingleFlight[Hashable, Resolution] = SingleFlight()
+        self._kept: dict[Name, Resolution] = {}
         self._listener = listener
         listener.held(advertised.name(name.identity) for name in table)
 
@@ -125,19 +131,39 @@ class Resolver:
 
     def remembered(self, name: Name) -> Resolution | None:
         """The stored resolution, however old it is."""
-        return self._table.get(name)
+        return self._kept.get(name) or self._table.get(name)
+
+    def set_kept(self, resolutions: Mapping[Name, Resolution]) -> None:
+        """Replace the resolutions of all that this node keeps. They are remembered under `Name.of_kept`."""
+        before = self._kept
+        self._kept = {Name.of_kept(name): found for name, found in resolutions.items()}
+        self._listener.gone([advertised.name(name.identity) for name in before.keys() - self._kept.keys()])
+        self._listener.held([advertised.name(name.identity) for name in self._kept.keys() - before.keys()])
+
+    def dated(self, name: Name, found: Resolution) -> Resolution:
+        """A resolution with the time at which upstream last gave it, as far as this node knows."""
+        known = filter(None, map(self.remembered, (name, Name.of_kept(name))))
+        return replace(found, seen_at=max((one.seen_at for one in known if one.agrees_with(found)), default=0.0))
 
     async def known(self, *names: Name) -> list[Resolution]:
         """The resolutions that this node, its containerd and other nodes have for these names, the newest first."""
-        known = [*map(self._table.get, names), *[await one.resolve(name) for one in self._catalogues for name in names]]
+        known = [*map(self.remembered, names), *[await one.resolve(name) for one in self._catalogues for name in names]]
         return sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True)
 
-    async def last_known(self, name: Name, usable: Usable = _always) -> Resolution | None:
-        """The newest usable resolution of this node, its containerd and other nodes, however old it is."""
+    async def last_known(
+        self, name: Name, usable: Usable = _always, *, is_here: Callable[[Resolution], bool] = _never
+    ) -> Resolution | None:
+        """The newest usable resolution of this node, its containerd and other nodes, however old it is.
+
+        Nodes may only have heard of a version. So if one is kept, another counts first only if it `is_here` completely.
+        """
         own = self._table.get(name)
-        for found in await self.known(name):
+        heard, kept = await self.known(name), await self.known(Name.of_kept(name))
+        complete = [one for one in heard if is_here(one) or any(map(one.agrees_with, kept))] if kept else []
+        for found in (*sorted([*complete, *kept], key=lambda one: one.seen_at, reverse=True), *heard):
             if await usable(found):
-                if found != self._table.get(name) == own:  # Unless upstream has answered meanwhile.
+                may_replace = own is None or not kept  # A newer version may yet become complete.
+                if may_replace and found != self._table.get(name) == own:  # Unless upstream has answered meanwhile.
                     await self._keep(name, found)
                 return found
         return None

@@ -368,8 +368,8 @@ class Node:
 
     def connect_in_vain(self, server: "Node") -> float:
         """Return how long this node waits for a machine without power."""
-        seconds = self._delays.connect_seconds(server.name)
-        self._events.after(seconds, self._delays.connected, server.name, seconds)
+        seconds = self._delays.connect_seconds(server.member.name)
+        self._events.after(seconds, self._delays.connected, server.member.name, seconds)
         return seconds
 
     def send(self, server: "Node", serve: Callable[[], None]) -> None:
@@ -379,7 +379,7 @@ class Node:
             self._process.after_request(self._events.after, LATENCY_SECONDS, server._process.after_request, serve)
         else:  # TCP and TLS take one round trip each.
             self.contacts.add(server)
-            self._delays.connected(server.name, 2 * LATENCY_SECONDS)
+            self._delays.connected(server.member.name, 2 * LATENCY_SECONDS)
             travel = partial(self._events.after, 5 * LATENCY_SECONDS, server._process.after_first_request, serve)
             self._process.after_request(self._process.after_handshake, travel)
 

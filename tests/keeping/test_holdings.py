@@ -21,7 +21,7 @@ from tests.content.core import CHUNK, running_core
 
 def keep_files(cache: ChunkCache, count: int) -> Holdings:
     held, parts = Holdings(cache, {}), {f"url:{number}": 1 for number in range(count)}
-    with held.downloading("goal", parts, is_at_upstream=True):
+    with held.downloading("goal", parts):
         for key in parts:
             store(cache, Meta(ContentKey(key), 1, CHUNK), b"x")
         held.put("goal", Holding("1", 0.0, parts))

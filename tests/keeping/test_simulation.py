@@ -79,7 +79,7 @@ class Node:
             and other.versions.stays(cast("Goal", SimpleNamespace(id=question.goal)))
         )
         await asyncio.sleep(0.01)
-        return SimpleNamespace(goals=[SimpleNamespace(stays=stays, version=HELD.version)])
+        return SimpleNamespace(goals=[SimpleNamespace(stays=stays, version=HELD.version, content=HELD.content)])
 
     async def fetch(self, progress: Progress) -> None:
         self.cluster.counts["checks"] += 1
@@ -121,7 +121,7 @@ class Cluster:
         kept.set_entries(self.entries)
         self.lists.append(kept)
         keeper = Keeper([kept], node.fetch, node, node, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
-        node.versions = KeptVersions(kept, node, None)
+        node.versions = KeptVersions(kept, node, node, node)
         releases = Releases(node.versions, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
 
         async def run() -> None:

@@ -52,8 +52,8 @@ class Knows:
 
     resolution: Resolution
 
-    async def resolve(self, *_: object) -> Resolution:
-        return self.resolution
+    async def resolve(self, name: Name, *_: object) -> Resolution | None:
+        return self.resolution if name == NAME else None
 
 
 @pytest.fixture
@@ -114,6 +114,16 @@ async def test_last_known_is_the_newest_that_is_usable(world: World) -> None:
     assert await world.resolver.last_known(NAME, usable) == OLD
     world.catalogues.append(Knows(replace(NEW, seen_at=world.now + 1)))
     assert await world.resolver.last_known(NAME, usable) == world.resolver.remembered(NAME) == NEW
+
+
+async def test_kept_version_comes_before_one_that_was_only_heard_of(world: World) -> None:
+    world.resolver.set_kept({NAME: replace(NEW, seen_at=world.now - 5)})
+    await world.resolve()
+    assert await world.resolver.last_known(NAME) == NEW
+    assert await world.resolver.last_known(NAME, is_here=lambda one: one == OLD) == OLD
+    for number in range(10):
+        await world.resolve(Name.of_tag("reg.test", "app", f"other{number}"))
+    assert await world.resolver.last_known(NAME) == NEW
 
 
 async def test_no_more_resolutions_are_remembered_than_the_table_has(world: World) -> None:
