@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from functools import partial
 from pathlib import Path
 
@@ -22,6 +23,7 @@ def parsed_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.slow.histories", description="Plays generated histories.")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="of the first one; default: new")
     parser.add_argument("--count", type=int, default=1)
+    parser.add_argument("--example", action="append", help="play this history of examples.py instead; may be repeated")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--violations", type=int, default=1, help="stop after this many")
     parser.add_argument("--fault", choices=FAULTS, help="put this fault of an earlier release back")
@@ -31,14 +33,16 @@ def parsed_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def outcome(folder: Path, seed: int, *, shrinks: bool, logs: bool) -> str | None:
-    """A report of the seed's violation, if it has one."""
+def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tuple[str | None, Counter[str]]:
+    """A report of the violation of a seed or an example, if it has one; and how often it has tried ready content."""
+    from tests.slow.histories.examples import EXAMPLES
     from tests.slow.histories.steps import generated, shrunk
     from tests.slow.histories.world import played
 
-    play = partial(played, folder=folder / str(os.getpid()))
-    if (found := play(history := generated(seed))) is None:
-        return None
+    history, tried = EXAMPLES[seed] if isinstance(seed, str) else generated(seed), Counter[str]()
+    play = partial(played, folder=folder / str(os.getpid()), tried=Counter())
+    if (found := play(history, tried=tried)) is None:
+        return None, tried
     short = (
         shrunk(history, lambda one: (again := play(one)) is not None and again.rule == found.rule)
         if shrinks
@@ -46,7 +50,8 @@ def outcome(folder: Path, seed: int, *, shrinks: bool, logs: bool) -> str | None
     )
     if logs:
         print_logs()
-    return f"{play(short) or found}\n  {short}"
+    again = play(short) if shrinks or logs else None
+    return f"{again or found}\n  {short}", tried
 
 
 def print_logs() -> None:
@@ -88,20 +93,25 @@ def main() -> int:
     gc.freeze()
     gc.set_threshold(50_000)
     began, count, violations = time.monotonic(), 0, 0
+    reached, tries = Counter[str](), Counter[str]()
     with (
         replaced_surroundings(),
         tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as folder,
         multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
     ):
-        seeds = range(arguments.seed, arguments.seed + arguments.count)
+        seeds = arguments.example or range(arguments.seed, arguments.seed + arguments.count)
         play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
-        for report in pool.imap(play, seeds):
+        for report, tried in pool.imap(play, seeds):
             count += 1
+            reached.update(tried.keys())
+            tries.update(tried)
             if report is not None:
                 print(report, flush=True)
                 if (violations := violations + 1) == arguments.violations:
                     break
     print(f"{count} histories from seed {arguments.seed} in {time.monotonic() - began:.0f} s: {violations} violations")
+    for kind in sorted(reached):
+        print(f"  {kind}: ready in {reached[kind]} histories, and tried {tries[kind]} times without upstream")
     return int(violations > 0)
 
 

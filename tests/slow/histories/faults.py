@@ -21,7 +21,7 @@ FAULTS = {
         1, ("consent/rule.py", "(self.is_in_scope or is_marked)", "(self.is_in_scope or is_marked or self.is_from_host)")
     ),
     "refused-tag-is-ignored": _fault(
-        2, ("consent/access.py", "await self.gate.refuse(subject, identity)", "pass")
+        2, ("consent/access.py", "await self.gate.refuse(_request(tag, identity), identity)", "pass")
     ),
     "refusal-covers-one-digest": _fault(
         2,
@@ -36,7 +36,7 @@ FAULTS = {
     "gossip-is-enough-to-give-up": _fault(
         3,
         ("keeping/rules.py", "return has_successor and (is_spare or ", "return is_spare or (has_successor and "),
-        ("keeping/kept_list.py", "self.holders(goal, held.version)", "self.holders(goal)"),
+        ("keeping/kept_list.py", "len(self.holders(goal, held.version)", "len(self.holders(goal)"),
     ),
     "typo-voids-the-list": _fault(3, ("keeping/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),")),
     "kept-bytes-are-not-hashed": _fault(
@@ -45,6 +45,22 @@ FAULTS = {
         ("keeping/holdings.py", "await self.hash(goal_id)", "pass"),
     ),
     "wait-trusts-an-old-list": _fault(4, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")),
+    "access-belongs-to-a-password": _fault(4, ("consent/rule.py", "return self.is_node and not self.is_borrowed", "return False")),
+    "passing-401-is-for-ever": _fault(4, ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:")),
+    "newest-name-wins": _fault(4, ("reading/resolver.py", "is_here(one) or any(", "True or any(")),
+    "old-version-does-not-return": _fault(
+        4,
+        ("keeping/fetcher.py", " and await self.is_at_upstream(progress.goal)", ""),
+        ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
+    ),
+    "first-manifest-stands-for-all": _fault(3, ("keeping/parts.py", "for part in parts:", "for part in ():")),
+    "any-platform-is-a-copy": _fault(3, ("keeping/versions.py", "one.content in (None, held.content)", "True")),
+    "kept-names-are-trimmed": _fault(4, ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass")),
+    "edit-is-a-removal": _fault(3, ("keeping/kept_list.py", " if not self._heirs(one)}", "}")),
+    "empty-file-is-a-list": _fault(3, ("keeping/kept_list.py", "if not text.strip() and", "if False and")),
+    "refusal-covers-one-url": _fault(2, ("consent/ledger.py", "(within := subject.within) is None or", "True or")),
+    "closing-needs-a-record": _fault(2, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")),
+    "manifest-needs-the-disk": _fault(4, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")),
     "only-holders-name-a-tag": _fault(5, ("keeping/rules.py", "default=seen", "default=None")),
 }  # fmt: skip
 

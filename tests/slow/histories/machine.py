@@ -24,13 +24,25 @@ from app.main import application
 from app.settings import Settings
 from app.settings.loading import load_settings
 from tests.slow.histories.loop import PROCESS
-from tests.slow.histories.registry import HOST, ROBOT, Image, basic
-from tests.support.oci import MANIFEST
+from tests.slow.histories.upstream import ROBOT, basic
+from tests.slow.histories.versions import (
+    CHUNK_BYTES,
+    FILES_URL,
+    HOST,
+    HUB_HOST,
+    HUB_URL,
+    Version,
+    kind_of,
+    reference_of,
+)
 
 TTL_SECONDS, INTERVAL_SECONDS = 1, 3
 CAPACITY = 100 << 30
 FREE = {"roomy": 0.5, "below the reserve": 0.155, "full": 0.0}
 """The share of a disk that other programs leave."""
+
+EACH_POOL = "each"
+"""In place of a pool: the entry is split into one for each."""
 
 _NO_HANDOVER = SimpleNamespace(offered=lambda _folder: nullcontext(), is_requested=False, is_done=False)
 _APPLICATIONS: dict[str, Any] = {}
@@ -39,13 +51,14 @@ _APPLICATIONS: dict[str, Any] = {}
 class Containerd:
     """Stands in for `ContainerdApi`. The blobs of its images are files, as in containerd's content folder."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, architecture: str) -> None:
+        self._architecture = architecture
         self.folder = folder / "blobs/sha256"
         self.folder.mkdir(parents=True)
-        self.stored: dict[str, tuple[Image, float]] = {}
+        self.stored: dict[str, tuple[Version, float]] = {}
         self._changed = asyncio.Event()
 
-    def store(self, image: Image) -> None:
+    def store(self, image: Version) -> None:
         self.stored[image.tag] = image, time.time()
         self._collect()
 
@@ -54,13 +67,16 @@ class Containerd:
         self._collect()
 
     def _collect(self) -> None:
-        parts = {digest[7:]: data for image, _ in self.stored.values() for digest, data in image.parts.items()}
+        parts = {digest[7:]: data for image, _ in self.stored.values() for digest, data in self._parts(image).items()}
         for file in list(self.folder.iterdir()):
             if parts.pop(file.name, None) is None:
                 file.unlink()
         for name, data in parts.items():
             (self.folder / name).write_bytes(data)
         self._changed.set()
+
+    def _parts(self, image: Version) -> dict[str, bytes]:
+        return image.by_platform[self._architecture]
 
     async def __aenter__(self) -> Self:
         return self
@@ -73,15 +89,15 @@ class Containerd:
 
     async def images(self) -> list[StoredImage]:
         return [
-            StoredImage(f"{HOST}/{tag}", BlobDescriptor(MANIFEST, Digest.parse(one.digest), len(one.parts[one.digest])), at)
+            StoredImage(f"{HOST}/{tag}", BlobDescriptor(one.media_types[one.id], Digest.parse(one.id), len(one.parts[one.id])), at)
             for tag, (one, at) in self.stored.items()
         ]  # fmt: skip
 
     async def blobs(self) -> dict[Digest, HeldBlob]:
         return {
-            Digest.parse(digest): HeldBlob(len(data), frozenset(map(Digest.parse, image.parts)), is_pulled=True)
+            Digest.parse(digest): HeldBlob(len(data), frozenset(map(Digest.parse, self._parts(image))), is_pulled=True)
             for image, _ in self.stored.values()
-            for digest, data in image.parts.items()
+            for digest, data in self._parts(image).items()
         }
 
     async def snapshot(self, _name: object) -> None:
@@ -122,32 +138,50 @@ class Process:
 
 
 class Machine:
-    """`pool` is its label, and `listed` its file's entries by tag: a pool or None, and a number of copies or None."""
+    """`pool` is its label, and `listed` its file's entries by tag: a pool or None, and a number of copies or None.
 
-    def __init__(self, world: Any, name: str, folder: Path, *, has_credential: bool, pool: str) -> None:
+    `pinned` has the digests that some entries name next to their tags.
+    """
+
+    def __init__(
+        self, world: Any, name: str, folder: Path, *, has_credential: bool, pool: str, architecture: str
+    ) -> None:
+        self.architecture = architecture
         self.world = world
         self.name = name
         self.folder = folder
         self.has_credential = has_credential
         self.pool = pool
         self.layout = Layout(folder / "cache")
-        self.containerd = Containerd(folder / "containerd")
+        self.containerd = Containerd(folder / "containerd", architecture)
         self.listed: dict[str, tuple[str | None, int | None]] = {}
         self.list_changed_at: dict[str, float] = {}
+        self.pinned: dict[str, str] = {}
         self.has_typo = False
+        self.is_list_empty = False
         self.disk = "roomy"
         self.is_cut_off = False
         self.process: Process | None = None
         self._run: asyncio.Task[None]
-        (folder / "auth.json").write_text(json.dumps({"auths": {HOST: {"auth": basic(ROBOT).split()[1]}}}))
+        self.write_password(0)
         self.write_list()
 
+    def write_password(self, number: int) -> None:
+        entry = {"auth": basic(ROBOT, number).split()[1]}
+        (self.folder / "auth.json").write_text(json.dumps({"auths": {HOST: entry, HUB_HOST: entry}}))
+
     def write_list(self) -> None:
-        entries: list[object] = [
-            {"image": f"{HOST}/{tag}"} | ({"nodeSelector": {"pool": pool}} if pool else {}) | ({"copies": copies} if copies else {})
-            for tag, (pool, copies) in self.listed.items()
-        ]  # fmt: skip
+        self.is_list_empty = False
+        self.list_written_at = time.monotonic()
+        entries: list[object] = [entry for tag in self.listed for entry in self._entries(tag)]
         (self.folder / "keep.yaml").write_text(json.dumps({"keep": entries + ["other::1"] * self.has_typo}))
+
+    def _entries(self, tag: str) -> list[dict[str, object]]:
+        pool, copies = self.listed[tag]
+        reference = reference_of(tag) + (f"@{self.pinned[tag]}" if tag in self.pinned else "")
+        entry = {kind_of(tag).replace("index", "image"): reference} | ({"copies": copies} if copies else {})
+        pools = "xy" if pool == EACH_POOL else pool
+        return [entry | {"nodeSelector": {"pool": one}} for one in pools] if pools else [entry]
 
     def measured_disk(self) -> Disk:
         used = self.process.node.cache.used_bytes if self.process and self.process.node else 0
@@ -191,12 +225,17 @@ class Machine:
 
     # What is on the disk
 
-    def data_file(self, digest: str) -> Path:
-        return _data_file(self.layout.root, digest)
+    def parts_of(self, version: Version) -> dict[str, bytes]:
+        return version.by_platform[self.architecture]
 
-    def has(self, image: Image) -> bool:
+    def data_file(self, key: str) -> Path:
+        """A file of a gated model has another place."""
+        public, private = _data_files(self.layout.root, key)
+        return private if private is not None and not public.exists() else public
+
+    def has(self, image: Version) -> bool:
         """Whether the cache has all the right bytes, and the descriptions without which a start drops them."""
-        files = {self.data_file(digest): data for digest, data in image.parts.items()}
+        files = {self.data_file(key): data for key, data in self.parts_of(image).items()}
         try:
             return all(
                 one.read_bytes() == data and one.with_name("meta.json").stat().st_size for one, data in files.items()
@@ -215,8 +254,10 @@ class Machine:
 
 
 @cache
-def _data_file(root: Path, digest: str) -> Path:
-    return Layout(root).content(ContentKey(digest)) / "data"
+def _data_files(root: Path, key: str) -> tuple[Path, Path | None]:
+    layout, digest = Layout(root), Digest.if_valid(key)
+    private = digest and layout.content(ContentKey.of_private(digest, HUB_HOST)) / "data"
+    return layout.content(ContentKey(key)) / "data", private
 
 
 @cache
@@ -231,7 +272,9 @@ def _settings(name: str, folder: Path, pool: str, cache_size: str, *, has_creden
         "gossip_addr": "127.0.0.1:5002",
         "cache_dir": str(folder / "cache"),
         "cache_size": cache_size,
-        "chunk_size": "4KiB",
+        "chunk_size": f"{CHUNK_BYTES}B",
+        "hub": [f"hf={HUB_URL}"],
+        "upstream_allow": [FILES_URL.removeprefix("https://")],
         "registry": [f"{HOST}=https://{HOST}"],
         "containerd_socket": str(folder / "none"),
         "containerd_config": str(folder / "none"),

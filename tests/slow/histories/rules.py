@@ -1,4 +1,4 @@
-"""The rules that must hold after any history. They look only at responses, at the disks, and at the model's registry.
+"""The rules that must hold after any history. They look only at responses, at the disks, and at the model of upstream.
 
 0. No wrong byte, and no exception in a node.
 1. Unknown is closed.
@@ -16,10 +16,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from tests.slow.histories.machine import TTL_SECONDS, Machine
-from tests.slow.histories.registry import PRIVATE, ROBOT, Answered, Image, Reply, repository_of
+from tests.slow.histories.machine import EACH_POOL, TTL_SECONDS, Machine
+from tests.slow.histories.upstream import LOGINS_FAIL, ROBOT, Answered, Reply
+from tests.slow.histories.versions import ARCHITECTURES, PRIVATE, Version, is_image, repository_of
 
-Read = tuple[Machine, str | None, Image]
+LIST_SECONDS = 3.5
+"""Until a node has read its list twice, and has acted on it."""
+
+Read = tuple[Machine, str | None, Version]
 
 
 class Violation(Exception):
@@ -63,7 +67,7 @@ class Consent:
         self.once_private = {PRIVATE}
         self.revoked_at: dict[str, float] = {}
         self.outage_at = -math.inf
-        self._world, self._registry = world, world.registry
+        self._world, self._upstream = world, world.upstream
         self._refusals: dict[tuple[str, str, str], tuple[int, str | None]] = {}
         """By node, user and repository: since which answer, and for which manifest unless for all."""
         self._served: dict[tuple[str, str], set[str]] = {}
@@ -73,7 +77,7 @@ class Consent:
         self._visits: dict[Read, None] = {}
 
     def lose_records(self, node: str, *, with_refusals: bool) -> None:
-        self._records_since[node] = len(self._registry.answers)
+        self._records_since[node] = len(self._upstream.answers)
         self._served = {key: value for key, value in self._served.items() if key[0] != node}
         if with_refusals:
             self._refusals = {key: value for key, value in self._refusals.items() if key[0] != node}
@@ -87,13 +91,13 @@ class Consent:
         repository, node = f"{team}/{name}", visit.machine.name
         refused = {one for one in (user, ROBOT) if self._is_refused(node, one, repository, reference)}
         has_holder = self._world.keeping.can_tell_deletion(visit.machine, f"{repository}:{reference}")
-        return Request(visit, user, repository, reference, len(self._registry.answers), refused, has_holder)
+        return Request(visit, user, repository, reference, len(self._upstream.answers), refused, has_holder)
 
     def check(self, request: Request, reply: Reply) -> None:
         """Judge a node's response, and learn from it."""
         image, digest = self._requested(request, reply)
         node, user, repository = request.visit.machine.name, request.user, request.repository
-        answers = [one for one in self._registry.answers[request.answers :] if (one.node, one.user) == (node, user)]
+        answers = [one for one in self._upstream.answers[request.answers :] if (one.node, one.user) == (node, user)]
         if repository in self.once_private:
             self._visits[request.visit.machine, request.visit.user, image] = None
         if reply.status == 200:
@@ -106,25 +110,25 @@ class Consent:
             if user and is_stored and any(one.status == 200 and one.reference == digest for one in answers):
                 self._served.setdefault((node, user), set()).add(digest)
         elif user and reply.status:
-            names = [one.digest for one in self._registry.pushed.get(f"{repository}:{request.reference}", ())]
+            names = [one.id for one in self._upstream.pushed.get(f"{repository}:{request.reference}", ())]
             for one in answers:
                 is_about_it = one.repository == repository and one.reference in (request.reference, digest, *names)
                 if is_about_it and not (one.is_allowed or one.is_download):
                     self._note_refusal(request, one, image, digest)
 
-    def _requested(self, request: Request, reply: Reply) -> tuple[Image, str]:
-        pushed = self._registry.pushed
+    def _requested(self, request: Request, reply: Reply) -> tuple[Version, str]:
+        pushed = self._upstream.pushed
         if (versions := pushed.get(f"{request.repository}:{request.reference}")) is not None:
-            image = next((one for one in versions if one.parts[one.digest] == reply.body), versions[-1])
-            return image, image.digest
+            image = next((one for one in versions if one.parts[one.id] == reply.body), versions[-1])
+            return image, image.id
         return next(
             one for some in pushed.values() for one in some if request.reference in one.parts
         ), request.reference
 
-    def _check_right(self, request: Request, image: Image, digest: str) -> None:
-        machine, registry = request.visit.machine, self._registry
+    def _check_right(self, request: Request, image: Version, digest: str) -> None:
+        machine, upstream = request.visit.machine, self._upstream
         parts = {part for one in self._images(request.repository) if digest in one.parts for part in one.parts}
-        given = [one for one in registry.answers if one.status == 200 and one.repository == request.repository]
+        given = [one for one in upstream.answers if one.status == 200 and one.repository == request.repository]
         if any(one.user is None and one.reference in parts for one in given):
             return  # What was public stays public.
         users = {request.user, ROBOT if machine.has_credential else None} & {one.user for one in given} - {None}
@@ -134,18 +138,18 @@ class Consent:
         if users <= refused and time.monotonic() > self._served_at.get((machine.name, request.user, digest), 0) + 1:
             raise Violation(2, f"{request.visit} has got {request.reference} of {image} after that node's refusal")
         since = max(self.outage_at + 5, *(self.revoked_at.get(one, math.inf) for one in users)) + TTL_SECONDS + 2
-        is_clear = registry.refusal == 401 and registry.outage is None and request.visit.is_undisturbed
-        if is_clear and request.repository == PRIVATE and not users & registry.users and time.monotonic() > since:
+        is_clear = upstream.refusal == 401 and upstream.outage is None and request.visit.is_undisturbed
+        if is_clear and request.repository == PRIVATE and not users & upstream.users and time.monotonic() > since:
             raise Violation(2, f"{request.visit} has got {request.reference} of {image}, which the registry refuses")
 
-    def _images(self, repository: str) -> Iterator[Image]:
-        return (one for versions in self._registry.pushed.values() for one in versions if one.repository == repository)
+    def _images(self, repository: str) -> Iterator[Version]:
+        return (one for versions in self._upstream.pushed.values() for one in versions if one.repository == repository)
 
-    def _note_refusal(self, request: Request, answer: Answered, image: Image, digest: str) -> None:
+    def _note_refusal(self, request: Request, answer: Answered, image: Version, digest: str) -> None:
         """A 404 counts for all only if a holder can tell it from a deletion, and else for what was granted before."""
         key, since = (answer.node, answer.user, request.repository), request.answers
         served = self._served.get((answer.node, answer.user), set())
-        is_known = len(self._registry.pushed[image.tag]) == 1 or request.reference == digest
+        is_known = len(self._upstream.pushed[image.tag]) == 1 or request.reference == digest
         if answer.status == 401 or (
             request.has_holder and request.visit.is_undisturbed and is_known and digest in served
         ):
@@ -159,18 +163,20 @@ class Consent:
             only is not None and (only != reference or self._world.keeping.is_ever_listed(repository))
         ):
             return False
-        later = self._registry.answers[since:]
+        later = self._upstream.answers[since:]
         return not any(
             (one.node, one.user, one.repository, one.status) == (node, user, repository, 200) for one in later
         )
 
-    def is_owed(self, visit: Visit, image: Image) -> bool:
+    def is_owed(self, visit: Visit, image: Version) -> bool:
         """Whether a user must get a private image by its digests, although the registry does not give it."""
-        node, user, registry = visit.machine.name, visit.user, self._registry
-        if not (image.parts.keys() <= self._served.get((node, user), set()) and visit.machine.has(image)):
+        node, user, upstream = visit.machine.name, visit.user, self._upstream
+        served = self._served.get((node, user), set())
+        if not (visit.machine.parts_of(image).keys() <= served and visit.machine.has(image)):
             return False
         if (
             user in self.revoked_at
+            or self.has_failed_login(node, user, image.repository)
             or visit.machine.disk != "roomy"
             or not visit.process
             or visit.process.node.cache.quota < 1 << 20
@@ -181,9 +187,18 @@ class Consent:
         names = {*image.parts, image.tag.partition(":")[2]}
         was_missing = any(
             (one.node, one.user, one.repository, one.status) == (node, user, image.repository, 404) and one.reference in names
-            for one in registry.answers
+            for one in upstream.answers
         )  # fmt: skip
-        return registry.outage is not None and not was_missing
+        return upstream.outage not in (None, LOGINS_FAIL) and not was_missing
+
+    def has_failed_login(
+        self, node: str, user: str | None, repository: str, *, until: tuple[int, ...] = (200,)
+    ) -> bool:
+        """Whether a node has got a 401 for a user, and none of these statuses since."""
+        own = (
+            one for one in self._upstream.answers if (one.node, one.user, one.repository) == (node, user, repository)
+        )
+        return [one.status for one in own if one.status in (401, *until)][-1:] == [401]
 
     def worth_repeating(self) -> Iterator[Read]:
         """The last clients that asked for private images, and a stranger at one of their nodes."""
@@ -192,23 +207,65 @@ class Consent:
         yield from ((machine, None, image) for machine, _, image in visits[-1:])
 
 
+class Downloads:
+    """Rules 0 to 2 for the file and the model."""
+
+    def __init__(self, world: Any) -> None:
+        self._world, self._upstream = world, world.upstream
+        self._refused_at: dict[tuple[Machine, str | None, str], float] = {}
+        """By node, user and tag: when a client has last got upstream's refusal."""
+
+    def lose_refusals(self, node: str) -> None:
+        self._refused_at = {key: at for key, at in self._refused_at.items() if key[0].name != node}
+
+    def _given(self, tag: str, user: str | None) -> list[Answered]:
+        answers = self._upstream.answers
+        return [one for one in answers if (one.status, one.user, one.repository) == (200, user, repository_of(tag))]
+
+    def is_refused(self, visit: Visit, tag: str) -> bool:
+        """Whether a node has refused a client that upstream has not accepted since. Public content needs no token."""
+        at = self._refused_at.get((visit.machine, visit.user, tag), math.inf)
+        if visit.user is not None and self._given(tag, None):
+            return False
+        return time.monotonic() > at + TTL_SECONDS + 1 and all(one.at < at - 1 for one in self._given(tag, visit.user))
+
+    def check(self, visit: Visit, tag: str, path: str, reply: Reply, *, was_refused: bool) -> None:
+        """Judge a node's response, and learn from it."""
+        if reply.status == 401 and visit.is_undisturbed:
+            self._refused_at.setdefault((visit.machine, visit.user, tag), time.monotonic())
+        if reply.status != 200:
+            return
+        commit = reply.headers.get("X-Repo-Commit")
+        if not any(one.files[path] == reply.body and commit in (None, one.id) for one in self._upstream.pushed[tag]):
+            raise Violation(0, f"{visit} has got wrong bytes for {path} of {tag}")
+        if not (self._given(tag, None) or self._given(tag, visit.user)):
+            raise Violation(1, f"{visit} has got {path} of {tag} without ever being accepted")
+        if was_refused and self.is_refused(visit, tag):
+            raise Violation(2, f"{visit} has got {path} of {tag} after that node's refusal")
+
+    def worth_repeating(self) -> list[tuple[Machine, str | None, str]]:
+        """The last clients that were refused."""
+        return list(self._refused_at)[-2:]
+
+
 class Keeping:
     """Rules 3 to 5."""
 
     def __init__(self, world: Any) -> None:
-        self._world, self._registry, self._machines = world, world.registry, world.machines.values()
-        self._newest: dict[str, Image] = {}
-        """By tag: the newest version that the cluster has kept, and has no reason to have lost."""
+        self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
+        self._newest: dict[tuple[str, str], Version] = {}
+        """By tag and architecture: the newest version that the cluster has kept, and has no reason to have lost."""
         self._was_upstream: set[str] = set()
         self._unlisted_at: dict[tuple[str, str], float] = {}
         self._listed: set[tuple[str, str]] = set()
         self._destroyed: set[tuple[str, str]] = set()
         self._rotten: dict[tuple[str, str], Any] = {}
         self._ever_listed: set[str] = set()
+        self._kept_by_robot: set[Version] = set()
 
     def destroyed(self, node: str, tag: str | None = None, *, is_rot: bool = False) -> None:
         """A step has destroyed a node's copy of one tag, or of all. Rot is not noticed at once."""
-        for one in [tag] if tag else self._registry.pushed:
+        for one in [tag] if tag else self._upstream.pushed:
             self._destroyed.add((node, one))
             if is_rot:
                 self._rotten[node, one] = self._world.machines[node].process
@@ -216,15 +273,20 @@ class Keeping:
     def is_ever_listed(self, repository: str) -> bool:
         return repository in self._ever_listed
 
-    def _copies(self, tag: str) -> dict[Machine, Image]:
+    def newest(self, tag: str) -> Version | None:
+        """The version that all platforms keep."""
+        versions = {version for (one, _), version in self._newest.items() if one == tag}
+        return versions.pop() if len(versions) == 1 else None
+
+    def _copies(self, tag: str) -> dict[Machine, Version]:
         """The nodes that have recorded that they keep a version, whether they run or not."""
-        versions = {one.digest: one for one in self._registry.pushed[tag]}
+        versions = {one.id: one for one in self._upstream.pushed[tag]}
         return {one: versions[digest] for one in self._machines for digest in one.kept_versions() & versions.keys()}
 
-    def _ready(self, machine: Machine) -> list[Image]:
+    def _ready(self, machine: Machine) -> list[Version]:
         reports = machine.process.node.goals.own().goals if machine.process else ()
         versions = {report.version for report in reports if report.state == "ready"}
-        return [one for some in self._registry.pushed.values() for one in some if one.digest in versions]
+        return [one for some in self._upstream.pushed.values() for one in some if one.id in versions]
 
     def check(self) -> None:
         now, listed = time.monotonic(), {(one.name, tag) for one in self._machines for tag in one.listed}
@@ -237,23 +299,34 @@ class Keeping:
             for image in self._ready(machine) if self._ever_listed else ():
                 if not machine.has(image) and self._rotten.get((machine.name, image.tag)) is not machine.process:
                     raise Violation(4, f"{machine.name} calls {image} ready, but lacks its bytes")
-        self._was_upstream = set(self._registry.tags) if self._registry.outage is None else set()
+                if self._was_given(image, machine, ROBOT) and self._upstream.has(image):
+                    self._kept_by_robot.add(image)
+        is_up = self._upstream.outage in (None, LOGINS_FAIL)
+        self._was_upstream = set(filter(self._upstream.current, self._upstream.tags)) if is_up else set()
+
+    def _was_given(self, image: Version, machine: Machine, user: str | None) -> bool:
+        answers = self._upstream.answers
+        given = {one.reference for one in answers if (one.node, one.user, one.status) == (machine.name, user, 200)}
+        return given >= (machine.parts_of(image).keys() if is_image(image.tag) else {image.id})
 
     def _check_copies(self, tag: str) -> None:
         recorded = self._copies(tag)
         whole = {machine: image for machine, image in recorded.items() if machine.has(image)}
-        before, newest = self._newest.pop(tag, None), max(whole.values(), key=lambda one: one.number, default=None)
         is_excused = (
             tag in self._was_upstream
             or any(one == tag for _, one in self._destroyed)
             or any((one.name, tag) in self._unlisted_at and self._may_have_dropped(one, tag) for one in self._machines)
         )
-        if before is not None and not is_excused and (newest is None or newest.number < before.number):
-            raise Violation(3, f"{before} was given up, and the registry does not provide it")
+        for architecture in ARCHITECTURES:
+            before = self._newest.pop((tag, architecture), None)
+            usable = [image for one, image in whole.items() if one.parts_of(image) == image.by_platform[architecture]]
+            newest = max(usable, key=lambda one: one.number, default=None)
+            if before is not None and not is_excused and (newest is None or newest.number < before.number):
+                raise Violation(3, f"{before} for {architecture} was given up, and upstream does not provide it")
+            if newest is not None:
+                self._newest[tag, architecture] = newest
         # Nodes may rely on a damaged copy until its holder notices.
         self._destroyed -= {(one.name, tag) for one in self._machines if one in whole or one not in recorded}
-        if newest is not None:
-            self._newest[tag] = newest
 
     def _may_have_dropped(self, machine: Machine, tag: str) -> bool:
         return tag not in machine.listed or time.monotonic() - self._unlisted_at[machine.name, tag] < 30
@@ -263,13 +336,13 @@ class Keeping:
         entries = {one.listed.get(tag) for one in self._machines}
         if len(entries) > 1 or (entry := entries.pop()) is None:
             return None
-        matching = [one for one in self._machines if entry[0] in (None, one.pool)]
+        matching = [one for one in self._machines if entry[0] in (None, EACH_POOL, one.pool)]
         return matching, entry[1] or len(matching)
 
-    def _is_open(self, image: Image) -> bool:
+    def _is_open(self, image: Version) -> bool:
         return image.repository not in self._world.consent.once_private and self._world.consent.has_records()
 
-    def _may_keep(self, machine: Machine, image: Image) -> bool:
+    def _may_keep(self, machine: Machine, image: Version) -> bool:
         consent = self._world.consent
         return self._is_open(image) or (
             machine.has_credential and ROBOT not in consent.revoked_at and consent.has_records()
@@ -279,14 +352,14 @@ class Keeping:
         """A listed image that a healthy cluster could have ready by now, but has not."""
         if len({tuple(one.listed.items()) for one in self._machines}) > 1:
             return None  # Nodes wait for each other's lists.
-        for tag in self._registry.pushed:
-            if (agreed := self._agreed(tag)) is None:
+        for tag in self._upstream.pushed:
+            if (agreed := self._agreed(tag)) is None or not self._can_be_ready(tag):
                 continue
-            (matching, copies), upstream = agreed, self._registry.tags.get(tag)
+            (matching, copies), upstream = agreed, self._upstream.current(tag)
             running = [one.containerd.stored[tag][0] for one in self._machines if tag in one.containerd.stored]
             # An older version may be all that is left, or the newest may be known but lost.
-            only = running[0] if len(self._registry.pushed[tag]) == 1 and running else None
-            image = upstream or self._newest.get(tag) or only
+            only = running[0] if len(self._upstream.pushed[tag]) == 1 and running else None
+            image = upstream or self.newest(tag) or only
             if image is not None and upstream is None and not self._was_seen(image):
                 continue
             if image is None or sum(self._may_keep(one, image) for one in matching) < max(1, copies):
@@ -295,47 +368,87 @@ class Keeping:
                 continue  # Its damaged copy still names the tag.
             goal = await self._world.goal(next(iter(self._machines)), tag)
             if goal is None or goal["version"] not in [
-                one.digest for one in self._registry.pushed[tag][image.number - 1 :]
+                one.id for one in self._upstream.pushed[tag][image.number - 1 :]
             ]:
-                rule = 4 if upstream else 3 if tag in self._newest else 5
+                rule = 4 if upstream else 3 if self.newest(tag) else 5
                 return Violation(rule, f"{image} does not become ready: {self._states()}")
             if upstream and not self._is_open(image) and any(one["state"] == "ready" for one in goal["remarks"]):
                 return Violation(4, f"the holders of {image} do not find the registry again: {self._states()}")
         return None
 
-    def _was_seen(self, image: Image) -> bool:
+    def _can_be_ready(self, tag: str) -> bool:
+        """Whether the rules for an entry that follows its tag apply, and each of its platforms has a source."""
+        if any(tag in one.pinned for one in self._machines):
+            return False
+        if self._entry(tag)[0] == EACH_POOL:
+            for pool in "xy":
+                able = [
+                    one
+                    for one in self._machines
+                    if one.pool == pool and self._may_keep(one, self._upstream.pushed[tag][0])
+                ]
+                if len(able) < (self._entry(tag)[1] or 1):
+                    return False
+        if not is_image(tag):  # After a refusal or a 404, clients are refused.
+            return tag in self._upstream.tags and repository_of(tag) not in self._world.consent.once_private
+        has_one_platform = len({one.architecture for one in self._machines}) == 1
+        # A newer version whose parts are lost still has the tag.
+        is_named = self._upstream.tags.get(tag) in (None, self.newest(tag))
+        return self._upstream.current(tag) is not None or (has_one_platform and is_named)
+
+    def _entry(self, tag: str) -> tuple[str | None, int | None]:
+        return next(iter(self._machines)).listed[tag]
+
+    def _was_seen(self, image: Version) -> bool:
         """Whether a node has learned in time that an image is public, or who may read it."""
-        given = [one for one in self._registry.answers if one.status == 200]
+        given = [one for one in self._upstream.answers if one.status == 200]
         if image.repository not in self._world.consent.once_private:
-            return any((one.user, one.reference) == (None, image.digest) for one in given)
-        return image.parts.keys() <= {one.reference for one in given if one.user not in self._world.consent.revoked_at}
+            return any((one.user, one.reference) == (None, image.id) for one in given)
+        accepted = {one.reference for one in given if one.user not in self._world.consent.revoked_at}
+        return any(parts.keys() <= accepted for parts in image.by_platform.values())
 
     def _states(self) -> dict[str, list[tuple[str, str | None]]]:
         return {
             one.name: [(goal.state, goal.why) for goal in one.process.node.goals.own().goals] for one in self._machines
         }
 
-    async def ready_images(self) -> dict[str, Image]:
-        found = {}
-        for tag in filter(self._agreed, self._registry.pushed):
-            goal = await self._world.goal(next(iter(self._machines)), tag)
-            if goal is not None and not any(one == tag for _, one in self._rotten):
-                found[tag] = next(one for one in self._registry.pushed[tag] if one.digest == goal["version"])
-        return found
+    async def promises(self) -> list[tuple[Machine, str]]:
+        """The nodes at which a pod must get a tag now: those that call it ready, and for each platform another one."""
+        found = [(one, image) for one in self._machines for image in self._ready(one) if image.tag in one.listed]
+        for tag in filter(self._agreed, self._upstream.pushed) if self._world.is_settled else ():
+            if (goal := await self._world.goal(next(iter(self._machines)), tag)) is not None:
+                image = next(one for one in self._upstream.pushed[tag] if one.id == goal["version"])
+                others = {one.architecture: one for one in self._machines if (one, image) not in found and one.process}
+                found += [(others[one], image) for one in self._platforms(tag, found) if one in others]
+        return [(machine, image.tag) for machine, image in found if self._is_promised(machine, image)]
 
-    def is_for(self, visit: Visit, image: Image) -> bool:
-        """Whether a client has the right to a ready image without upstream."""
-        return (self._is_open(image) and self._was_seen(image)) or (
-            self._may_keep(visit.machine, image) and image in self._registry.images
-        )
+    def _platforms(self, tag: str, ready: list[tuple[Machine, Version]]) -> list[str]:
+        """Those for which an entry keeps copies. Each holder keeps only its own."""
+        if self._entry(tag)[0] == EACH_POOL:
+            return sorted({one.architecture for one in self._machines})
+        return sorted({machine.architecture for machine, image in ready if image.tag == tag})
 
-    def worth_trying(self, ready: dict[str, Image]) -> Iterator[Read]:
-        """For each ready image, a node that does not hold it, if there is one."""
-        for tag, image in ready.items():
-            able = [one for one in self._machines if self.is_for(Visit(self._world, one, None), image)]
-            yield from ((one, None, image) for one in sorted(able, key=self._copies(tag).__contains__)[:1])
+    def _is_promised(self, machine: Machine, image: Version) -> bool:
+        """Whether a pod without a secret has the right to ready content, and no stated limit applies."""
+        consent, repository = self._world.consent, image.repository
+        is_damaged = any(tag == image.tag for _, tag in (*self._rotten, *self._destroyed))
+        is_cramped = machine.process.node.cache.quota < 1 << 20 and not machine.has(image)
+        have_records = all(consent.has_records(holder.name) for holder in self._copies(image.tag))
+        if is_damaged or machine.is_list_empty or is_cramped or not have_records:
+            return False
+        if not self._is_list_applied(machine) or not (is_image(image.tag) or image.tag in self._upstream.tags):
+            return False  # After a 404 for a model or URL, clients are refused.
+        if repository not in consent.once_private:
+            return self._was_seen(image)
+        if not (is_image(image.tag) and self._may_keep(machine, image) and image in self._kept_by_robot):
+            return False
+        ends = (200, 404) if image in self._ready(machine) else (200,)
+        return not consent.has_failed_login(machine.name, ROBOT, repository, until=ends)
 
-    def _has_witness(self, machine: Machine, image: Image) -> bool:
+    def _is_list_applied(self, machine: Machine) -> bool:
+        return time.monotonic() > machine.list_written_at + LIST_SECONDS
+
+    def _has_witness(self, machine: Machine, image: Version) -> bool:
         """Whether a holder can tell a node what the registry has."""
         world, consent = self._world, self._world.consent
         if not (world.is_settled and self._agreed(image.tag) and time.monotonic() > consent.outage_at + 30):
@@ -344,11 +457,11 @@ class Keeping:
         return bool(holders) and all(self._may_keep(one, image) and image in self._ready(one) for one in holders)
 
     def can_tell_deletion(self, machine: Machine, tag: str) -> bool:
-        versions = self._registry.pushed.get(tag, ())
-        return len(versions) == 1 and tag in self._registry.tags and self._has_witness(machine, versions[0])
+        versions = self._upstream.pushed.get(tag, ())
+        return len(versions) == 1 and bool(self._upstream.current(tag)) and self._has_witness(machine, versions[0])
 
-    def is_served_after_deletion(self, machine: Machine, image: Image) -> bool:
-        is_deleted = image.tag not in self._registry.tags and self._registry.outage is None
+    def is_served_after_deletion(self, machine: Machine, image: Version) -> bool:
+        is_deleted = not self._upstream.has(image) and self._upstream.outage is None
         return is_deleted and self._has_witness(machine, image)
 
     async def check_wait(self, machine: Machine, tag: str) -> None:
@@ -361,7 +474,7 @@ class Keeping:
         if newest.list_changed_at.get(tag, 0) <= began + 1 or (machine.process and machine.process.started_at > began):
             return  # A node cannot tell that a list is new if it has started with it.
         pool, copies = newest.listed[tag]
-        matching = [one for one in self._machines if one.process and pool in (None, one.pool)]
+        matching = [one for one in self._machines if one.process and pool in (None, EACH_POOL, one.pool)]
         having = [one for one in self._machines if any(image.tag == tag for image in self._ready(one))]
         if len(having) < copies if copies else not set(matching) <= set(having):
             raise Violation(

@@ -5,10 +5,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from itertools import accumulate
 
-from tests.slow.histories.registry import PRIVATE, PUBLIC, ROBOT
-
-TAGS = (f"{PUBLIC}:1", f"{PRIVATE}:1", f"{PRIVATE}:2")
-"""Each has a version when a history begins."""
+from tests.slow.histories.machine import EACH_POOL
+from tests.slow.histories.upstream import LOGINS_FAIL, ROBOT
+from tests.slow.histories.versions import FILE, IMAGES, INDEXES, MODEL, PRIVATE, PUBLIC, TAGS, repository_of
 
 ALL, HOLDER = "all", "holder"
 """In place of a node: the step is taken at all nodes, or at the first one that keeps something then."""
@@ -28,16 +27,26 @@ class Step:
 
 @dataclass(frozen=True)
 class History:
-    """`pools` has the label of each node, and `with_credential` the nodes that have one."""
+    """`pools` has the label of each node, and `with_credential` the nodes that have one.
+
+    With two platforms, the pool y has arm64.
+    """
 
     seed: int
     refusal: int
     pools: dict[str, str]
     with_credential: str
     steps: tuple[Step, ...]
+    has_two_platforms: bool = False
+    has_small_tables: bool = False
+
+    def architecture(self, node: str) -> str:
+        return "arm64" if self.has_two_platforms and self.pools[node] == "y" else "amd64"
 
     def __str__(self) -> str:
         setup = f"pools {self.pools}, a credential on {list(self.with_credential)}, refusals with {self.refusal}"
+        setup += ", two platforms" if self.has_two_platforms else ""
+        setup += ", small tables" if self.has_small_tables else ""
         return "\n    ".join([f"seed {self.seed}: {setup}", *map(str, self.steps)])
 
 
@@ -46,7 +55,8 @@ class _Choices:
 
     def __init__(self, rng: random.Random, nodes: str, *, is_about_keeping: bool) -> None:
         self.rng, self.nodes = rng, nodes
-        self.tag = self._mostly(*TAGS, *(TAGS[:1] * 2 if is_about_keeping else TAGS[1:] * 2))
+        often = (*INDEXES, FILE, MODEL, *IMAGES[:2]) if is_about_keeping else IMAGES[1:] * 2
+        self.tag = self._mostly(*TAGS, *often)
         self.user = self._mostly("alice", "bob")
         self.client_node = self._mostly(*nodes, *nodes[2:] * 3)  # The last ones have no credential.
         self.node = self._mostly(HOLDER, HOLDER, HOLDER, *nodes) if is_about_keeping else self.client_node
@@ -67,21 +77,26 @@ class _Choices:
         return Step(self.rng.choice(("pull", "read")), (self.client_node(), user, self.tag()), 0.5)
 
     def entry(self, where: str) -> Step:
-        pool, copies = self.rng.choice((None, None, None, "x", "y", "z")), self.rng.choice((None, None, 1, 1, 1, 2))
+        pool, copies = (
+            self.rng.choice((None, None, None, "x", "y", "z", EACH_POOL, EACH_POOL)),
+            self.rng.choice((None, None, 1, 1, 1, 2)),
+        )
         return Step("list", (where, self.tag(), pool, copies), 6)
 
     def kinds(self) -> list[tuple[int, int, list[Step]]]:
         """A step, or a few that are not far apart, with their weights in histories about consent and about keeping."""
         one, node, tag, user = self.rng.choice, self.node(), self.tag(), self.user()
-        away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one(("1MiB",) * 5 + ("4KiB",))))
+        away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one(("1MiB",) * 5 + ("4KiB", "20KiB"))))
         outage = Step("outage", (one(("refuses connections", "drops packets", "502", "429")),), 2)
         fill = Step("fill", (self.some(), one(("below the reserve", "full"))), 3)
         wait = Step("wait", (one(self.nodes), tag))
+        public = PUBLIC if repository_of(tag) == PRIVATE else repository_of(tag)
+        delete, back_up = Step("delete", (tag,), 4), Step("outage", (None,), 5)
         return [
             (3, 1, [self.client()]),
             (1, 2, [Step("push", (tag,))]),
             (2, 2, [Step("delete", (tag,))]),
-            (1, 1, [Step("make_private", (PUBLIC,)), Step("make_public", (PUBLIC,))]),
+            (1, 1, [Step("make_private", (public,), 2), self.client(), Step("make_public", (public,))]),
             (6, 1, [Step("revoke", (one((user, user, user, ROBOT)),), 3), self.client()]),
             (3, 0, [again := self.client(), Step("revoke", (again.arguments[1] or user,), 3), again]),
             (1, 0, [Step("grant", (one((user, ROBOT)),))]),
@@ -104,6 +119,16 @@ class _Choices:
             (1, 2, [Step("damage", (node, one(("bytes", "length", "description", "kept")), tag))]),
             (0, 1, [Step("purge", (node, tag))]),
             (1, 1, [Step("suspend")]),
+            (0, 3, [Step("push_and_fail", (tag,), 8), Step("try_ready"), back_up]),
+            (0, 2, [Step("push", (tag,), 1.5), Step("look_up", (node, tag), 0.05), outage, Step("try_ready"), back_up]),
+            (1, 3, [Step("lose", (tag, one(("manifests", "blobs")))), fill, Step("free", (ALL,))]),
+            (1, 3, [Step("renew_password", (), 5)]),
+            (0, 2, [delete, Step("renew_password", (), 5)]),
+            (1, 2, [Step("outage", (LOGINS_FAIL,), 5), self.client(), back_up]),
+            (0, 2, [delete, Step("outage", (LOGINS_FAIL,), 18), back_up]),
+            (0, 3, [delete, fill, Step("pin", (tag,), 6), Step("free", (ALL,))]),
+            (0, 2, [Step("empty_list", (self.where(),), 4), Step("restore_list", (ALL,), 4)]),
+            (1, 3, [Step("read_others", (ALL,))]),
         ]
 
 
@@ -118,17 +143,25 @@ def generated(seed: int) -> History:
         (0.6 if is_about_keeping else 0.0, rng.uniform(0, 0.1) if rng.random() < 0.3 else rng.uniform(0, 3), Step("delete", (choices.tag(),))),
     ]  # fmt: skip
     placed = [(place, step) for chance, place, step in chances if rng.random() < chance]
+    if (tag := choices.tag()) in (FILE, MODEL) and not is_about_keeping and rng.random() < 0.7:
+        placed.append((-1.0, Step("make_private", (repository_of(tag),))))
     for place in range(1, rng.randint(3, 8)):
         kinds = choices.kinds()
         [(*_, steps)] = rng.choices(kinds, [kind[is_about_keeping] for kind in kinds])
         placed += zip(accumulate((rng.uniform(0, 1.5) for _ in steps), initial=place), steps, strict=False)
-    timed = (
+    timed = [
         step if step.seconds and rng.random() < 0.8 else replace(step, seconds=rng.choice((0, 0.05, 0.5, 2, 2, 5)))
         for _, step in sorted(placed, key=lambda one: one[0])
-    )
+    ]
     pools = {name: rng.choice("xy") for name in nodes}
     with_credential = rng.choice(("a", "ab", nodes) if is_about_keeping else ("", "a", "ab"))
-    return History(seed, rng.choice((401, 404)), pools, with_credential, tuple(timed))
+    has_two_platforms, has_small_tables = rng.random() < 0.4, rng.random() < 0.4
+    # Trying lets time pass, so in other histories the steps must meet without it.
+    tries = [Step("try_ready")] if rng.random() < 0.5 else []
+    steps = [one for step in timed if not (has_two_platforms and step.kind == "relabel") for one in (step, *tries)]
+    return History(
+        seed, rng.choice((401, 404)), pools, with_credential, tuple(steps), has_two_platforms, has_small_tables
+    )
 
 
 def shrunk(history: History, fails: Callable[[History], bool]) -> History:

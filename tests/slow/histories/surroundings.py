@@ -16,16 +16,19 @@ from typing import Any
 from unittest.mock import patch
 from urllib.parse import unquote
 
-from app.errors import UpstreamDown
+from app.cache.table import NameTable
+from app.consent.records import Records
+from app.content.manifest_document import Platform
+from app.errors import SourceUnavailable, UpstreamDown
 from app.http1 import Headers
 from app.server.messages import SLICE, BodyBrokenOff
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Answer, Hop
-from app.upstream.transport.async_client import ControlClient
+from app.upstream.transport.async_client import ControlClient, StreamedAnswer
 from peerd_gossip import Member, MemberState
 from tests.slow.histories.loop import PROCESS, blocking
 from tests.slow.histories.machine import Machine, Process
-from tests.slow.histories.registry import Reply
+from tests.slow.histories.upstream import Reply
 
 PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
 GOSSIP_SECONDS, DETECTION_SECONDS = 0.7, 4.0
@@ -99,12 +102,12 @@ async def _time_out(seconds: float) -> None:
     raise TimeoutError("timed out")
 
 
-def _connect(member: Member, _tls: None, delays: Delays) -> Any:
+def _connect(member: Member, _tls: None, _delays: Delays, seconds: float) -> Any:
     machine = PROCESS.get().machine.world.machines[member.name]
 
     async def connect() -> None:
         if not _is_reachable(PROCESS.get(), machine):
-            await _time_out(delays.connect_seconds())
+            await _time_out(seconds)
         if machine.process is None:
             raise ConnectionRefusedError
 
@@ -187,7 +190,7 @@ async def _serving(option: str, _socket: object, app: Any, **_: object) -> Async
     yield SimpleNamespace(close=lambda: listeners.pop(option))
 
 
-# To the registry
+# To upstreams
 
 
 class _RegistryClient(ControlClient):
@@ -198,16 +201,17 @@ class _RegistryClient(ControlClient):
 
     async def send(self, method: str, hop: Hop, *, headers: Mapping[str, str], on_connected=None, **_: Any) -> Answer:
         process = PROCESS.get()
-        registry = process.machine.world.registry
-        await asyncio.sleep(3.0 if registry.outage == "drops packets" else REGISTRY_SECONDS)
-        if process.is_killed or registry.outage in ("refuses connections", "drops packets"):
+        upstream = process.machine.world.upstream
+        await asyncio.sleep(3.0 if upstream.outage == "drops packets" else REGISTRY_SECONDS)
+        if process.is_killed or upstream.outage in ("refuses connections", "drops packets"):
             raise UpstreamDown("the registry cannot be reached")
         if on_connected is not None:
             on_connected()
         is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
-        reply = registry.answer(hop.url.target, hop.authorization, process.machine.name, is_download=is_download)
+        reply = upstream.answer(str(hop.url), hop.authorization, process.machine.name, is_download=is_download)
         if reply.status == 200 and "Range" in headers:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
+            last = min(last, len(reply.body) - 1)
             reply.headers["Content-Range"] = f"bytes {first}-{last}/{len(reply.body)}"
             reply.status, reply.body = 206, reply.body[first : last + 1]
         reply.headers["Content-Length"] = str(len(reply.body))
@@ -215,11 +219,27 @@ class _RegistryClient(ControlClient):
         fields = Headers((name.encode(), value.encode()) for name, value in reply.headers.items())
         return Answer(reply.status, fields, b"" if method == "HEAD" else reply.body)
 
+    @asynccontextmanager
+    async def stream(self, method: str, hop: Hop, *, headers: Mapping[str, str], **_: object) -> AsyncIterator[Any]:
+        async def pieces() -> AsyncIterator[bytes]:
+            yield answer.body
+
+        answer = await self.send(method, hop, headers=headers)
+        yield StreamedAnswer(answer.status, answer.headers, pieces())
+
     async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Any, **_: object) -> Answer:
         answer = await self.send("GET", hop, headers=headers)
         if answer.status in (200, 206):
             receive(answer, _Response(Reply(answer.status, answer.headers, answer.body)))
         return answer
+
+
+def _take_turn(transfer: Any) -> None:
+    """In place of a thread that waits for the event loop between two chunks. A pause ends the response."""
+    transfer._may_go_on.clear()
+    transfer._turn()
+    if not (transfer._is_stopped or transfer._may_go_on.is_set()):
+        raise SourceUnavailable("the connection was closed during a pause")
 
 
 # The disk
@@ -239,6 +259,16 @@ def _unless_full(write: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @contextmanager
+def small_tables() -> Iterator[None]:
+    """Let a few steps displace as much from a node's tables as a year does."""
+    with (
+        patch.dict(NameTable.__init__.__kwdefaults__, limit=6),  # One model has five.
+        patch.dict(Records.__init__.__kwdefaults__, limit=3),
+    ):
+        yield
+
+
+@contextmanager
 def replaced_surroundings() -> Iterator[None]:
     socket = SimpleNamespace(getsockname=lambda: ("127.0.0.1", 5001))
     replacements = {
@@ -248,11 +278,13 @@ def replaced_surroundings() -> Iterator[None]:
         "app.assembly.joined": _joined,
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _ask,
+        "app.fetching.runs._RunTransfer._wait_for_turn": _take_turn,
         "app.upstream.source.Trust": lambda *_: None,
         "app.upstream.source.ControlClient": _RegistryClient,
         "app.upstream.source.ByteConnections": _RegistryClient,
         "app.containerd.store.content_store.ContainerdApi": lambda *_: PROCESS.get().machine.containerd,
         "app.cache.layout.Layout.disk": lambda _layout: PROCESS.get().machine.measured_disk(),
+        "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
         "pathlib.Path.write_text": _unless_full(Path.write_text),
         "os.pwrite": _unless_full(os.pwrite),
         # These two only take time.

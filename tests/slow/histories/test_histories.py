@@ -6,16 +6,28 @@ from pathlib import Path
 
 import pytest
 
+from tests.slow.histories.examples import EXAMPLES
 from tests.slow.histories.faults import FAULTS
 from tests.slow.histories.steps import generated, shrunk
 
 ROOT = Path(__file__).parents[3]
 
-FOUND = {
-    "the only holder once lacked the chunk": 277024319,
-    "a private image is copied during an outage": 497439172,
-    "the list is new only to another node": 497441288,
+FOUND_BY = {
+    "access-belongs-to-a-password": "password-is-renewed",
+    "passing-401-is-for-ever": "logins-fail-after-a-deletion",
+    "newest-name-wins": "tag-moves-before-an-outage",
+    "old-version-does-not-return": "only-one-version-fits",
+    "first-manifest-stands-for-all": "cleanup-leaves-the-index",
+    "any-platform-is-a-copy": "copy-moves-to-another-platform",
+    "kept-names-are-trimmed": "other-names-fill-the-tables",
+    "edit-is-a-removal": "entry-gets-its-digest",
+    "empty-file-is-a-list": "list-is-empty-for-a-moment",
+    "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
+    "closing-needs-a-record": "file-is-closed-on-a-full-disk",
+    "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
+    "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
 }
+"""For some faults, the example that shows them."""
 
 
 def play(*options: str) -> subprocess.CompletedProcess[str]:
@@ -32,18 +44,19 @@ def test_rules_hold_after_each_step() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)
-def test_old_fault_is_found() -> None:
-    """`make histories-with-faults` tries all of them."""
-    ran = play("--count", "60", "--no-shrinking", "--fault", "only-holders-name-a-tag")
-    assert (ran.returncode, ran.stdout[:7]) == (1, "rule 5:"), ran.stdout + ran.stderr
+@pytest.mark.parametrize("fault", FOUND_BY)
+def test_old_fault_is_found(fault: str) -> None:
+    """`make histories-with-faults` tries all faults, with generated histories."""
+    ran = play("--example", FOUND_BY[fault], "--no-shrinking", "--fault", fault)
+    assert (ran.returncode, ran.stdout[:7]) == (1, f"rule {FAULTS[fault].rule}:"), ran.stdout + ran.stderr
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("case", FOUND)
-def test_history_that_once_failed(case: str) -> None:
-    ran = play("--seed", str(FOUND[case]), "--no-shrinking")
+@pytest.mark.timeout(900)
+def test_histories_that_once_failed() -> None:
+    ran = play(*(f"--example={name}" for name in EXAMPLES), "--no-shrinking")
     assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert ran.stdout.startswith(f"{len(EXAMPLES)} histories")
 
 
 @pytest.mark.parametrize("name", FAULTS)

@@ -6,35 +6,61 @@ import logging
 import random
 import shutil
 import time
+from collections import Counter
 from collections.abc import Coroutine
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 from app import assembly
 from tests.slow.histories.loop import Loop
-from tests.slow.histories.machine import Machine
-from tests.slow.histories.registry import HOST, Image, Registry, Reply, basic, repository_of
-from tests.slow.histories.rules import Consent, Keeping, Violation, Visit
-from tests.slow.histories.steps import ALL, HOLDER, TAGS, History, Step
-from tests.slow.histories.surroundings import Gossip, serve, spread
+from tests.slow.histories.machine import TTL_SECONDS, Machine
+from tests.slow.histories.rules import Consent, Downloads, Keeping, Violation, Visit
+from tests.slow.histories.steps import ALL, HOLDER, History, Step
+from tests.slow.histories.surroundings import Gossip, serve, small_tables, spread
+from tests.slow.histories.upstream import Reply, Upstream, basic, bearer
+from tests.slow.histories.versions import (
+    FILE,
+    FILES_URL,
+    HOST,
+    HUB_URL,
+    TAGS,
+    Version,
+    is_image,
+    kind_of,
+    reference_of,
+    repository_of,
+)
 
 START_SECONDS = 4.0
 SETTLE_SECONDS_MAX = 60
 SUSPENDED_SECONDS = 86_400.0
 
+Statuses = list[int]
+
 
 class World:
-    def __init__(self, history: History, folder: Path) -> None:
-        self.registry = Registry(history.refusal)
+    """`tried` counts the clients that have tried ready content without upstream, by its kind."""
+
+    def __init__(self, history: History, folder: Path, tried: Counter[str]) -> None:
+        self.upstream = Upstream(history.refusal)
+        self._tried = tried
         self.gossips: list[Gossip] = []
         self.machines = {
-            name: Machine(self, name, folder / name, has_credential=name in history.with_credential, pool=pool)
+            name: Machine(
+                self,
+                name,
+                folder / name,
+                has_credential=name in history.with_credential,
+                pool=pool,
+                architecture=history.architecture(name),
+            )
             for name, pool in history.pools.items()
         }
         self.steps_begun = 0
         self.unsettled_at = time.monotonic()
         self.consent, self.keeping = Consent(self), Keeping(self)
+        self.downloads = Downloads(self)
         self._history = history
         self._clients: list[asyncio.Task[None]] = []
 
@@ -43,7 +69,7 @@ class World:
         gossip = asyncio.create_task(spread(self.gossips))
         try:
             for tag in TAGS:
-                self.registry.push(tag)
+                self.upstream.push(tag)
             for name in self.machines:
                 await self.start(name)
             await asyncio.sleep(START_SECONDS)
@@ -84,6 +110,7 @@ class World:
         await self.outage(None)
         for name, machine in self.machines.items():
             await self.free(name)
+            await self.restore_list(name)
             await self.reconnect(name)
             if machine.process is not None and machine.process.node.cache.quota < 1 << 20:
                 await self.stop(name)
@@ -95,43 +122,95 @@ class World:
                 break
         else:
             raise missing
+        await self.try_ready()
         await self.outage("refuses connections")
-        await asyncio.sleep(2.5)
-        ready = await self.keeping.ready_images()
-        visits = [*self.consent.worth_repeating(), *self.keeping.worth_trying(ready)]
-        await asyncio.gather(*(self._read(*one, ready=ready) for one in dict.fromkeys(visits)))
+        await asyncio.sleep(TTL_SECONDS + 0.5)
+        await asyncio.gather(
+            *(self._read(*one) for one in dict.fromkeys(self.consent.worth_repeating())),
+            *(self._download(*one) for one in self.downloads.worth_repeating()),
+        )
+
+    async def try_ready(self) -> None:
+        """Cut upstream off, and get all that is ready as a pod would: by the name in the list, with every part."""
+        await asyncio.gather(*self._clients)
+        if not (promised := await self.keeping.promises()):
+            return
+        before = self.upstream.outage
+        await self.outage("refuses connections")
+        await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
+        await asyncio.gather(*(self._try(*one) for one in promised))
+        await self.outage(before)
+
+    async def _try(self, machine: Machine, tag: str) -> None:
+        if is_image(tag):
+            got = await self._pull_without_upstream(Visit(self, machine, None), tag)
+        else:
+            got = await self._download(machine, None, tag)
+        self._tried[kind_of(tag)] += 1
+        if set(got) != {200}:
+            raise Violation(4, f"{tag} is ready, but a pod at {machine.name} has got {got} in an outage")
+
+    async def _pull_without_upstream(self, visit: Visit, tag: str) -> Statuses:
+        headers, digest = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, visit.machine.pinned.get(tag)
+        path = f"/v2/{repository_of(tag)}/manifests/{digest}" if digest else _path(tag)
+        if (reply := await self._get(visit, path, None, headers)).status != 200:
+            return [reply.status]
+        image = self._image_in(reply, tag)
+        return [
+            (await self._get(visit, image.path(one), None, headers)).status for one in visit.machine.parts_of(image)
+        ]
+
+    def _image_in(self, reply: Reply, tag: str) -> Version:
+        return next(one for one in self.upstream.pushed[tag] if one.parts[one.id] == reply.body)
 
     @property
     def is_settled(self) -> bool:
         """Whether all running nodes have known each other for a while."""
         return time.monotonic() - self.unsettled_at > 5 and not any(one.is_cut_off for one in self.machines.values())
 
-    # The registry
+    # Upstream
 
     async def push(self, tag: str) -> None:
-        self.registry.push(tag)
+        self.upstream.push(tag)
 
     async def delete(self, tag: str) -> None:
-        self.registry.delete(tag)
+        self.upstream.delete(tag)
+
+    async def push_and_fail(self, tag: str) -> None:
+        """An outage begins when a node has read the name of the new version, and downloads its first bytes."""
+        self.upstream.push(tag)
+        self.upstream.fails_in_download = True
+
+    async def lose(self, tag: str, what: str) -> None:
+        """A cleanup deletes the untagged "manifests" of an image, or its "blobs", and leaves the tag."""
+        if (image := self.upstream.tags.get(tag)) is not None and is_image(tag):
+            blobs = set(map(image.own_blob, image.by_platform))
+            self.upstream.lost |= blobs if what == "blobs" else image.media_types.keys() - {image.id}
+
+    async def renew_password(self) -> None:
+        self.upstream.password += 1
+        for machine in self.machines.values():
+            machine.write_password(self.upstream.password)
 
     async def make_private(self, repository: str) -> None:
-        self.registry.private.add(repository)
+        self.upstream.private.add(repository)
         self.consent.once_private.add(repository)
 
     async def make_public(self, repository: str) -> None:
-        self.registry.private.discard(repository)
+        self.upstream.private.discard(repository)
 
     async def grant(self, user: str) -> None:
-        self.registry.users.add(user)
+        self.upstream.users.add(user)
 
     async def revoke(self, user: str) -> None:
-        self.registry.users.discard(user)
+        self.upstream.users.discard(user)
         self.consent.revoked_at[user] = time.monotonic()
 
     async def outage(self, kind: str | None) -> None:
-        if kind is not None or self.registry.outage is not None:
+        if kind is not None or self.upstream.outage is not None:
             self.consent.outage_at = time.monotonic()
-        self.registry.outage = kind
+        self.upstream.outage = kind
+        self.upstream.fails_in_download = False
 
     # The list
 
@@ -143,8 +222,27 @@ class World:
 
     async def unlist(self, name: str, tag: str) -> None:
         self.machines[name].listed.pop(tag, None)
+        self.machines[name].pinned.pop(tag, None)
         self.machines[name].list_changed_at.pop(tag, None)
         self._write_list(name)
+
+    async def pin(self, tag: str) -> None:
+        """All entries of an image get the digest of the version that is kept, or lose it again."""
+        version = self.keeping.newest(tag)
+        for name, machine in self.machines.items():
+            if machine.pinned.pop(tag, None) is None and version and is_image(tag) and tag in machine.listed:
+                machine.pinned[tag] = version.id
+            self._write_list(name)
+
+    async def empty_list(self, name: str) -> None:
+        """As a write to a full disk leaves it."""
+        self.unsettled_at = time.monotonic()
+        (self.machines[name].folder / "keep.yaml").write_text("")
+        self.machines[name].is_list_empty = True
+
+    async def restore_list(self, name: str) -> None:
+        if self.machines[name].is_list_empty:
+            self._write_list(name)
 
     async def typo(self, name: str) -> None:
         """Add an invalid entry, or correct it."""
@@ -178,6 +276,7 @@ class World:
         await self.kill(name)
         self.machines[name].wipe()
         self.consent.lose_records(name, with_refusals=True)
+        self.downloads.lose_refusals(name)
         self.keeping.destroyed(name)
         await self.start(name)
 
@@ -208,7 +307,7 @@ class World:
     async def damage(self, name: str, what: str, tag: str) -> None:
         """As a power loss does. Only the bytes of content also rot while the node runs."""
         machine, was_running = self.machines[name], self.machines[name].process is not None
-        files = [machine.data_file(list(image.parts)[1]) for image in self.registry.pushed[tag]]
+        files = [machine.data_file(image.own_blob(machine.architecture)) for image in self.upstream.pushed[tag]]
         if what == "bytes":
             await self.suspend()  # A chunk is served unchecked for some minutes after it was hashed.
         else:
@@ -229,8 +328,8 @@ class World:
             await self.start(name)
 
     async def purge(self, name: str, tag: str) -> None:
-        if (process := self.machines[name].process) is not None:
-            await process.start(process.node.operations.purge(f"{HOST}/{tag}", all_nodes=False))
+        if (process := self.machines[name].process) is not None and kind_of(tag) != "model":
+            await process.start(process.node.operations.purge(reference_of(tag), all_nodes=False))
             self.keeping.destroyed(name)
 
     async def remove_images(self, name: str) -> None:
@@ -240,15 +339,28 @@ class World:
 
     async def pull(self, name: str, user: str | None, tag: str) -> None:
         """As containerd does: the node, the registry, and the node again, with the pod's secret after a challenge."""
-        self._begin(self._pull(self.machines[name], user, tag))
+        self._begin((self._pull if is_image(tag) else self._download)(self.machines[name], user, tag))
 
     async def pull_past(self, name: str, user: str, tag: str) -> None:
-        if self.registry.answer(_path(tag), basic(user)).status == 200:
-            self.machines[name].containerd.store(self.registry.tags[tag])
+        if is_image(tag) and self.upstream.current(tag) and self.upstream.answer(_path(tag), basic(user)).status == 200:
+            self.machines[name].containerd.store(self.upstream.tags[tag])
 
     async def read(self, name: str, user: str | None, tag: str) -> None:
-        """As a client that knows all digests, and asks only the node."""
-        self._begin(self._read(self.machines[name], user, self.registry.pushed[tag][-1]))
+        """As a client that knows all digests, and asks only the node. It asks for a model's files through `/blobs`."""
+        if is_image(tag):
+            self._begin(self._read(self.machines[name], user, self.upstream.pushed[tag][-1]))
+        else:
+            self._begin(self._download(self.machines[name], user, tag, f"/blobs/{HUB_URL}" if user else "/hf"))
+
+    async def look_up(self, name: str, tag: str) -> None:
+        """As a client that only asks which version is current."""
+        file = "/hf/org/model/resolve/main/model.bin" if tag != FILE else f"/blobs/{reference_of(tag)}"
+        await self._ask(self.machines[name], "HEAD", f"{_path(tag)}?ns={HOST}" if is_image(tag) else file, {})
+
+    async def read_others(self, name: str) -> None:
+        """As clients of other content, whose names and records fill the tables."""
+        for number in range(7):
+            await self._ask(self.machines[name], "GET", f"/blobs/{FILES_URL}/{self.steps_begun}-{number}", {})
 
     async def wait(self, name: str, tag: str) -> None:
         """As `peerd wait` with no time to wait."""
@@ -269,44 +381,54 @@ class World:
             return reply
 
         reply = await from_node(_path(tag), **{"Cache-Control": "max-stale=0"})
-        if reply.status != 200 and (reply := self.registry.answer(_path(tag), user and basic(user))).status != 200:
+        if reply.status != 200 and (reply := self.upstream.answer(_path(tag), user and basic(user))).status != 200:
             reply = await from_node(_path(tag), **{"Cache-Control": "max-stale"})
         if reply.status == 200:
-            image = next(one for one in self.registry.pushed[tag] if one.parts[one.digest] == reply.body)
-            for path in map(image.path, image.parts):
-                if 200 not in ((await from_node(path)).status, self.registry.answer(path, user and basic(user)).status):
+            image = self._image_in(reply, tag)
+            for path in map(image.path, machine.parts_of(image)):
+                if 200 not in ((await from_node(path)).status, self.upstream.answer(path, user and basic(user)).status):
                     return
             if not visit.process or not visit.process.is_killed:
                 machine.containerd.store(image)
 
-    async def _read(
-        self, machine: Machine, user: str | None, image: Image, ready: dict[str, Image] | None = None
-    ) -> None:
+    async def _read(self, machine: Machine, user: str | None, image: Version) -> None:
         visit = Visit(self, machine, user)
         is_owed = self.consent.is_owed(visit, image)
-        tagged, *parts = [
-            await self._get(visit, path, user, {}) for path in (_path(image.tag), *map(image.path, image.parts))
-        ]
-        statuses = [one.status for one in parts]
+        await self._get(visit, _path(image.tag), user, {})
+        statuses = [(await self._get(visit, image.path(one), user, {})).status for one in machine.parts_of(image)]
         if is_owed and visit.is_undisturbed and set(statuses) != {200}:
             raise Violation(2, f"{visit} was accepted for {image}, and has got {statuses}")
-        is_ready = ready and ready.get(image.tag) is image and self.keeping.is_for(visit, image)
-        if is_ready and {tagged.status, *statuses} != {200}:
-            raise Violation(4, f"{image} is ready, but {visit} has got {[tagged.status, *statuses]} in an outage")
+
+    async def _download(self, machine: Machine, user: str | None, tag: str, hub: str = "/hf") -> Statuses:
+        """Get the file, or all files of the model at the commit that the first response names."""
+        visit, revision, statuses = Visit(self, machine, user), "main", []
+        for path in self.upstream.pushed[tag][0].files:
+            target = f"/blobs/{reference_of(tag)}" if tag == FILE else f"{hub}/org/model/resolve/{revision}/{path}"
+            is_refused = self.downloads.is_refused(visit, tag)
+            reply = await self._ask(machine, "GET", target, {"Authorization": bearer(user)} if user else {})
+            self.downloads.check(visit, tag, path, reply, was_refused=is_refused)
+            revision = reply.headers.get("X-Repo-Commit", revision)
+            statuses.append(reply.status)
+        return statuses
 
     async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:
         request = self.consent.begin(visit, user, path)
-        headers = {"Host": "node", **headers, **({"Authorization": basic(user)} if user else {})}
-        reply = Reply(0)
-        with suppress(ConnectionError):
-            reply = await serve(visit.machine.process, "--http-addr", "GET", f"{path}?ns={HOST}", headers)
+        headers = headers | ({"Authorization": basic(user)} if user else {})
+        reply = await self._ask(visit.machine, "GET", f"{path}?ns={HOST}", headers)
         self.consent.check(request, reply)
         return reply
+
+    async def _ask(self, machine: Machine, method: str, target: str, headers: dict[str, str]) -> Reply:
+        with suppress(ConnectionError):
+            return await serve(machine.process, "--http-addr", method, target, {"Host": "node", **headers})
+        return Reply(0)
 
     async def goal(self, machine: Machine, tag: str) -> dict[str, Any] | None:
         """What a node says about a tag, if `peerd wait` would succeed there."""
         with suppress(ConnectionError):
-            reply = await serve(machine.process, "--http-addr", "GET", f"/api/v1/goals?reference={HOST}/{tag}", {})
+            reply = await serve(
+                machine.process, "--http-addr", "GET", f"/api/v1/goals?reference={reference_of(tag)}", {}
+            )
             found = json.loads(reply.body)
             for goal in () if found["unanswered"] else found["goals"]:
                 if 0 < goal["ready_nodes"] == goal["wanted_nodes"]:
@@ -330,18 +452,18 @@ class _Defects(logging.Handler):
             self.found.append(self.format(record))
 
 
-def played(history: History, folder: Path) -> Violation | None:
-    """The first violation in a history, if any. `folder` is for the machines."""
+def played(history: History, folder: Path, tried: Counter[str]) -> Violation | None:
+    """The first violation in a history, if any. `folder` is for the machines; `tried` as in `World`."""
     defects = _Defects()
     logging.root.addHandler(defects)
     random.seed(history.seed)
     assembly._RANDOM.seed(history.seed)
 
     async def play() -> None:
-        await World(history, folder).play()
+        await World(history, folder, tried).play()
 
     try:
-        with asyncio.Runner(loop_factory=Loop) as runner:
+        with small_tables() if history.has_small_tables else nullcontext(), asyncio.Runner(loop_factory=Loop) as runner:
             runner.run(play())
     except Violation as violation:
         return violation

@@ -1,0 +1,121 @@
+"""Histories that once broke a rule. They are written out, because the history of a seed changes with the generator."""
+
+from tests.slow.histories.machine import EACH_POOL
+from tests.slow.histories.steps import ALL, HOLDER, History, Step
+from tests.slow.histories.upstream import LOGINS_FAIL
+from tests.slow.histories.versions import FILE, IMAGES, INDEXES, MODEL, repository_of
+
+OPEN, CLOSED, OTHER = IMAGES
+OPEN_INDEX, CLOSED_INDEX = INDEXES
+
+
+def _step(kind: str, *arguments: object, then: float = 0.0) -> Step:
+    return Step(kind, arguments, then)
+
+
+def _history(*steps: Step, pools: str = "xxy", with_credential: str = "abc", **more: bool) -> History:
+    return History(1, 401, dict(zip("abcd", pools, strict=False)), with_credential, steps, **more)
+
+
+def _listed(tag: str, pool: str | None = None, copies: int | None = 1) -> Step:
+    return _step("list", ALL, tag, pool, copies, then=9)
+
+
+TRY = _step("try_ready")
+OUTAGE, NO_OUTAGE = _step("outage", "502", then=8), _step("outage", None, then=8)
+PRESS, FREE = _step("fill", ALL, "below the reserve", then=6), _step("free", ALL)
+RENEW = _step("renew_password", then=5)
+
+
+def _moves_and_fails(tag: str) -> History:
+    return _history(_listed(tag), _step("push_and_fail", tag, then=12), TRY)
+
+
+EXAMPLES = {
+    "only-holder-lacks-a-chunk": _history(
+        _listed(CLOSED, "x", None),
+        _step("delete", CLOSED, then=2),
+        _step("purge", HOLDER, CLOSED, then=0.5),
+        _step("typo", ALL, then=2),
+    ),
+    "private-copy-in-an-outage": _history(
+        _step("read", "c", "alice", CLOSED, then=0.5),
+        _step("list", ALL, CLOSED, "x", 1, then=6),
+        _step("outage", "502", then=2),
+        _step("read", "c", "alice", OTHER, then=0.5),
+        _step("outage", None, then=2),
+        pools="yxx",
+        with_credential="ab",
+    ),
+    "list-is-new-to-another-node": _history(
+        _step("list", ALL, OPEN, None, 1, then=6),
+        _step("list", "a", OPEN, None, None, then=6),
+        _step("list", "d", OTHER, None, None, then=6),
+        _step("cut_off", "c", then=0.05),
+        _step("wait", ALL, OTHER, then=2),
+        pools="yyxx",
+        with_credential="a",
+    ),
+    "image-is-listed-after-its-deletion": _history(
+        _step("pull", "c", None, OPEN, then=2), _step("delete", OPEN, then=2), _listed(OPEN)
+    ),
+    "password-is-renewed": _history(_listed(CLOSED), RENEW, TRY, _step("delete", CLOSED, then=5), RENEW, TRY, RENEW),
+    "logins-fail-after-a-deletion": _history(
+        _listed(CLOSED), _step("delete", CLOSED, then=5), _step("outage", LOGINS_FAIL, then=18), NO_OUTAGE
+    ),
+    "tag-moves-before-an-outage": _moves_and_fails(OPEN_INDEX),
+    "file-changes-before-an-outage": _moves_and_fails(FILE),
+    "branch-moves-before-an-outage": _moves_and_fails(MODEL),
+    "only-one-version-fits": _history(
+        _step("stop", ALL),
+        _step("start", ALL, "20KiB", then=3),
+        _listed(FILE),
+        _step("push_and_fail", FILE, then=12),
+        _step("suspend", then=8),
+        TRY,
+    ),
+    "cleanup-leaves-the-index": _history(
+        _listed(CLOSED_INDEX),
+        _step("read", "a", "alice", CLOSED_INDEX, then=2),
+        _step("lose", CLOSED_INDEX, "manifests", then=2),
+        _step("read", "a", "alice", CLOSED_INDEX, then=2),
+        PRESS,
+    ),
+    "copy-moves-to-another-platform": _history(
+        _listed(OPEN_INDEX, "x"),
+        _listed(OPEN_INDEX, EACH_POOL),
+        TRY,
+        _step("delete", OPEN_INDEX, then=5),
+        _listed(OPEN_INDEX, "y"),
+        has_two_platforms=True,
+    ),
+    "other-names-fill-the-tables": _history(
+        _listed(MODEL),
+        _step("read_others", ALL),
+        _step("outage", "502"),
+        _step("read_others", ALL, then=4),
+        TRY,
+        has_small_tables=True,
+    ),
+    "pod-starts-on-a-full-disk": _history(_listed(OPEN_INDEX, "x", None), _step("fill", "c", "full", then=2), TRY),
+    "entry-gets-its-digest": _history(
+        _listed(OPEN), _step("delete", OPEN, then=5), PRESS, _step("pin", OPEN, then=8), _step("pin", OPEN, then=8)
+    ),
+    "list-is-empty-for-a-moment": _history(
+        _listed(OPEN), _step("delete", OPEN, then=5), _step("empty_list", ALL, then=5)
+    ),
+    "token-is-refused-at-another-endpoint": _history(
+        _step("make_private", repository_of(MODEL)),
+        _step("pull", "c", "alice", MODEL, then=2),
+        _step("revoke", "alice", then=2),
+        _step("read", "c", "alice", MODEL, then=3),
+    ),
+    "file-is-closed-on-a-full-disk": _history(
+        _step("pull", "c", None, FILE, then=2),
+        _step("pull", "a", None, FILE, then=2),
+        _step("make_private", repository_of(FILE)),
+        _step("fill", "c", "full"),
+        _step("pull", "c", None, FILE, then=1),
+        _step("kill", "c"),
+    ),
+}

@@ -1,0 +1,139 @@
+"""The content of a history: versions of images, of a file and of a model. Each has a tag, `repository:name`."""
+
+import hashlib
+import json
+from dataclasses import dataclass, field
+from functools import cache
+
+from app.content.key import ContentKey
+from app.content.validator import Validator
+from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST
+
+HOST, HUB_HOST = "reg.test", "hub.test"
+FILES_URL, HUB_URL = "https://files.test", f"https://{HUB_HOST}"
+PUBLIC, PRIVATE = "open/app", "team/app"
+IMAGES = (f"{PUBLIC}:1", f"{PRIVATE}:1", f"{PRIVATE}:2")
+INDEXES = (f"{PUBLIC}:all", f"{PRIVATE}:all")
+FILE, MODEL = "files/data:1", "org/model:main"
+TAGS = (*IMAGES, *INDEXES, FILE, MODEL)
+"""Each has a version when a history begins."""
+
+ARCHITECTURES = ("amd64", "arm64")
+CHUNK_BYTES = 4096
+SMALL_BYTES, LARGE_BYTES = 3900, 2 * CHUNK_BYTES + 800
+
+
+def digest_of(data: bytes) -> str:
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+def repository_of(tag: str) -> str:
+    return tag.partition(":")[0]
+
+
+def kind_of(tag: str) -> str:
+    return {FILE: "url", MODEL: "model"}.get(tag) or ("index" if tag in INDEXES else "image")
+
+
+def is_image(tag: str) -> bool:
+    return tag not in (FILE, MODEL)
+
+
+def reference_of(tag: str) -> str:
+    """As in the list."""
+    return {FILE: f"{FILES_URL}/data", MODEL: "hf://org/model@main"}.get(tag) or f"{HOST}/{tag}"
+
+
+@dataclass(frozen=True, eq=False)
+class Version:
+    """A version of a tag.
+
+    Attributes:
+        id: as nodes report it: the digest of an image, the commit of a model, or the key of a file.
+        by_platform: the parts that each architecture needs, by their keys in a cache. Those of an image begin with its
+            manifests, and the last one is in all images of the repository.
+        media_types: of the manifests.
+        files: of a model, by path.
+    """
+
+    tag: str
+    number: int
+    id: str
+    by_platform: dict[str, dict[str, bytes]]
+    media_types: dict[str, str] = field(default_factory=dict)
+    files: dict[str, bytes] = field(default_factory=dict)
+
+    @property
+    def parts(self) -> dict[str, bytes]:
+        return {key: data for some in self.by_platform.values() for key, data in some.items()}
+
+    @property
+    def repository(self) -> str:
+        return repository_of(self.tag)
+
+    def own_blob(self, architecture: str) -> str:
+        """The key of a part that is no manifest, and that no other version has."""
+        return next(key for key in self.by_platform[architecture] if key not in self.media_types)
+
+    def path(self, digest: str) -> str:
+        return f"/v2/{self.repository}/{'manifests' if digest in self.media_types else 'blobs'}/{digest}"
+
+    def __repr__(self) -> str:
+        return f"version {self.number} of {self.tag}"
+
+
+@cache
+def version_of(tag: str, number: int) -> Version:
+    return {"image": _image, "index": _index, "url": _file, "model": _model}[kind_of(tag)](tag, number)
+
+
+def _made(text: str, size: int) -> bytes:
+    return hashlib.shake_128(text.encode()).digest(size)
+
+
+def _by_digest(*parts: bytes) -> dict[str, bytes]:
+    return {digest_of(data): data for data in parts}
+
+
+def _descriptor(media_type: str, data: bytes) -> dict[str, object]:
+    return {"mediaType": media_type, "digest": digest_of(data), "size": len(data)}
+
+
+def _with_manifest(tag: str, own: bytes) -> tuple[bytes, bytes, bytes]:
+    shared = _made(repository_of(tag), 600)
+    fields = {"config": _descriptor(CONFIG, own), "layers": [_descriptor(LAYER, shared)]}
+    return json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, **fields}).encode(), own, shared
+
+
+def _image(tag: str, number: int) -> Version:
+    parts = _with_manifest(tag, _made(f"{tag} {number}", SMALL_BYTES))
+    digest = digest_of(parts[0])
+    return Version(tag, number, digest, dict.fromkeys(ARCHITECTURES, _by_digest(*parts)), {digest: MANIFEST})
+
+
+def _index(tag: str, number: int) -> Version:
+    images = {one: _with_manifest(tag, _made(f"{tag} {number} {one}", LARGE_BYTES)) for one in ARCHITECTURES}
+    entries = [
+        _descriptor(MANIFEST, parts[0]) | {"platform": {"os": "linux", "architecture": one}}
+        for one, parts in images.items()
+    ]
+    index = json.dumps({"schemaVersion": 2, "mediaType": INDEX, "manifests": entries}).encode()
+    media_types = {digest_of(index): INDEX} | {digest_of(parts[0]): MANIFEST for parts in images.values()}
+    by_platform = {one: _by_digest(index, *parts) for one, parts in images.items()}
+    return Version(tag, number, digest_of(index), by_platform, media_types)
+
+
+def _file(tag: str, number: int) -> Version:
+    data = _made(f"{tag} {number}", LARGE_BYTES)
+    key = ContentKey.of_url(reference_of(tag), Validator(etag_of(data), None, None)).text
+    return Version(tag, number, key, {one: {key: data} for one in ARCHITECTURES}, files={"data": data})
+
+
+def _model(tag: str, number: int) -> Version:
+    files = {"model.bin": _made(f"{tag} {number}", LARGE_BYTES), "config.json": _made(f"config {number}", 300)}
+    commit = hashlib.sha256(f"commit {number}".encode()).hexdigest()[:40]
+    return Version(tag, number, commit, dict.fromkeys(ARCHITECTURES, _by_digest(*files.values())), files=files)
+
+
+def etag_of(data: bytes) -> str:
+    return f'"{hashlib.sha256(data).hexdigest()}"'
