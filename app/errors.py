@@ -123,7 +123,11 @@ class UpstreamDown(UpstreamUnavailable):
 
 
 class UpstreamUnresolved(UpstreamDown):
-    """DNS does not answer, or has no address for upstream's name."""
+    """DNS does not answer, or has no address for `host`."""
+
+    def __init__(self, message: str, *, host: str) -> None:
+        super().__init__(message)
+        self.host = host
 
 
 class UpstreamRejected(UpstreamUnavailable):

@@ -1,8 +1,8 @@
 """Counts the layers that containerd has pulled without this node, and keeps a finding for each registry.
 
 A bypass is observed: containerd has stored a layer that this node has not supplied. The cause only explains it. A
-finding ends when a pull from its registry goes through this node, when its cause in containerd's configuration is gone,
-or after the time of its cause.
+finding ends when a pull from its registry goes through this node, when its cause in containerd's configuration or in
+DNS is gone, or after the time of its cause.
 """
 
 import logging
@@ -117,6 +117,16 @@ class Bypasses:
                 log.warning("%s", _finding(host, bypass, cause).line)
             bypass.cause = cause
             bypass.is_of_configuration = found[host] is not None
+
+    def unresolved(self) -> set[str]:
+        """The names whose failed lookups have caused findings."""
+        return {one.cause.unresolved for one in self._current().values() if one.cause and one.cause.unresolved}
+
+    def resolved(self, name: str) -> None:
+        """End the findings that this name has caused."""
+        for host, one in self._current().items():
+            if one.cause and one.cause.unresolved == name:
+                del self._by_host[host]
 
     def findings(self) -> dict[str, Finding]:
         """The current findings by host, the largest first."""

@@ -31,6 +31,7 @@ class Cause:
         why: a clause.
         advice, lines, addition, verdict: as in `Finding`.
         seconds: how long the finding stays after the last bypass, unless the node sees that it is over.
+        unresolved: the name that DNS has failed for. The cause is gone as soon as that has an address.
     """
 
     why: str
@@ -39,6 +40,7 @@ class Cause:
     seconds: float = PASSING_SECONDS
     addition: Addition | None = None
     lines: tuple[str, ...] = ()
+    unresolved: str | None = None
 
 
 UNKNOWN = Cause(
@@ -79,7 +81,8 @@ def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]
         why = "the registry refuses this node, or containerd sent it no credential"
         return Cause(why, "give pods a pull secret, or the node a credential with --registry-auth")
     if isinstance(error, UpstreamUnresolved):
-        return Cause("DNS gives this node no address for it", "check the name servers that peerd uses on this node")
+        why = "DNS gives this node no address for the registry, or for a host that it refers to"
+        return Cause(why, "check the name servers that peerd uses on this node", unresolved=error.host)
     if isinstance(error, UpstreamUnavailable):
         why = "this node cannot reach the registry, or gets errors from it"
         return Cause(why, "see the node's log, and check its firewall and proxy")

@@ -19,6 +19,10 @@ _LISTS = ("hosts", "upstream_allow")
 # A command in backticks needs its options.
 _COMMAND_OR_OPTION = re.compile(r"`[^`]*`|(?<![\w/-])--([a-z][a-z-]*)")
 
+# A pod's init container does this, because the node's own container may not write everywhere.
+_INSTALL = re.compile(r"run `peerd hosts install[^`]*`")
+_RESTART = "restart peerd's pod on this node"
+
 
 @dataclass(frozen=True, slots=True)
 class Release:
@@ -35,10 +39,10 @@ class Release:
 
 
 def worded(finding: Finding, release: Release | None) -> Finding:
-    """Under the chart, the finding with Helm values in place of options."""
+    """Under the chart, the finding with Helm values in place of options, and steps that work in a pod."""
     if release is None:
         return finding
-    advice = finding.advice and _COMMAND_OR_OPTION.sub(_helm_value, finding.advice)
+    advice = finding.advice and _COMMAND_OR_OPTION.sub(_helm_value, _INSTALL.sub(_RESTART, finding.advice))
     return replace(finding, seen=_COMMAND_OR_OPTION.sub(_helm_value, finding.seen), advice=advice)
 
 

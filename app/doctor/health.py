@@ -6,7 +6,7 @@ To add a kind of finding, add an entry to `Health.by_kind` and its name to `FIND
 import asyncio
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 
@@ -29,9 +29,11 @@ from app.doctor.watch import Disk, MirroringWatch
 from app.observability.metrics import Metrics
 from app.operations.items import CLUSTER_SECONDS
 from app.settings import Settings
+from app.upstream.policy import dns
 
 NEIGHBOUR_SECONDS = 10.0
 CERTIFICATE_SECONDS = 60.0
+DNS_SECONDS = 30.0
 
 JOINING_SECONDS = 60.0
 """How long a new node may be alone."""
@@ -74,6 +76,7 @@ class Health:
             if not self._settings.alone:
                 tasks.create_task(self._watch_neighbours(), name="checking neighbours")
             tasks.create_task(self._watch_certificate(), name="checking the certificate")
+            tasks.create_task(self._watch_dns(), name="checking DNS")
             with self._store.following_pulls(self._pulled):
                 yield
 
@@ -147,6 +150,14 @@ class Health:
             # An older node does not know the call, but it has answered.
             faults = {name: fault_of(error) for name, error in errors.items() if not isinstance(error, UnknownToNode)}
             self._neighbours.record({name: answer.unreachable for name, answer in answers.items()}, faults)
+
+    async def _watch_dns(self) -> None:
+        while True:
+            await asyncio.sleep(DNS_SECONDS)
+            for name in self.bypasses.unresolved():
+                with suppress(OSError):
+                    await dns.resolve(name, 443)
+                    self.bypasses.resolved(name)
 
     async def _watch_certificate(self) -> None:
         while files := self._settings.tls:

@@ -201,7 +201,7 @@ def check_mirror_file(facts: MirrorFileFacts, url: str) -> Finding:
     advice = f"run `peerd hosts install --hosts {facts.registry}`"
     if not facts.is_writable:
         folder = facts.file.parent.parent
-        advice = f"let peerd write to {folder}, or set --hosts-dir, then {advice}"
+        advice = f"let peerd write to {folder} of containerd's config_path, or set --hosts-dir, then {advice}"
     if facts.error is not None:
         return failed(subject, facts.error, "correct the file, then " + advice)
     if facts.hosts is None:

@@ -72,7 +72,7 @@ def test_overlapping_pulls_download_a_common_layer_once(supplied: int, counted: 
         (UpstreamForbidden("secret", reason="address"), "--upstream-allow"),
         (UpstreamUntrusted("secret"), "--upstream-ca"),
         (UpstreamRefused("secret", status=401), "pull secret"),
-        (UpstreamUnresolved("secret"), "DNS"),
+        (UpstreamUnresolved("secret", host="r.test"), "DNS"),
         (UpstreamDown("secret"), "cannot reach"),
         (Unobtainable("secret"), "--mirror-timeout"),
     ],

@@ -9,9 +9,10 @@ import pytest
 
 from app.calls.documents import NodeHealth
 from app.calls.nodes import UnknownToNode
-from app.doctor import health
+from app.doctor import causes, health
 from app.doctor.finding import warning
 from app.doctor.health import Health
+from app.errors import UpstreamUnresolved
 from app.observability.metrics import FINDING_KINDS, Metrics
 from app.settings import load_settings
 from app.swarm.client.peer_client import Unreachable
@@ -64,3 +65,20 @@ async def test_complaint_of_a_neighbour_is_a_finding_and_an_older_neighbour_is_n
             await asyncio.sleep(0)
         (finding,) = node.of_node().findings
     assert (finding.subject, "certificates" in finding.seen) == ("node b", True)
+
+
+async def test_finding_about_dns_ends_when_its_name_has_an_address(
+    node: Health, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def resolve(host: str, _port: int) -> None:
+        if host != "repaired.test":
+            raise OSError
+
+    monkeypatch.setattr(health, "DNS_SECONDS", 0)
+    monkeypatch.setattr(health.dns, "resolve", resolve)
+    for registry, host in (("a.test", "repaired.test"), ("b.test", "silent.test")):
+        node.bypasses.add(registry, causes.of_error(registry, UpstreamUnresolved("", host=host), ()))
+    async with node.watching():
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert [one.subject for one in node.of_node().findings] == ["b.test"]

@@ -51,10 +51,15 @@ def test_helm_command_keeps_other_values_and_passes_a_shell_unchanged() -> None:
 
 
 def test_advice_names_helm_values_under_the_chart_except_in_commands() -> None:
-    finding = warning("x", "seen", "set --hosts-dir and --node-name, or run `peerd hosts install --hosts x`")
+    finding = warning("x", "seen", "set --hosts-dir and --node-name, or run `peerd doctor --hosts x`")
     assert worded(finding, None) == finding
-    advice = "set peerd.containerd.hostsDir and --node-name, or run `peerd hosts install --hosts x`"
+    advice = "set peerd.containerd.hostsDir and --node-name, or run `peerd doctor --hosts x`"
     assert worded(finding, RELEASE) == replace(finding, advice=advice)
+
+
+def test_pod_is_restarted_to_install_mirror_files() -> None:
+    finding = failed("x", "seen", "correct the file, then run `peerd hosts install --hosts x`")
+    assert worded(finding, RELEASE).advice == "correct the file, then restart peerd's pod on this node"
 
 
 def test_text_of_another_node_cannot_control_the_terminal() -> None:

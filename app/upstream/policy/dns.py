@@ -76,11 +76,11 @@ class Lookups:
             async with asyncio.timeout_at(lookup.deadline):
                 found = await asyncio.shield(lookup.result)
         except TimeoutError as error:
-            raise UpstreamUnresolved(f"DNS did not answer for {host}") from error
+            raise UpstreamUnresolved(f"DNS did not answer for {host}", host=host) from error
         if isinstance(found, OSError):
-            raise UpstreamUnresolved(f"DNS has no address for {host}: {found.strerror}") from found
+            raise UpstreamUnresolved(f"DNS has no address for {host}: {found.strerror}", host=host) from found
         if not found:
-            raise UpstreamUnresolved(f"DNS has no address for {host}")
+            raise UpstreamUnresolved(f"DNS has no address for {host}", host=host)
         return found
 
     def _start(self, host: str, port: int) -> _Lookup:
