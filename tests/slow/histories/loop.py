@@ -1,6 +1,7 @@
 """One event loop for all nodes of a history, with virtual clocks and without threads."""
 
 import asyncio
+import itertools
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
@@ -40,11 +41,26 @@ def blocking(wait: Callable[[], Awaitable[Any]]) -> Any:
     return results.pop(0).result()
 
 
+class _Task(asyncio.Task[Any]):
+    """Its place in a set depends on its number instead of its address, so that each run of a seed is the same."""
+
+    def __init__(self, number: int, *arguments: Any, **options: Any) -> None:
+        self._number = number
+        super().__init__(*arguments, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class Loop(VirtualLoop):
     """Runs the functions of threads itself, and tells each process about its tasks, so that they can be killed."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self._task_numbers = itertools.count()
+
     def create_task(self, coro, *, name=None, context=None) -> asyncio.Task[Any]:
-        task = super().create_task(coro, name=name, context=context)
+        task = _Task(next(self._task_numbers), coro, loop=self, name=name, context=context)
         if (process := PROCESS.get() if context is None else context.get(PROCESS)) is not None:
             process.tasks[task] = None
             task.add_done_callback(process.tasks.pop)

@@ -10,12 +10,14 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 from urllib.parse import unquote
 
+from app import assembly
 from app.cache.table import NameTable
 from app.consent.records import Records
 from app.content.manifest_document import Platform
@@ -24,6 +26,7 @@ from app.http1 import Headers
 from app.server.messages import SLICE, BodyBrokenOff
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Answer, Hop
+from app.upstream.retry import RetryPolicy
 from app.upstream.transport.async_client import ControlClient, StreamedAnswer
 from peerd_gossip import Member, MemberState
 from tests.slow.histories.loop import PROCESS, blocking
@@ -279,6 +282,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _ask,
         "app.fetching.runs._RunTransfer._wait_for_turn": _take_turn,
+        "app.upstream.source.RetryPolicy": partial(RetryPolicy, rng=assembly._RANDOM),
         "app.upstream.source.Trust": lambda *_: None,
         "app.upstream.source.ControlClient": _RegistryClient,
         "app.upstream.source.ByteConnections": _RegistryClient,
