@@ -28,7 +28,7 @@ RENEW = _step("renew_password", then=5)
 
 
 def _moves_and_fails(tag: str) -> History:
-    return _history(_listed(tag), _step("push_and_fail", tag, then=12), TRY)
+    return _history(_listed(tag), _step("push_and_fail", tag), TRY)
 
 
 EXAMPLES = {
@@ -70,8 +70,7 @@ EXAMPLES = {
         _step("stop", ALL),
         _step("start", ALL, "20KiB", then=3),
         _listed(FILE),
-        _step("push_and_fail", FILE, then=12),
-        _step("suspend", then=8),
+        _step("push_and_fail", FILE),
         TRY,
     ),
     "cleanup-leaves-the-index": _history(
@@ -97,7 +96,7 @@ EXAMPLES = {
         TRY,
         has_small_tables=True,
     ),
-    "pod-starts-on-a-full-disk": _history(_listed(OPEN_INDEX, "x", None), _step("fill", "c", "full", then=2), TRY),
+    "pod-starts-on-a-full-disk": _history(_step("fill", "c", "full"), _listed(MODEL, "x", None), TRY),
     "entry-gets-its-digest": _history(
         _listed(OPEN), _step("delete", OPEN, then=5), PRESS, _step("pin", OPEN, then=8), _step("pin", OPEN, then=8)
     ),

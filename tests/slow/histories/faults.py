@@ -49,11 +49,11 @@ FAULTS = {
     "passing-401-is-for-ever": _fault(4, ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:")),
     "newest-name-wins": _fault(4, ("reading/resolver.py", "is_here(one) or any(", "True or any(")),
     "old-version-does-not-return": _fault(
-        4,
+        3,
         ("keeping/fetcher.py", " and await self.is_at_upstream(progress.goal)", ""),
         ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
     ),
-    "first-manifest-stands-for-all": _fault(3, ("keeping/parts.py", "for part in parts:", "for part in ():")),
+    "first-manifest-stands-for-all": _fault(2, ("keeping/parts.py", "for part in parts:", "for part in ():")),
     "any-platform-is-a-copy": _fault(3, ("keeping/versions.py", "one.content in (None, held.content)", "True")),
     "kept-names-are-trimmed": _fault(4, ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass")),
     "edit-is-a-removal": _fault(3, ("keeping/kept_list.py", " if not self._heirs(one)}", "}")),

@@ -328,6 +328,19 @@ class Keeping:
         # Nodes may rely on a damaged copy until its holder notices.
         self._destroyed -= {(one.name, tag) for one in self._machines if one in whole or one not in recorded}
 
+    def safely_ready(self, tag: str) -> list[tuple[Machine, Version]]:
+        """The ready copies of a tag, if neither a list nor a disk gives a reason to give one up."""
+        if not (self._world.is_settled and self._agreed(tag) and all(one.disk == "roomy" for one in self._machines)):
+            return []
+        able = [one for one in self._machines if one.process and not one.process.node.goals._holdings.excess_bytes]
+        return [(one, version) for one in able for version in self._ready(one) if version.tag == tag]
+
+    def check_still_kept(self, ready: list[tuple[Machine, Version]]) -> None:
+        """A version that has made room for a new one in vain must be kept again."""
+        for machine, version in ready:
+            if machine.has(version) and not self._copies(version.tag):
+                raise Violation(3, f"{machine.name} has given up {version} for one that upstream did not send")
+
     def _may_have_dropped(self, machine: Machine, tag: str) -> bool:
         return tag not in machine.listed or time.monotonic() - self._unlisted_at[machine.name, tag] < 30
 

@@ -119,7 +119,7 @@ class _Choices:
             (1, 2, [Step("damage", (node, one(("bytes", "length", "description", "kept")), tag))]),
             (0, 1, [Step("purge", (node, tag))]),
             (1, 1, [Step("suspend")]),
-            (0, 3, [Step("push_and_fail", (tag,), 8), Step("try_ready"), back_up]),
+            (0, 3, [Step("push_and_fail", (tag,)), Step("try_ready"), back_up]),
             (0, 2, [Step("push", (tag,), 1.5), Step("look_up", (node, tag), 0.05), outage, Step("try_ready"), back_up]),
             (1, 3, [Step("lose", (tag, one(("manifests", "blobs")))), fill, Step("free", (ALL,))]),
             (1, 3, [Step("renew_password", (), 5)]),

@@ -34,6 +34,9 @@ from tests.slow.histories.versions import (
 
 START_SECONDS = 4.0
 SETTLE_SECONDS_MAX = 60
+FAILING_SECONDS = 12.0
+"""Until a holder has noticed a new version, and has given up its download."""
+
 SUSPENDED_SECONDS = 86_400.0
 
 Statuses = list[int]
@@ -178,8 +181,11 @@ class World:
 
     async def push_and_fail(self, tag: str) -> None:
         """An outage begins when a node has read the name of the new version, and downloads its first bytes."""
+        ready = self.keeping.safely_ready(tag)
         self.upstream.push(tag)
         self.upstream.fails_in_download = True
+        await asyncio.sleep(FAILING_SECONDS)
+        self.keeping.check_still_kept(ready)
 
     async def lose(self, tag: str, what: str) -> None:
         """A cleanup deletes the untagged "manifests" of an image, or its "blobs", and leaves the tag."""
