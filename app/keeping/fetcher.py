@@ -164,7 +164,7 @@ class Fetcher:
                 await self._check_parts(progress, reference, str(found.digest))
                 return Sighting(str(found.digest), found.seen_at)
             case ImageReference():  # It cannot change, so one node is enough to notice its deletion.
-                is_in_doubt = progress.failures or progress.upstream != "available" or (held and held.is_deleted)
+                is_in_doubt = held is None or held.is_deleted or progress.failures or progress.upstream != "available"
                 if self._pull_through and (is_in_doubt or self._versions.list.is_first_holder(goal)):
                     await self._upstream.manifest_stat(reference.location)
                 await self._check_parts(progress, reference, str(reference.digest))

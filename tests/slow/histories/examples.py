@@ -100,6 +100,9 @@ EXAMPLES = {
     "entry-gets-its-digest": _history(
         _listed(OPEN), _step("delete", OPEN, then=5), PRESS, _step("pin", OPEN, then=8), _step("pin", OPEN, then=8)
     ),
+    "private-entry-gets-its-digest": _history(
+        _listed(CLOSED_INDEX, "x", None), _step("delete", CLOSED_INDEX, then=8), _step("pin", CLOSED_INDEX, then=4), TRY
+    ),
     "list-is-empty-for-a-moment": _history(
         _listed(OPEN), _step("delete", OPEN, then=5), _step("empty_list", ALL, then=5)
     ),
