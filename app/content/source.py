@@ -93,6 +93,14 @@ class Sink(Protocol):
         """Set the checksum (`hashing`, 32 bytes) of the whole chunk that contains the range; call it before `write`."""
 
 
+class NodeOffer(ABC):
+    """The offer of another node, of which gossip knows more."""
+
+    @abstractmethod
+    def is_verified(self) -> bool:
+        """Whether the node advertises the whole blob as verified against its digest."""
+
+
 class RunSink(Sink, ABC):
     """A sink for a chunk that can also take the chunks after it, as one *run* (`app.fetching.runs`).
 

@@ -15,14 +15,17 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
+from weakref import WeakSet
+
+from cachetools import LRUCache
 
 from app.cache.entry import Entry
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
-from app.content.source import Asker, Content, Offer, Sink, SourceKind, Want
+from app.content.source import Asker, Content, NodeOffer, Offer, Sink, SourceKind, Want
 from app.errors import (
     ContentChanged,
     ContentError,
@@ -70,6 +73,8 @@ UNWATCHED_ATTEMPTS_MAX = 256
 """How many requests are sent to upstream for bytes that no client waits for. Without a limit, an upstream that sends
 one byte and closes would be asked a million times. Peers do not count: a lease holder asks them again and again."""
 
+FROM_VERIFIED_MAX = 4096
+
 
 class Unwatched(FetchDeferred):
     """Upstream did not complete a chunk in UNWATCHED_ATTEMPTS_MAX requests, and no client waits for it."""
@@ -97,7 +102,9 @@ class Supply:
 
     Attributes:
         from_upstream: called with each range that upstream has sent.
-        suspects: content for which only upstream is asked, because data from peers may have failed verification.
+        suspects: content for which data from peers may have failed verification. Only upstream is asked for it, and
+            peers that have verified it, unless such a peer may be the cause.
+        from_verified: the blobs of which such a peer has sent bytes; and the entry, if that was its one more attempt.
     """
 
     asker: Asker
@@ -107,6 +114,9 @@ class Supply:
     tally: FetchCounter
     from_upstream: Callable[[Content, ByteRange], None]
     suspects: MutableMapping[ContentKey, None]
+    from_verified: MutableMapping[ContentKey, WeakSet[Entry]] = field(
+        default_factory=lambda: LRUCache(FROM_VERIFIED_MAX)
+    )
 
 
 class Transfer(Sink, ABC):
@@ -221,14 +231,25 @@ class Fetch(ABC):
             self.transfer.stop()
 
     def _offers(self) -> Iterator[Offer]:
-        is_suspect = is_lost(self.entry, self.first) or self.content.key in self._supply.suspects
         attempts = 0
         for offer in self._supply.asker.offers(self.content, self.first, self.want):
             attempts += offer.kind is SourceKind.UPSTREAM
             if attempts > UNWATCHED_ATTEMPTS_MAX and not (self.want.awaited and self.entry.readers):
                 raise Unwatched(f"no client waits for chunk {self.first}, and upstream did not complete it")
-            if not (is_suspect and offer.kind is SourceKind.PEER):
+            if offer.kind is not SourceKind.PEER or self._may_ask_peer(offer):
                 yield offer
+
+    def _may_ask_peer(self, offer: Offer) -> bool:
+        if is_lost(self.entry, self.first):
+            return False
+        if self.content.key not in self._supply.suspects:
+            return True
+        return self.entry in self._supply.from_verified.get(self.content.key, [self.entry]) and _is_verified(offer)
+
+    def _note_sender(self, offer: Offer) -> None:
+        key, known = self.content.key, self._supply.from_verified
+        if self.content.digest is not None and key not in known and _is_verified(offer):
+            known[key] = WeakSet([self.entry] if key in self._supply.suspects else [])
 
     async def _wait_for_download(self) -> None:
         """Wait for the download limit, unless the bytes are on this node. Their best source may change meanwhile."""
@@ -272,6 +293,7 @@ class Fetch(ABC):
             self.want.asked_for = True
             transfer.is_replaceable = False
         self.transfer, self._checked, self._slow_checks = transfer, (transfer.position, began), 0
+        self._note_sender(offer)
         try:
             with paced(transfer, limits, self.want) if is_long else nullcontext(transfer) as sink:
                 await offer.fetch(transfer.span, sink)
@@ -337,6 +359,10 @@ class Fetch(ABC):
         return Unobtainable(
             f"chunk {self.first} of {self.content.key} cannot be obtained: {len(problems)} sources failed{last}"
         )
+
+
+def _is_verified(offer: Offer) -> bool:
+    return isinstance(offer, NodeOffer) and offer.is_verified()
 
 
 def is_lost(entry: Entry, index: int) -> bool:

@@ -5,7 +5,9 @@ import gc
 import hashlib
 import os
 import threading
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,10 +15,10 @@ from app.cache.chunk_cache import TRUST_SECONDS
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.source import SourceKind
+from app.content.source import Content, NodeOffer, Offer, SourceKind
 from app.errors import DigestMismatch
 from app.fetching import proofs as proof
-from tests.content.core import CHUNK, Behaviour, FakeSource, good, pattern, read, running_core
+from tests.content.core import CHUNK, Behaviour, FakeOffer, FakeSource, good, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest
 
 DATA = pattern(6 * CHUNK + 100)
@@ -57,6 +59,38 @@ async def test_after_a_wrong_digest_only_upstream_is_used(tmp_path: Path) -> Non
         content, entry = core.content(DATA, digest=DIGEST)
         assert await core.read(content, entry) == DATA
         assert len(peers.fetched) == requests
+
+
+class _VerifiedOffer(FakeOffer, NodeOffer):
+    def is_verified(self) -> bool:
+        return True
+
+
+class VerifiedPeers(FakeSource):
+    def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
+        return (_VerifiedOffer(self, behaviour, content, chunk) for behaviour in list(self.behaviours))
+
+
+@pytest.mark.parametrize(("behaviour", "failures"), [(honest, 1), (consistent_liar, 2)])
+async def test_after_a_wrong_digest_verified_peers_get_one_attempt(
+    tmp_path: Path, behaviour: Any, failures: int
+) -> None:
+    unverified = FakeSource(DATA, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
+    verified, upstream = VerifiedPeers(DATA, [Behaviour(behaviour)], kind=SourceKind.PEER), FakeSource(DATA)
+    async with running_core(tmp_path, [unverified, verified, upstream]) as core:
+        for _ in range(failures):
+            with pytest.raises(DigestMismatch):
+                await core.read(*core.content(DATA, digest=DIGEST))
+        assert await core.read(*core.content(DATA, digest=DIGEST)) == DATA
+        assert bool(upstream.fetched) == (behaviour is consistent_liar)
+
+
+async def test_verified_peer_that_may_be_the_cause_gets_no_other_attempt(tmp_path: Path) -> None:
+    verified = VerifiedPeers(DATA, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
+    async with running_core(tmp_path, [verified, FakeSource(DATA)]) as core:
+        with pytest.raises(DigestMismatch):
+            await core.read(*core.content(DATA, digest=DIGEST))
+        assert await core.read(*core.content(DATA, digest=DIGEST)) == DATA
 
 
 async def test_peers_are_used_again_a_minute_after_a_wrong_digest(tmp_path: Path) -> None:

@@ -9,17 +9,20 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from app.cache import advertised
 from app.content.byte_range import ByteRange
-from app.content.source import RunSink, Sink, SourceKind
+from app.content.key import ContentKey
+from app.content.source import NodeOffer, RunSink, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.swarm.client.peer_client import ChunkRequest, Declined, Lane
 from app.swarm.client.peers import Peers
 from app.swarm.policy import Reply, ReplyKind
 from app.swarm.policy.watch import CHECK_SECONDS, RequestState, Watch, first_check_seconds
+from peerd_gossip import key_hash
 
 
 @dataclass(slots=True)
-class PeerOffer:
+class PeerOffer(NodeOffer):
     """A node that may have the chunk, or the chunk's home, which may grant a lease.
 
     `another` returns a node to ask instead if this one is slow, or None. The chunks before `run_stop` may be requested
@@ -44,6 +47,11 @@ class PeerOffer:
     def name(self) -> str:
         """The node's name."""
         return self.request.member.name
+
+    def is_verified(self) -> bool:
+        """See `NodeOffer`."""
+        holders = self.peers.gossip.holders(key_hash(advertised.whole(ContentKey(self.request.content))))
+        return any(member.name == self.name for member in holders)
 
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
         """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""
