@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, HeldListener
@@ -134,6 +135,7 @@ class ChunkCache:
         self._deleting: set[asyncio.Task[None]] = set()
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
+        self._unmoved: WeakValueDictionary[Path, Entry] = WeakValueDictionary()
         self._tasks = Tasks()
         self._is_handed_over = False
 
@@ -376,7 +378,8 @@ class ChunkCache:
             self.forget(known)
         if self._is_handed_over:
             raise OSError("another process has taken over the cache")
-        entry = Entry.create(meta, self.layout.content(meta.key))
+        self._vacate(folder := self.layout.content(meta.key))
+        entry = Entry.create(meta, folder)
         entry.last_read = self.clock()
         self._add(entry)
         if entry.whole:  # An empty file is complete at once.
@@ -561,8 +564,14 @@ class ChunkCache:
             log.warning(
                 "%s was verified but could not be moved: %s; it is hashed again after a restart", meta.key, error
             )
+            if entry.folder is not None:
+                self._unmoved[entry.folder] = entry
+
+    def _vacate(self, folder: Path) -> None:
+        """Take a folder from a verified entry that could not leave it. That entry keeps its file open instead."""
+        if (entry := self._unmoved.pop(folder, None)) is not None and entry.folder == folder:
             before = entry.held_bytes
-            entry.detach()  # A new entry may be created under the old key, which has this folder.
+            entry.detach()
             self._count(entry, entry.held_bytes - before)
 
     def forget(self, entry: Entry) -> int:
