@@ -83,7 +83,7 @@ class Flights:
         self._fills: dict[Entry, dict[int, Fill]] = {}
         self._aside: dict[tuple[Entry, int], Fill] = {}
         self._waited: weakref.WeakKeyDictionary[Entry, int] = weakref.WeakKeyDictionary()
-        self._failed: TTLCache[ContentKey, None] = TTLCache(math.inf, FAILED_SECONDS, cache.clock)
+        self._failed: TTLCache[ContentKey, PeerdError] = TTLCache(math.inf, FAILED_SECONDS, cache.clock)
         self._on_committed = on_committed
         self._on_changed = on_changed
 
@@ -162,7 +162,7 @@ class Flights:
         """
         if fill.error is not None and not isinstance(fill.error, FetchDeferred):
             if same_access(fill.location, content.location):
-                self._failed[content.key] = None
+                self._failed[content.key] = fill.error
                 raise anew(fill.error)
             log.debug("chunk %d of %s is requested again with other credentials", fill.index, content.key)
         return self.join(content, fill.entry, fill.index, Want(awaited=True, until=until))
@@ -230,6 +230,10 @@ class Flights:
         run = self._owner(entry, index)
         has_moved = entry.has(index) if run is None else run.is_writing or run.want.elsewhere + run.want.waited > 0
         return has_moved and entry.meta.key not in self._failed
+
+    def recent_failure(self, key: ContentKey) -> PeerdError | None:
+        """The error with which a fetch of this content has failed a client lately."""
+        return self._failed.get(key)
 
     def suspect(self, key: ContentKey) -> None:
         """Ask only upstream for this content for a while, because data from peers may have failed verification."""

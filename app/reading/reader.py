@@ -11,6 +11,7 @@ import asyncio
 import logging
 import weakref
 from collections.abc import AsyncGenerator
+from contextlib import ExitStack, aclosing
 from typing import Self
 
 from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
@@ -19,7 +20,7 @@ from app.cache.layout import PRESENT, Meta
 from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
 from app.content.source import Content, Want
-from app.errors import DigestMismatch
+from app.errors import DigestMismatch, PeerdError
 from app.fetching.flights import Flights
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
@@ -127,6 +128,34 @@ class Reading:
                         else:
                             fill = flights.again(content, fill, cursor.reach)
                     entry.touch(index, index + 1, reader.cache.clock())
+
+    async def slices_together(self, wanted: ByteRange) -> AsyncGenerator[Slice, None]:
+        """As `slices`, but gets all bytes before it yields any. For short ranges, because their chunks stay pinned."""
+        pieces: list[Slice] = []
+        position = wanted.start
+        with ExitStack() as pins:
+            async with aclosing(self.slices(wanted)) as slices:
+                async for piece in slices:
+                    chunks = ByteRange(position, position + piece.count).chunks(self.entry.meta.chunk_size)
+                    pins.enter_context(self.entry.pinned(chunks.start, chunks.stop))
+                    pieces.append(piece)
+                    position += piece.count
+            for piece in pieces:
+                yield piece
+
+    def expected_failure(self, wanted: ByteRange) -> PeerdError | None:
+        """If `wanted` needs a fetch: the error with which one for this content has failed a client lately."""
+        failure = self._reader.flights.recent_failure(self.content.key)
+        return None if failure is None or self._first_missing(wanted) is None else failure
+
+    async def fetch_first_missing(self, wanted: ByteRange) -> None:
+        """Wait for the first chunk of `wanted` that is not cached. Raises the errors of `slices`."""
+        if (index := self._first_missing(wanted)) is not None:
+            await self._reader.flights.landed(self.content, self.entry, index)
+
+    def _first_missing(self, wanted: ByteRange) -> int | None:
+        chunks = wanted.chunks(self.entry.meta.chunk_size)
+        return next((index for index in chunks if not self.entry.has(index)), None)
 
     def _slice_chunks(self, *, is_prefetched: bool) -> int:
         """The longest slice. Runs that follow this client move on only between two slices."""

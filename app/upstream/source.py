@@ -30,6 +30,7 @@ from app.errors import (
     RangesUnsupported,
     SourceUnavailable,
     UpstreamDown,
+    UpstreamRejected,
     UpstreamUnavailable,
 )
 from app.http1 import Pool, Response
@@ -305,10 +306,9 @@ class UpstreamSource:
         except PeerdError as error:
             # The remembered location may be the cause, so the next attempt starts at the client's own URL.
             self._locations.forget(location, ignores_ranges=isinstance(error, RangesUnsupported) and not sent_range)
-            # A retry or a peer that has the chunk by now may succeed. Only a busy upstream must not be retried.
-            if not isinstance(error, UpstreamUnavailable) or error.retry_after_seconds is not None:
-                raise
-            raise SourceUnavailable(str(error)) from error
+            if _is_worth_a_retry(error, location):
+                raise SourceUnavailable(str(error)) from error
+            raise
 
     async def _ask(self, location: Location, send: Send, budget: RetryBudget, *, client_only: bool = False) -> Answer:
         """Request a blob or file, and remember its location. `client_only` as in `stat`."""
@@ -327,3 +327,10 @@ class UpstreamSource:
         if isinstance(location, FileAtUrl):
             return [replace(self._guard.url(location.url), headers=location.headers)]
         return await self._registry.urls(location)
+
+
+def _is_worth_a_retry(error: PeerdError, location: Location) -> bool:
+    """Whether another attempt at a transfer may succeed. A busy upstream has had its retries."""
+    if isinstance(error, UpstreamRejected) and isinstance(location, FileAtUrl) and location.is_signed:
+        return False  # S3 and Google Cloud Storage answer 400 to some expired signatures.
+    return isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is None

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 Headers = Sequence[tuple[bytes, bytes]]
 
 _CONTAINERD = b"containerd/"
+# Older releases of overlaybd send the name of their HTTP library.
+_OVERLAYBD = (b"overlaybd", b"PhotonLibOS_HTTP", b"EASE/")
 _FROM_THE_START = re.compile(rb"bytes=0+-\d*", re.IGNORECASE)
 
 LIBRARY_HEADER = b"docker-distribution-api-version"
@@ -49,6 +51,11 @@ def logs_in(headers: Headers) -> bool:
 def is_containerd(headers: Headers) -> bool:
     """Whether containerd sent the request."""
     return _first(headers, b"user-agent").startswith(_CONTAINERD)
+
+
+def is_overlaybd(headers: Headers) -> bool:
+    """Whether overlaybd sent the request. It never falls back from its proxy, but follows a redirect."""
+    return _first(headers, b"user-agent").startswith(_OVERLAYBD)
 
 
 def is_ollama(headers: Headers) -> bool:

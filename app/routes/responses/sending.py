@@ -19,13 +19,13 @@ from app.consent.access import Access
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
-from app.errors import PeerdError, Unobtainable
+from app.errors import PeerdError, Unobtainable, UpstreamRefused, UpstreamRejected
 from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
-from app.reading.library import Found, Library
+from app.reading.library import Found, Library, Readable
 from app.reading.reader import Reading
-from app.routes.responses.clients import falls_back
+from app.routes.responses.clients import Headers, falls_back, is_overlaybd
 from app.routes.responses.http_range import ByteRanges, RequestedRange, resolve
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.server.messages import BodyBrokenOff, Send, send_slice
@@ -36,6 +36,9 @@ HEAD_SECONDS = 20.0
 """When a client that can fall back gets the head, although the first bytes are still in flight. containerd waits 30 s
 for a head, but minutes within a body. In an overloaded crowd, many would otherwise ask the registry at once. If these
 bytes are not arriving, it gets an error instead, because it does not fall back after a head."""
+
+TOGETHER_BYTES_MAX = 2 << 20
+"""overlaybd gets the head of a range up to this size only when the node has all of it. Containers read less at once."""
 
 CACHE_STATUS = {
     SourceKind.CACHE: "peerd; hit",
@@ -175,7 +178,11 @@ class FoundContent:
             first: Slice | None = None
             parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
             if wanted:
-                slices = await stack.enter_async_context(aclosing(readable.slices(wanted[0])))
+                if self.kind == "file" and ranges is not None:
+                    slices = await _slices_of_file(readable, ranges[0], scope["headers"])
+                else:
+                    slices = readable.slices(wanted[0])
+                await stack.enter_async_context(aclosing(slices))
                 first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
                 if first is None and isinstance(readable, Reading) and not readable.is_arriving():
                     raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
@@ -212,6 +219,21 @@ class FoundContent:
                 transfers=self.transfers,
                 life=stack.pop_all(),
             )
+
+
+async def _slices_of_file(readable: Readable, wanted: ByteRange, headers: Headers) -> AsyncGenerator[Slice, None]:
+    """The slices of a range, such that an expired credential ends in a status, and not in an aborted body.
+
+    Clients renew a token or a signature after an error status, but repeat an aborted request unchanged. If it begins in
+    a cached chunk, it would be aborted again and again.
+    """
+    if not isinstance(readable, Reading):
+        return readable.slices(wanted)
+    if is_overlaybd(headers) and len(wanted) <= TOGETHER_BYTES_MAX:
+        return readable.slices_together(wanted)
+    if isinstance(readable.expected_failure(wanted), UpstreamRefused | UpstreamRejected):
+        await readable.fetch_first_missing(wanted)
+    return readable.slices(wanted)
 
 
 def _whole(size: int | None) -> list[ByteRange | None]:
