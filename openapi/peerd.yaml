@@ -582,6 +582,7 @@ paths:
             Content-Range: { $ref: "#/components/headers/ContentRange" }
           content: *ranged_content
         "304": { $ref: "#/components/responses/NotModified" }
+        "307": { $ref: "#/components/responses/Detour" }
         "400": { $ref: "#/components/responses/BadUrl" }
         "401": { $ref: "#/components/responses/UpstreamUnauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
@@ -604,6 +605,7 @@ paths:
           description: The file exists.
           headers: *file_headers
         "304": { $ref: "#/components/responses/NotModified" }
+        "307": { $ref: "#/components/responses/Detour" }
         "400": { $ref: "#/components/responses/BadUrl" }
         "401": { $ref: "#/components/responses/UpstreamUnauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
@@ -1902,6 +1904,15 @@ components:
                 message: internal error in peerd; see the node's log
                 detail: null
 
+    Detour:
+      description: |
+        Only for overlaybd, which the node recognises by its `User-Agent`: the node may not or cannot fetch the file, so overlaybd
+        must ask upstream itself.
+      headers:
+        <<: *common_headers
+        Location:
+          description: The URL after `/blobs/`.
+          schema: { type: string }
     BadUrl:
       description: The part after `/blobs/` is not a valid URL, or there are more than 1,024 ranges.
       headers: *common_headers

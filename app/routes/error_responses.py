@@ -4,7 +4,8 @@ Under `/v2`, errors are OCI documents (distribution-spec, Error Codes). Most cli
 and then fall back to the registry. containerd falls back after any status, and may report this node's error as that of
 the pull, so it gets the cause (`_reports_error`). That is never a 408 or 429, which it retries immediately at the same
 host. After a 401 with a challenge, it retries once with the pod's credential. On other paths, errors are problem
-documents (RFC 9457). If upstream refuses a request, they have upstream's own status.
+documents (RFC 9457). If upstream refuses a request, they have upstream's own status. overlaybd gets a
+redirect instead of this node's own errors (`app.routes.responses.detours`).
 """
 
 import http
@@ -18,6 +19,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import Message, Receive, Scope, Send
 
 from app.content.byte_range import ContentRange
+from app.content.location import FileAtUrl
 from app.errors import (
     BadRequest,
     ContentChanged,
@@ -30,8 +32,9 @@ from app.errors import (
     UpstreamUntrusted,
 )
 from app.observability.request import CORRELATION_ID, shown_path
+from app.routes import file_url
 from app.routes.node import node_of
-from app.routes.responses.clients import asks_registry_next, is_containerd, logs_in
+from app.routes.responses.clients import asks_registry_next, is_containerd, is_overlaybd, logs_in
 from app.server.messages import REASON
 from app.upstream import challenges
 
@@ -77,6 +80,8 @@ def is_mirror(request: Request) -> bool:
 
 def answer_error(request: Request, error: PeerdError) -> Response:
     """The response to a request that failed before its first byte. Also logs errors that an operator should see."""
+    if (redirect := _detour(request, error)) is not None:
+        return redirect
     answer = _answer(request, error)
     if is_mirror(request):
         if is_containerd(request.scope["headers"]):
@@ -99,6 +104,15 @@ def answer_error(request: Request, error: PeerdError) -> Response:
             extra={"status": answer.status_code, "correlationid": request.scope[CORRELATION_ID]},
         )
     return answer
+
+
+def _detour(request: Request, error: PeerdError) -> Response | None:
+    scope = request.scope
+    is_lazy_read = scope["path"].startswith(file_url.PREFIX) and is_overlaybd(scope["headers"])
+    if not is_lazy_read or isinstance(error, BadRequest):
+        return None
+    location = FileAtUrl(file_url.upstream_url(scope["raw_path"], scope["query_string"]))
+    return node_of(request).detours.redirect(location, error)
 
 
 def _answer(request: Request, error: PeerdError) -> Response:

@@ -1,13 +1,8 @@
-"""The file proxy: `/blobs/<URL>`, for overlaybd and all other HTTP clients.
-
-The URL after `/blobs/` is used byte for byte, including its query string: a changed escape would invalidate a
-signature.
-"""
+"""The file proxy: `/blobs/<URL>`, for overlaybd and all other HTTP clients."""
 
 import re
 from collections.abc import Mapping
 from typing import NotRequired, TypedDict, Unpack
-from urllib.parse import unquote, urlsplit
 
 from fastapi import Request
 from starlette.responses import Response
@@ -15,20 +10,17 @@ from starlette.responses import Response
 from app.consent.access import Access
 from app.content.location import FileAtUrl
 from app.content.url_digest import digest_in_url
-from app.errors import BadRequest, RangeNotSatisfiable
+from app.errors import RangeNotSatisfiable
 from app.reading.library import Found, Library
 from app.routes.error_responses import problem
+from app.routes.file_url import upstream_url
 from app.routes.node import node_of
 from app.routes.responses import conditions
+from app.routes.responses.clients import is_overlaybd
 from app.routes.responses.http_range import parse_range
 from app.routes.responses.sending import FoundContent
 
-_PREFIX = "/blobs/"
-_ESCAPED_URL = re.compile(r"https?(?::|%3a)%2f", re.IGNORECASE)
-# Proxies merge the slashes. boto3 also escapes the colons of an endpoint, but nothing else.
-_BEGINNING = re.compile(r"(https?)(?::|%3a)/{1,2}(?!/)([^/]*)", re.IGNORECASE)
 _AZURE_VERSION = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_URL_LENGTH_MAX = 16 << 10
 _DEFAULT_TYPE = "application/octet-stream"
 
 
@@ -52,7 +44,10 @@ async def get_file(request: Request, *, authorization: str | None, **asked: Unpa
     location = FileAtUrl(
         url, digest_in_url(url, registry_hosts=node.access.registry_hosts), authorization, headers=headers
     )
-    found = await node.access.find(location)
+    if is_overlaybd(request.scope["headers"]):
+        found = await node.detours.unless_failed(location, node.access.find)
+    else:
+        found = await node.access.find(location)
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
     asked["range_"] = request.headers.get("x-ms-range", asked["range_"])
@@ -103,29 +98,3 @@ async def answer_file(
     node.shortcut.remember(request, content)
     is_same = conditions.if_range_holds(asked["if_range"], etag, stat.last_modified)
     return await content.respond(parse_range(asked["range_"]) if is_same else None, request.scope)
-
-
-def upstream_url(raw_path: bytes, query: bytes) -> str:
-    """The URL in a request target that begins with `/blobs/`. Raises BadRequest.
-
-    The URL may be escaped as a whole, and a proxy may have changed `http://` to `http:/`.
-    """
-    text = raw_path.decode("ascii")[len(_PREFIX) :].removeprefix("/")
-    query_text = query.decode("ascii")
-    if _ESCAPED_URL.match(text):
-        text = unquote(text)
-    if beginning := _BEGINNING.match(text):
-        text = f"{beginning[1]}://{re.sub('%3a', ':', beginning[2], flags=re.IGNORECASE)}{text[beginning.end() :]}"
-    url = f"{text}?{query_text}" if query_text else text
-    if len(url) > _URL_LENGTH_MAX:
-        raise BadRequest(f"the URL after /blobs/ is longer than {_URL_LENGTH_MAX} bytes")
-    if any(character <= " " or character == "\x7f" or character > "~" for character in url):
-        raise BadRequest("the URL after /blobs/ contains spaces, control or non-ASCII characters; escape them with %")
-    try:
-        parts = urlsplit(url)
-        host, _ = parts.hostname, parts.port
-    except ValueError as error:
-        raise BadRequest(f"the URL after /blobs/ cannot be parsed: {error}") from None
-    if parts.scheme.lower() not in ("http", "https") or not host:
-        raise BadRequest("expected an http or https URL after /blobs/, as in /blobs/https://host/path")
-    return url

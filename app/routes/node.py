@@ -21,6 +21,7 @@ from app.observability.recent_errors import RecentErrors
 from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
+from app.routes.responses.detours import Detours
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.shortcut import Shortcut
 from app.server.certificates import Certificates
@@ -60,6 +61,7 @@ class Node:
     state: Literal["starting", "ready", "draining"] = "starting"
     containerd_asked_at: float | None = None
     logins: Logins = field(default_factory=Logins)
+    detours: Detours = field(default_factory=Detours)
 
 
 def node_of(request: Request) -> Node:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.routes.files import upstream_url
+from app.routes.file_url import upstream_url
 
 
 @pytest.mark.parametrize(

@@ -19,13 +19,14 @@ from app.consent.access import Access
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
-from app.errors import PeerdError, Unobtainable, UpstreamRefused, UpstreamRejected
+from app.errors import PeerdError, Unobtainable, UpstreamRefused, UpstreamRejected, anew
 from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
 from app.reading.library import Found, Library, Readable
 from app.reading.reader import Reading
 from app.routes.responses.clients import Headers, falls_back, is_overlaybd
+from app.routes.responses.detours import is_bypass
 from app.routes.responses.http_range import ByteRanges, RequestedRange, resolve
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.server.messages import BodyBrokenOff, Send, send_slice
@@ -229,9 +230,13 @@ async def _slices_of_file(readable: Readable, wanted: ByteRange, headers: Header
     """
     if not isinstance(readable, Reading):
         return readable.slices(wanted)
-    if is_overlaybd(headers) and len(wanted) <= TOGETHER_BYTES_MAX:
-        return readable.slices_together(wanted)
-    if isinstance(readable.expected_failure(wanted), UpstreamRefused | UpstreamRejected):
+    failure = readable.expected_failure(wanted)
+    if is_overlaybd(headers):
+        if failure is not None and is_bypass(failure):
+            raise anew(failure)  # It is redirected at once, instead of after the same retries.
+        if len(wanted) <= TOGETHER_BYTES_MAX:
+            return readable.slices_together(wanted)
+    if isinstance(failure, UpstreamRefused | UpstreamRejected):
         await readable.fetch_first_missing(wanted)
     return readable.slices(wanted)
 
