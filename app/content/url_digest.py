@@ -25,8 +25,8 @@ _STORAGE_ACCOUNT = re.compile(
 
 # distribution, registry/storage/paths.go: blobDataPathSpec, below a container or path segment that Azure prepends.
 _STORAGE_PATH = re.compile(r"(?:/[^/]*)?//?docker/registry/v2/blobs/sha256/([0-9a-f]{2})/([0-9a-f]{64})/data")
-# distribution-spec, "Pulling blobs".
-_BLOB_PATH = re.compile(r"/v2/[a-z0-9][a-z0-9._/-]*/blobs/([a-z0-9]+:[0-9a-f]+)")
+# distribution-spec, "Pulling blobs". No segment begins with a dot: `..` would lead to any file of the host.
+_BLOB_PATH = re.compile(r"/v2/(?:[a-z0-9][a-z0-9._-]*/)+blobs/([a-z0-9]+:[0-9a-f]+)")
 _UNSENDABLE = re.compile(r"[^\x21-\x7e]")
 
 
@@ -61,6 +61,11 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
         claims = {unquote(value) for name, _, value in pairs if name == "d"}
         return Digest.if_valid(claims.pop()) if len(claims) == 1 else None
     return None
+
+
+def is_blob_url(url: str) -> bool:
+    """Whether `url` has the path with which a registry's API serves a blob."""
+    return _BLOB_PATH.fullmatch(urlsplit(url).path) is not None
 
 
 def is_at_registry(url: str, *, registry_hosts: Collection[str]) -> bool:

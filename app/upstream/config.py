@@ -5,6 +5,7 @@ registries are allowed.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from app.settings.registry_hosts import RegistryHosts, RegistryTls
 from app.upstream.policy.guard import HostPattern, Policy
 from app.upstream.policy.proxies import Proxies
 from app.upstream.policy.trust import ReadRegistryTls
-from app.upstream.policy.url import UpstreamUrl, literal
+from app.upstream.policy.url import Origin, UpstreamUrl, literal
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,10 @@ class RegistryNames:
         self._allowed_registries = self.listed if mirrored and "_default" not in mirrored else None
         option_hosts = frozenset((url.origin.host, url.origin.port) for url in self._option_urls(config))
         self.policy = Policy(tuple(map(HostPattern.parse, config.allow)), option_hosts, config.deny_unlisted)
+        self._listed_bases: dict[str, UpstreamUrl] = {}
+        for name in sorted(self.listed):
+            with suppress(BadRequest, UpstreamForbidden):  # Requests on /v2 report such a name.
+                self._listed_bases[name] = self.base(name)
 
     def base(self, registry: str) -> UpstreamUrl:
         """The URL below which `registry` has its `/v2/`. Never blocks.
@@ -114,8 +119,12 @@ class RegistryNames:
         return url
 
     def origins(self) -> frozenset[str]:
-        """Schemes and hosts of `--registry`, as written in URLs, for `app.content.url_digest`."""
-        return frozenset(f"{url.origin.scheme}://{url.netloc.lower()}" for url in self._bases.values())
+        """Schemes and hosts of the listed registries, as written in URLs, for `app.content.url_digest`."""
+        return frozenset(f"{url.origin.scheme}://{url.netloc.lower()}" for url in self._listed_bases.values())
+
+    def name_at(self, origin: Origin) -> str | None:
+        """The listed registry that this server is, if any."""
+        return next((name for name, url in self._listed_bases.items() if url.origin == origin), None)
 
     def _option_urls(self, config: UpstreamConfig) -> Iterator[UpstreamUrl]:
         """The servers that options name, and which are therefore allowed."""

@@ -23,6 +23,7 @@ from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
+from app.content.url_digest import is_blob_url
 from app.errors import (
     ContentChanged,
     ContentUnknown,
@@ -42,7 +43,7 @@ from app.upstream.messages import Answer, Hop, Send, failure, sending
 from app.upstream.policy.dns import Lookups, Resolve, resolve
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.trust import Trust
-from app.upstream.policy.url import UpstreamUrl
+from app.upstream.policy.url import RegistryAt, UpstreamUrl
 from app.upstream.redirects import Locations, ask, request_hash
 from app.upstream.registry import Registry
 from app.upstream.retry import RetryBudget, RetryPolicy
@@ -74,9 +75,10 @@ class UpstreamSource:
     _client: ControlClient
     _connections: ByteConnections
     _retries: RetryPolicy
-    registry_hosts: frozenset[str]
+    _names: RegistryNames
 
     def __post_init__(self) -> None:
+        self.registry_hosts = self._names.origins()
         self.is_trusted = self._registry.is_trusted
         self.node_secret = self._registry.node_secret
         self.list_page = self._registry.list_page
@@ -134,7 +136,7 @@ class UpstreamSource:
             tokens = Tokens(client, guard, credentials, retries.clock)
             hosts = Followed(config.registry_hosts, mirror_files, time.monotonic)
             registry = Registry(names, hosts, guard, tokens, client, retries)
-            yield cls(registry, tokens, guard, client, connections, retries, names.origins())
+            yield cls(registry, tokens, guard, client, connections, retries, names)
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
@@ -325,8 +327,15 @@ class UpstreamSource:
 
     async def _urls(self, location: Requested) -> list[UpstreamUrl]:
         if isinstance(location, FileAtUrl):
-            return [replace(self._guard.url(location.url), headers=location.headers)]
+            return [self._file_url(location)]
         return await self._registry.urls(location)
+
+    def _file_url(self, location: FileAtUrl) -> UpstreamUrl:
+        """A client's URL. At a listed registry, it has the TLS settings that this registry has on `/v2`."""
+        url = replace(self._guard.url(location.url), headers=location.headers)
+        if (name := self._names.name_at(url.origin)) is None:
+            return url
+        return replace(url, registry=RegistryAt(name, url.origin, is_pull=is_blob_url(location.url)))
 
 
 def _is_worth_a_retry(error: PeerdError, location: Location) -> bool:

@@ -108,6 +108,12 @@ def test_origins_of_registries() -> None:
     assert names.origins() == {"http://example.local:5500", "https://b.example"}
 
 
+def test_origins_include_mirrored_registries() -> None:
+    hosts = ("harbor.corp:8443", "http://plain.corp", "https://docker.io", "_default")
+    origins = RegistryNames(UpstreamConfig(hosts=hosts)).origins()
+    assert origins == {"https://harbor.corp:8443", "http://plain.corp", "https://registry-1.docker.io"}
+
+
 @pytest.mark.parametrize(
     "config",
     [

@@ -12,6 +12,7 @@ import pytest
 from app.concurrency import followed
 from app.configured import opened_upstream
 from app.containerd.mirrors.servers import registry_tls
+from app.content.location import FileAtUrl
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
 from app.settings import load_settings
 from app.settings.registry_hosts import RegistryTls
@@ -21,7 +22,7 @@ from app.upstream.policy.url import Origin, RegistryAt
 from app.upstream.source import UpstreamSource
 from tests.upstream.certificates import Authority
 from tests.upstream.connecting import FakeDns, failures
-from tests.upstream.conversation import listening, response, upstream
+from tests.upstream.conversation import listening, response, serving, upstream
 from tests.upstream.reading import VirtualTime, content, fetch
 from tests.upstream.registry import BLOB, DIGEST, Registry, TokenServer, blob
 
@@ -82,9 +83,33 @@ async def test_settings_and_their_connections_serve_nothing_else(
         await pull(source)
         with pytest.raises(UpstreamUnavailable):
             await pull(source, "other.test")
-        await failures(source, f"https://{registry.netloc}/v2/test/app/blobs/{DIGEST}")
         assert len(registry.asked) == 2
         await pull(source)
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+async def test_url_has_the_ca_only_of_a_listed_registry(open_source, write, authority, tmp_path, is_listed) -> None:
+    write(f'ca = "{authority.ca}"')
+    async with upstream(serving(BLOB, ETag='"1"'), ssl=authority.server(HOST)) as registry:
+        registries = {"reg.test": f"https://{registry.netloc}"} if is_listed else {}
+        read = partial(registry_tls, [tmp_path])
+        source = await open_source(UpstreamConfig(registries, allow=(HOST,), registry_tls=read))
+        url = f"https://{registry.netloc}/storage/layer"
+        if is_listed:
+            assert (await source.stat(FileAtUrl(url))).size == len(BLOB)
+        else:
+            await failures(source, url)
+
+
+async def test_url_gets_the_client_certificate_only_for_a_blob(open_source, write, authority, tmp_path) -> None:
+    write(f'ca = "{authority.ca}"\nclient = "{authority.issue("node")}"')
+    async with upstream(serving(BLOB, ETag='"1"'), ssl=authority.server(HOST, clients_of=authority)) as registry:
+        url = f"https://{registry.netloc}"
+        source = await open_source(UpstreamConfig({"reg.test": url}, registry_tls=partial(registry_tls, [tmp_path])))
+        assert (await source.stat(FileAtUrl(f"{url}/v2/test/app/blobs/{DIGEST}"))).size == len(BLOB)
+        for path in ("/v2/_catalog", f"/v2/a/../../admin/blobs/{DIGEST}"):
+            await failures(source, url + path)
+        assert len(registry.asked) == 1
 
 
 async def test_each_client_certificate_is_tried(source_for, write, authority: Authority, tmp_path: Path) -> None:

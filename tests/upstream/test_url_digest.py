@@ -65,6 +65,7 @@ def test_trusted_digest(url: str) -> None:
         pytest.param(
             f"https://example.local:5500/v2/test/app/blobs/sha256:{HEX}", id="a named registry, another scheme"
         ),
+        pytest.param(f"http://example.local:5500/v2/a/../../files/blobs/sha256:{HEX}", id="a path out of the API"),
         pytest.param(f"https://me.azurecr.io/?d=sha256:{HEX}\n", id="a line end"),
         pytest.param(f"https://[me.azurecr.io/?d=sha256:{HEX}", id="invalid URL"),
         pytest.param("", id="nothing"),

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -98,6 +98,8 @@ class Trust:
 
     def _load(self, registry: RegistryAt) -> ClientTls:
         settings = self._read(registry.name, registry.origin.host, registry.origin.port)
+        if not registry.is_pull:
+            settings = replace(settings, client=())
         if settings == RegistryTls():
             return self._usual
         files = [*settings.ca, *(file for pair in settings.client for file in pair)]

@@ -62,10 +62,14 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class RegistryAt:
-    """A registry by the name that clients use, and the server at which this node reaches it."""
+    """A registry by the name that clients use, and the server at which this node reaches it.
+
+    `is_pull`: whether the request is for a part of an image. Only then may this node show a client certificate.
+    """
 
     name: str
     origin: Origin
+    is_pull: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +84,7 @@ class UpstreamUrl:
         referrer: the listed registry that redirected to this URL, which may then have a private address (see `guard`).
             The URL's own origin if one of containerd's mirror files names it.
         registry: the registry whose API this URL belongs to, or that led to it by redirects or as its token server.
-            Its TLS settings apply (see `trust`). None for a URL that a client chose.
+            Its TLS settings apply (see `trust`). None for a client's URL at any other host.
         headers: further headers of each request. Only redirects within the origin keep them.
     """
 
