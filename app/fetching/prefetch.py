@@ -4,7 +4,8 @@ Each file is prefetched only once at a time, and the files of a host share a few
 whole file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues
 for a while after the last client has left. It waits while unread chunks fill its room (`cursors`), and as background
 work while clients need the link (`background`). It stops when the file is complete, when it no longer fits, when a
-chunk cannot be obtained, or when nobody has read the file for a while.
+chunk cannot be obtained, or when nobody has read the file for a while. If upstream refuses its credential, it continues
+with that of the next client who has another: tokens and signatures expire.
 
 If no other node fetches the file, prefetching goes on from the client's latest read. Otherwise the `Asker` chooses the
 chunks, because nodes need different ones to exchange. Only a file that is read whole or in sequence is fetched in runs:
@@ -24,8 +25,9 @@ from dataclasses import dataclass
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
+from app.content.location import Location, same_access
 from app.content.source import Asker, Content, Want
-from app.errors import FetchDeferred
+from app.errors import FetchDeferred, UpstreamRefused, UpstreamRejected
 from app.fetching.fetch import LOOK_SECONDS, Unwatched
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
@@ -63,12 +65,34 @@ def _is_postponed(fill: Fill) -> bool:
     return isinstance(fill.error, FetchDeferred) and not isinstance(fill.error, Unwatched)
 
 
+def _is_refused(fill: Fill) -> bool:
+    return isinstance(fill.error, UpstreamRefused | UpstreamRejected)
+
+
+def _access_hash(location: Location | None) -> int:
+    """Identifies a location with its credential, which must not stay in memory."""
+    return hash(None if location is None else (location, location.authorization))
+
+
+@dataclass(frozen=True, slots=True)
+class _Stop:
+    """When the prefetching of a file has failed. `refused` is an `_access_hash`, if a credential was the cause."""
+
+    at: float
+    refused: int | None = None
+
+    def holds_for(self, content: Content, now: float) -> bool:
+        is_renewed = self.refused is not None and self.refused != _access_hash(content.location)
+        return now - self.at < RETRY_SECONDS and not is_renewed
+
+
 @dataclass(slots=True)
 class _Plan:
     """The prefetching of one file.
 
     Attributes:
         content: as its first client requested it, or else as background work did, which may use only peers.
+        latest: as the latest client requested it, who may have a newer credential.
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
         scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
@@ -76,6 +100,7 @@ class _Plan:
     """
 
     content: Content
+    latest: Content
     first: int
     whole: bool
     scanned: int
@@ -108,7 +133,7 @@ class Prefetcher:
         self._run_seconds = 0.0
         self._begun = 0
         self._plans: dict[Entry, _Plan] = {}
-        self._stopped_at: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
+        self._stops: weakref.WeakKeyDictionary[Entry, _Stop] = weakref.WeakKeyDictionary()
 
     def is_running(self, entry: Entry) -> bool:
         """Whether the entry is being prefetched for clients that read only some of it."""
@@ -123,18 +148,19 @@ class Prefetcher:
         scanned = streak // entry.meta.chunk_size
         if (plan := self._plans.get(entry)) is not None:
             plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
-            if plan.content.is_background and not content.is_background:
-                plan.content = content
+            if not content.is_background:
+                plan.latest = content
+                if plan.content.is_background:
+                    plan.content = content
             return True
         if not (self._enabled or whole) or entry.whole or entry.folder is None:
             return False
         if not self._flights.cursors.fits(entry, list(self._plans)):
             return False
-        stopped_at = self._stopped_at.get(entry)
-        if stopped_at is not None and self._cache.clock() - stopped_at < RETRY_SECONDS:
+        if (stop := self._stops.get(entry)) is not None and stop.holds_for(content, self._cache.clock()):
             return False
         self._begun += 1
-        self._plans[entry] = _Plan(content, first, whole, scanned, self._begun)
+        self._plans[entry] = _Plan(content, content, first, whole, scanned, self._begun)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -173,7 +199,7 @@ class Prefetcher:
                     if entry.whole or plan.has_failed or not self._is_wanted(entry):
                         return
                     if entry.dropped_bytes != dropped or not self._flights.cursors.fits(entry):
-                        self._stopped_at[entry] = self._cache.clock()  # It would fetch and evict in a circle.
+                        self._stops[entry] = _Stop(self._cache.clock())  # It would fetch and evict in a circle.
                         return
                     if not self._may_fetch(entry):
                         continue
@@ -184,12 +210,19 @@ class Prefetcher:
             fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
             if _is_postponed(fill):
                 put_back += 1
-            elif fill.error is not None or not fill.kept:
-                log.info("stopped prefetching %s at chunk %d: %s", content.key, fill.index, fill.error or "not cached")
-                self._stopped_at[entry], plan.has_failed = self._cache.clock(), True
-                return
-            else:
+            elif fill.error is None and fill.kept:
                 put_back = 0
+            elif _is_refused(fill) and not same_access(fill.location, plan.latest.location):
+                plan.content = plan.latest
+            else:
+                self._stop(plan, fill)
+                return
+
+    def _stop(self, plan: _Plan, failed: Fill) -> None:
+        log.info("stopped prefetching %s at chunk %d: %s", plan.content.key, failed.index, failed.error or "not cached")
+        refused = _access_hash(failed.location) if _is_refused(failed) else None
+        self._stops[failed.entry] = _Stop(self._cache.clock(), refused)
+        plan.has_failed = True
 
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
         plan, began = self._plans[entry], time.monotonic()
