@@ -2,7 +2,7 @@
 
 A bypass is observed: containerd has stored a layer that this node has not supplied. The cause only explains it. A
 finding ends when a pull from its registry goes through this node, when its cause in containerd's configuration or in
-DNS is gone, or after the time of its cause.
+DNS is gone, or after the time of its cause. The reads of overlaybd that this node redirects to upstream count too.
 """
 
 import logging
@@ -93,6 +93,13 @@ class Bypasses:
         elif balance.supplied:
             self._errors.pop(registry.lower(), None)
             self._by_host.pop(registry, None)
+
+    def redirected(self, host: str, error: PeerdError, size_bytes: int) -> None:
+        """Account for a read for which this node has sent overlaybd to upstream."""
+        host = host.lower()
+        if is_host(host):
+            self._count(host, size_bytes)
+            self.add(host, causes.of_redirect(host, error), size_bytes)
 
     def add(self, host: str, cause: Cause | None, size_bytes: int = 0) -> None:
         """Begin or renew the finding for a host. With None, `explain` must supply the cause."""

@@ -5,6 +5,7 @@ Other nodes and all their clients read these texts. So they name hosts, but no r
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from ipaddress import ip_address
 
 from app.containerd.mirrors.lookup import DEFAULT
 from app.doctor.finding import Addition, Severity
@@ -18,6 +19,8 @@ from app.errors import (
     UpstreamUntrusted,
 )
 from app.settings import MirroredRegistry
+from app.settings.values import split_host_port
+from app.upstream.policy.addresses import is_private, is_public
 
 PASSING_SECONDS = 15 * 60.0
 LASTING_SECONDS = 24 * 3600.0
@@ -95,6 +98,31 @@ def _forbidden(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause:
         return Cause(why, "add it to --hosts", Severity.FAILED, LASTING_SECONDS, Addition("hosts", registry))
     why = "this node may not ask the registry, or a host that it refers to"
     return Cause(why, "add the host that the node's log names to --upstream-allow", Severity.FAILED, LASTING_SECONDS)
+
+
+def of_redirect(host: str, error: PeerdError) -> Cause:
+    """The cause if this node has sent overlaybd to a host, which may be a registry or its store."""
+    if isinstance(error, UpstreamForbidden):
+        why = "overlaybd reads from it directly, because this node may not ask it"
+        addition = Addition("upstream_allow", host) if _may_be_a_store(host) else None
+        return Cause(
+            why, "if it has your layers, add it to --upstream-allow", Severity.FAILED, LASTING_SECONDS, addition
+        )
+    if isinstance(error, UpstreamUntrusted):
+        why = "overlaybd reads from it directly, because this node does not trust its certificate"
+        return Cause(why, "put its CA into --upstream-ca", Severity.FAILED, LASTING_SECONDS)
+    why = "overlaybd reads from it directly, because this node cannot reach it, or gets errors from it"
+    return Cause(why, "see the node's log, and check its DNS, firewall and proxy")
+
+
+def _may_be_a_store(host: str) -> bool:
+    """Any local client can name a host, and no remedy should open this machine or a metadata service to it."""
+    name, _ = split_host_port(host)
+    try:
+        address = ip_address(name)
+    except ValueError:
+        return name != "localhost"
+    return is_private(address) or is_public(address)
 
 
 def of_configuration(facts: MirroringFacts, file: MirrorFileFacts) -> Cause | None:

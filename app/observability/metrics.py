@@ -124,7 +124,7 @@ class Metrics:
             "peerd_upstream_bytes_total", "Bytes that upstream sent to this node, without those of `peerd selftest`."
         )
         self.bypassed = counter(
-            "peerd_bypassed_bytes_total", "Bytes of layers that containerd has pulled without this node."
+            "peerd_bypassed_bytes_total", "Bytes of layers that containerd or overlaybd has got without this node."
         )
         # Prometheus misses the first increase of a new series, so the sum is a separate metric.
         self._bypassed_by_registry = counter(

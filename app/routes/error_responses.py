@@ -10,6 +10,7 @@ redirect instead of this node's own errors (`app.routes.responses.detours`).
 
 import http
 import logging
+import re
 from dataclasses import dataclass
 
 from fastapi import Request
@@ -35,12 +36,14 @@ from app.observability.request import CORRELATION_ID, shown_path
 from app.routes import file_url
 from app.routes.node import node_of
 from app.routes.responses.clients import asks_registry_next, is_containerd, is_overlaybd, logs_in
+from app.routes.responses.detours import is_bypass
 from app.server.messages import REASON
 from app.upstream import challenges
 
 log = logging.getLogger(__name__)
 
 API_VERSION = {"Docker-Distribution-Api-Version": "registry/2.0"}
+_ONE_RANGE = re.compile(r"bytes=([0-9]{1,13})-([0-9]{1,13})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,8 +114,17 @@ def _detour(request: Request, error: PeerdError) -> Response | None:
     is_lazy_read = scope["path"].startswith(file_url.PREFIX) and is_overlaybd(scope["headers"])
     if not is_lazy_read or isinstance(error, BadRequest):
         return None
+    node = node_of(request)
     location = FileAtUrl(file_url.upstream_url(scope["raw_path"], scope["query_string"]))
-    return node_of(request).detours.redirect(location, error)
+    if is_bypass(error):
+        node.health.bypasses.redirected(location.host, error, _requested_bytes(request))
+    return node.detours.redirect(location, error)
+
+
+def _requested_bytes(request: Request) -> int:
+    """The size of one of overlaybd's reads; 0 for any other request."""
+    found = _ONE_RANGE.fullmatch(request.headers.get("Range", ""))
+    return 0 if found is None else max(0, int(found[2]) - int(found[1]) + 1)
 
 
 def _answer(request: Request, error: PeerdError) -> Response:

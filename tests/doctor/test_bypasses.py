@@ -144,3 +144,17 @@ def test_node_that_mirrors_nothing_counts_without_a_finding() -> None:
     node = Node(hosts="")
     node.pull()
     assert (node.counted, node.lines()) == ([("r.test", 100)], "")
+
+
+@pytest.mark.parametrize(
+    ("host", "is_proposed"),
+    [("MinIO.corp:9000", True), ("10.0.0.7", True), ("169.254.169.254", False), ("127.0.0.1:2379", False)],
+)
+def test_redirected_reads_are_a_finding(host: str, is_proposed: bool) -> None:
+    node = Node()
+    for _ in range(2):
+        node.bypasses.redirected(host, UpstreamForbidden("private", reason="address"), 512)
+    (finding,) = node.bypasses.findings().values()
+    assert (finding.subject, finding.size_bytes) == (host.lower(), 1024)
+    assert finding.addition == (Addition("upstream_allow", host.lower()) if is_proposed else None)
+    assert node.counted == [(host.lower(), 512)] * 2
