@@ -162,7 +162,9 @@ class Flights:
         """
         if fill.error is not None and not isinstance(fill.error, FetchDeferred):
             if same_access(fill.location, content.location):
-                self._failed[content.key] = fill.error
+                # A fetch that could not ask upstream must not prolong what is known of upstream's failure.
+                if content.location is not None or content.key not in self._failed:
+                    self._failed[content.key] = fill.error
                 raise anew(fill.error)
             log.debug("chunk %d of %s is requested again with other credentials", fill.index, content.key)
         return self.join(content, fill.entry, fill.index, Want(awaited=True, until=until))

@@ -12,6 +12,7 @@ import logging
 import weakref
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack, aclosing
+from dataclasses import replace
 from typing import Self
 
 from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
@@ -147,6 +148,10 @@ class Reading:
         """If `wanted` needs a fetch: the error with which one for this content has failed a client lately."""
         failure = self._reader.flights.recent_failure(self.content.key)
         return None if failure is None or self._first_missing(wanted) is None else failure
+
+    def without_upstream(self) -> "Reading":
+        """This reading, with only the cluster as its source. It lasts as long as this one."""
+        return Reading(self._reader, replace(self.content, location=None), self.entry)
 
     async def fetch_first_missing(self, wanted: ByteRange) -> None:
         """Wait for the first chunk of `wanted` that is not cached. Raises the errors of `slices`."""

@@ -18,6 +18,7 @@ from app.errors import (
     BadRequest,
     ContentChanged,
     ContentUnknown,
+    DigestMismatch,
     PeerdError,
     RangeNotSatisfiable,
     UpstreamRefused,
@@ -32,7 +33,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 FAILED_SECONDS = 30.0
-"""How long a URL for which upstream gave no answer is redirected at once. Otherwise each read would wait for a time-out."""
+"""How long a URL for which upstream gave no answer is redirected at once, so that not each read times out."""
 
 REPORTED_SECONDS = 600.0
 """How often the log names a host whose reads bypass the node."""
@@ -44,8 +45,9 @@ def is_bypass(error: PeerdError) -> bool:
     """Whether this node has failed, while upstream may well give the same request its bytes."""
     if isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is not None:
         return False  # Upstream is busy, and would tell overlaybd the same.
-    about_the_request = BadRequest | RangeNotSatisfiable | ContentUnknown | ContentChanged
-    return not isinstance(error, about_the_request | UpstreamRefused | UpstreamRejected)
+    about_the_request = BadRequest | RangeNotSatisfiable | ContentUnknown
+    needs_a_retry = ContentChanged | DigestMismatch
+    return not isinstance(error, about_the_request | needs_a_retry | UpstreamRefused | UpstreamRejected)
 
 
 class Detours:

@@ -19,14 +19,13 @@ from app.consent.access import Access
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.ending import ClientLeft
-from app.errors import PeerdError, Unobtainable, UpstreamRefused, UpstreamRejected, anew
+from app.errors import PeerdError, Unobtainable, UpstreamRefused, UpstreamRejected
 from app.fetching.uncached import UncachedResponse
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
 from app.reading.library import Found, Library, Readable
 from app.reading.reader import Reading
 from app.routes.responses.clients import Headers, falls_back, is_overlaybd
-from app.routes.responses.detours import is_bypass
 from app.routes.responses.http_range import ByteRanges, RequestedRange, resolve
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.server.messages import BodyBrokenOff, Send, send_slice
@@ -179,10 +178,7 @@ class FoundContent:
             first: Slice | None = None
             parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
             if wanted:
-                if self.kind == "file" and ranges is not None:
-                    slices = await _slices_of_file(readable, ranges[0], scope["headers"])
-                else:
-                    slices = readable.slices(wanted[0])
+                slices = await self._first_slices(readable, wanted[0], scope["headers"])
                 await stack.enter_async_context(aclosing(slices))
                 first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
                 if first is None and isinstance(readable, Reading) and not readable.is_arriving():
@@ -221,24 +217,25 @@ class FoundContent:
                 life=stack.pop_all(),
             )
 
+    async def _first_slices(
+        self, readable: Readable, wanted: ByteRange | None, headers: Headers
+    ) -> AsyncGenerator[Slice, None]:
+        """The slices of the first range, such that an expired credential for a file ends in a status.
 
-async def _slices_of_file(readable: Readable, wanted: ByteRange, headers: Headers) -> AsyncGenerator[Slice, None]:
-    """The slices of a range, such that an expired credential ends in a status, and not in an aborted body.
-
-    Clients renew a token or a signature after an error status, but repeat an aborted request unchanged. If it begins in
-    a cached chunk, it would be aborted again and again.
-    """
-    if not isinstance(readable, Reading):
+        Clients renew a token or a signature after an error status, but repeat an aborted request unchanged. If it
+        begins in a cached chunk, it would be aborted again and again.
+        """
+        if self.kind != "file" or wanted is None or not isinstance(readable, Reading):
+            return readable.slices(wanted)
+        failure = readable.expected_failure(wanted)
+        if is_overlaybd(headers):
+            if isinstance(failure, Unobtainable):  # It is redirected sooner than upstream's retries would end.
+                readable = readable.without_upstream()
+            if len(wanted) <= TOGETHER_BYTES_MAX:
+                return readable.slices_together(wanted)
+        if isinstance(failure, UpstreamRefused | UpstreamRejected):
+            await readable.fetch_first_missing(wanted)
         return readable.slices(wanted)
-    failure = readable.expected_failure(wanted)
-    if is_overlaybd(headers):
-        if failure is not None and is_bypass(failure):
-            raise anew(failure)  # It is redirected at once, instead of after the same retries.
-        if len(wanted) <= TOGETHER_BYTES_MAX:
-            return readable.slices_together(wanted)
-    if isinstance(failure, UpstreamRefused | UpstreamRejected):
-        await readable.fetch_first_missing(wanted)
-    return readable.slices(wanted)
 
 
 def _whole(size: int | None) -> list[ByteRange | None]:
