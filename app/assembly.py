@@ -187,6 +187,7 @@ async def _build(
         tasks=tasks,
     )
     store.follow(lambda _change: core.reader.proofs.catch_up())
+    upstream.follow_redirects(core.library.keys.note_redirect)
     facts = Facts(settings.node_name, gossip, base.advertiser.holder())
     keeping = Keeping(settings, base.holdings, facts, store, cluster.others, upstream, core, tasks=tasks)
     consent = Consent(

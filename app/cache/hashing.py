@@ -4,14 +4,19 @@ Whole blobs are verified with the hash function of their digest instead (`app.co
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from blake3 import blake3 as ChunkHash  # noqa: N812 -- a class, whatever the library calls it
 
+from app.cache.open_file import Slice
 from app.concurrency.buffers import borrowed
 from app.content.byte_range import ByteRange
 
-__all__ = ["ChunkHash", "checksum_of", "hash_of", "pieces_of"]
+if TYPE_CHECKING:
+    from hashlib import _Hash
+
+__all__ = ["ChunkHash", "checksum_of", "hash_of", "pieces_of", "updated"]
 
 _PIECE_BYTES = 256 << 10
 """Number of bytes that are read from a file at once."""
@@ -46,3 +51,14 @@ def pieces_of(fd: int, span: ByteRange) -> Iterator[memoryview]:
                 raise EOFError(f"the file ends at {position}, before {span.stop}")
             yield buffer[:got]
             position += got
+
+
+def updated(running: "_Hash", parts: Sequence[Slice]) -> "_Hash":
+    """A running hash, updated with the bytes of `parts`. Blocks; call it in a thread. Raises OSError."""
+    try:
+        for part in parts:
+            for piece in pieces_of(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):
+                running.update(piece)
+    except EOFError as error:
+        raise OSError(f"a cached file is too short: {error}") from error
+    return running

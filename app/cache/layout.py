@@ -9,7 +9,7 @@
             meta.json               size, digest and so on; replaced atomically; its last line is a CRC-32
             chunks                  one record of 37 bytes per chunk: state, checksum, and a CRC-32 of both
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
-        v2/names/<aa>/<id>.json     the last known resolution of a tag or URL
+        v2/names/<aa>/<id>.json     the last known resolution of a tag or URL, or the digest of a file
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
         v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/records.py`)
         v2/labels.json              the names that clients have requested

@@ -91,14 +91,20 @@ class Access:
         return found
 
     async def _find(self, location: Location) -> Found:
-        if isinstance(location, FileAtUrl) and (location.digest is None or self.gate.mode is Mode.UPSTREAM):
+        if isinstance(location, FileAtUrl) and await self._is_file(location):
             location = replace(location, digest=None)
             version = await self.gate.admit(self._file(location), FileAuthority(self._sources, location))
-            return self._library.file(version.details.location, version.details.resolution, version.key)
+            return await self._library.find_version(version.details.location, version.details.resolution, version.key)
         if self.gate.mode is Mode.CLUSTER:
             return await self._library.find(location)
         subject, blob = self._blob(location)
         return await blob.find(await self.gate.admit(subject, blob))
+
+    async def _is_file(self, location: FileAtUrl) -> bool:
+        """Whether a URL is resolved to a version, rather than read by the digest that it names."""
+        if location.digest is None or self.gate.mode is Mode.UPSTREAM:
+            return True
+        return await self._library.keys.was_cached_as_file(location, location.digest)
 
     async def find_manifest(
         self, location: ManifestInRegistry, staleness: Staleness = Staleness.IN_OUTAGE

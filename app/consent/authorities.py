@@ -156,27 +156,24 @@ class FileAuthority(Authority[ResolvedFile]):
         asked = replace(self._location, authorization=identity.authorization)
         if self._gate.mode is Mode.UPSTREAM:
             seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)
-            return await self._version(asked, await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds))
-        return await self._version(asked, await self._library.resolve(asked))
+            resolution = await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds)
+        else:
+            resolution = await self._library.resolve(asked)
+        return self._version(asked, resolution, await self._library.key_of(asked, resolution))
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
         """See `Authority`."""
-        known = await self._library.resolver.last_known(Name.of_url(self._location.url), is_here=self._is_cached)
+        url, keys = self._location.url, self._library.keys
+        known = await self._library.resolver.last_known(Name.of_url(url), is_here=partial(keys.has_whole, url))
         if known is None:
             return None
         if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
-            # `key_of` would compute this in the queue of accepted credentials, which made-up ones must not delay.
+            # The key would compute this in the queue of accepted credentials, which made-up ones must not delay.
             await self._library.fingerprints.of(identity.authorization, self._location.host, is_accepted=False)
-        return await self._version(replace(self._location, authorization=identity.authorization), known)
+        asked = replace(self._location, authorization=identity.authorization)
+        return self._version(asked, known, await keys.key_in_outage(asked, known))
 
-    def _is_cached(self, found: Resolution) -> bool:
-        if found.validator is None:
-            return False
-        entry = self._library.cache.get(ContentKey.of_url(self._location.url, found.validator, found.encoding))
-        return entry is not None and entry.whole
-
-    async def _version(self, asked: FileAtUrl, resolution: Resolution) -> Version[ResolvedFile]:
-        key = await self._library.key_of(asked, resolution)
+    def _version(self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None) -> Version[ResolvedFile]:
         age_seconds = self._library.resolver.age_seconds(resolution)
         standing = Standing.PRIVATE if is_signed(asked.url) else Standing.UNKNOWN
         return Version(key, ResolvedFile(asked, resolution), age_seconds=age_seconds, standing=standing)

@@ -10,6 +10,7 @@ wrong data to which others:
   same digest at another host do not find it.
 - For any other URL, the key is a hash of scheme, host, path and query, without the parameters that only sign the URL or
   limit its validity, and of the upstream's validator. A changed file gets a new key.
+- If its path names a digest and its ETag is a hash, the key has the size instead of any query.
 - A server may send each of its users other bytes under the same URL and validator. Such a key also names the user.
 - A server that any client may have set up could claim a digest of other clients' content. What it sends is kept apart.
 """
@@ -20,6 +21,7 @@ from typing import Self
 
 from app.content.digest import Digest
 from app.content.signatures import canonical_url
+from app.content.url_digest import digest_in_path
 from app.content.validator import Validator
 
 
@@ -58,13 +60,29 @@ class ContentKey:
         text = f"{canonical_url(url)}\n{validator}" + (f"\n{encoding}" if encoding else "")
         return cls("url:" + hashlib.sha256(text.encode()).hexdigest())
 
+    @classmethod
+    def of_any_query(cls, url: str, validator: Validator, size: int | None, encoding: str | None = None) -> Self | None:
+        """The version of a blob in a store that signs its URLs in an unknown way; None if `url` is not like that.
+
+        The path names a digest, so the query should not select the bytes. If it does, they have another ETag.
+        """
+        place, _, unknown_query = canonical_url(url).partition("?")
+        if not unknown_query or not validator.is_unique or size is None or digest_in_path(url) is None:
+            return None
+        return cls("url:" + hashlib.sha256(f"{place}?\n{validator}\n{size}\n{encoding or ''}".encode()).hexdigest())
+
+    @property
+    def next_copy(self) -> "ContentKey":
+        """The key under which this version of a URL is fetched again, if the copy under this key is damaged."""
+        return ContentKey(f"{self.impersonal}~{hashlib.sha256(f'after {self.text}'.encode()).hexdigest()[:32]}")
+
     def personal(self, fingerprint: str) -> "ContentKey":
         """This version of a URL as upstream sends it to the credential with this fingerprint."""
         return ContentKey(f"{self.text}~{hashlib.sha256(f'{self.text} {fingerprint}'.encode()).hexdigest()[:32]}")
 
     @property
     def impersonal(self) -> "ContentKey":
-        """The key from which `personal` made this one; otherwise this key."""
+        """The key from which `personal` or `next_copy` made this one; otherwise this key."""
         return ContentKey(self.text.partition("~")[0])
 
     @property

@@ -129,7 +129,7 @@ class FileAtUrl:
 
     @cached_property
     def is_signed(self) -> bool:
-        """Whether the URL has a signature of a known scheme."""
+        """Whether the URL has a signature, as far as `signatures` can tell."""
         return is_signed(self.url)
 
     def __str__(self) -> str:

@@ -53,6 +53,11 @@ class Name:
         return cls(hashlib.sha256(f"kept:{name.identity}".encode()).hexdigest())
 
     @classmethod
+    def of_copy(cls, key: str) -> Self:
+        """The file that is cached under a content key. It resolves to its digest (`app.reading.file_keys`)."""
+        return cls(hashlib.sha256(f"copy:{key}".encode()).hexdigest())
+
+    @classmethod
     def of_url(cls, url: str) -> Self:
         """A URL. Those that differ only in interchangeable signatures have the same name (`named_url`)."""
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())

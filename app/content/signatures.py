@@ -1,12 +1,15 @@
 """Finds the parameters of a URL that only sign it or limit its validity, for the schemes of common blob stores.
 
 Two URLs that differ only in their signatures are the same file, so a new signature does not cause a second download.
+Registries' stores need no entry here if their paths name the digest: see `ContentKey.of_any_query`.
 """
 
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from urllib.parse import unquote_plus, urlsplit
+
+from app.content.url_digest import digest_in_path
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +95,9 @@ def named_url(url: str) -> str:
 
 
 def is_signed(url: str) -> bool:
-    """Whether `url` has a complete signature of a known scheme."""
+    """Whether `url` has a complete signature of a known scheme, or any query behind a path that names a digest."""
+    if urlsplit(url).query and digest_in_path(url) is not None:
+        return True
     return _without(url, _SCHEMES) != _without(url, ())
 
 

@@ -1,8 +1,8 @@
-"""Finds the digest in the URL of a registry's blob, for hosts whose URLs can be trusted to name it.
+"""Finds the digest in the URL of a registry's blob.
 
-Any client can put a digest into a URL of its own server. So the patterns only match hosts where nobody but a registry's
-operator can store content. Even then, the digest is only a claim until the whole content was verified (see
-`app.content.key`).
+Any client can put a digest into a URL of its own server. So `digest_in_url` only matches hosts where nobody but a
+registry's operator can store content. Even then, the digest is only a claim until the whole content was verified (see
+`app.content.key`). `digest_in_path` matches any host, and its result never selects content.
 """
 
 import re
@@ -27,6 +27,9 @@ _STORAGE_ACCOUNT = re.compile(
 _STORAGE_PATH = re.compile(r"(?:/[^/]*)?//?docker/registry/v2/blobs/sha256/([0-9a-f]{2})/([0-9a-f]{64})/data")
 # distribution-spec, "Pulling blobs". No segment begins with a dot: `..` would lead to any file of the host.
 _BLOB_PATH = re.compile(r"/v2/(?:[a-z0-9][a-z0-9._-]*/)+blobs/([a-z0-9]+:[0-9a-f]+)")
+# The ends of paths in blob stores: `sha256:<hex>` (ghcr.io, registry.k8s.io), `sha256/ab/<hex>` (Quay), the same with
+# `/data` (distribution), `sha256/<hex>` (OCI layouts) and `sha256__<hex>` (Artifactory).
+_PATH_END = re.compile(r"/(sha256|sha512)(?::|%3[aA]|__|/|/[0-9a-f]{2}/)([0-9a-f]{64,128})(?:/data)?\Z")
 _UNSENDABLE = re.compile(r"[^\x21-\x7e]")
 
 
@@ -61,6 +64,12 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
         claims = {unquote(value) for name, _, value in pairs if name == "d"}
         return Digest.if_valid(claims.pop()) if len(claims) == 1 else None
     return None
+
+
+def digest_in_path(url: str) -> Digest | None:
+    """The digest with which the path of `url` ends, as in the blob store of a registry."""
+    match = _PATH_END.search(urlsplit(url).path)
+    return None if match is None else Digest.if_valid(f"{match[1]}:{match[2]}")
 
 
 def is_blob_url(url: str) -> bool:

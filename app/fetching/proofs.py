@@ -17,12 +17,10 @@ starts again, so that exactly the hashed bytes are marked as verified.
 import asyncio
 import logging
 import weakref
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
-from app.cache.hashing import pieces_of
+from app.cache.hashing import updated
 from app.cache.open_file import Slice
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
@@ -32,9 +30,6 @@ from app.content.key import ContentKey
 from app.content.source import Content, SourceKind, Stat
 from app.errors import DigestMismatch, PeerdError, anew
 from app.fetching.flights import Flights
-
-if TYPE_CHECKING:
-    from hashlib import _Hash
 
 log = logging.getLogger(__name__)
 
@@ -209,7 +204,7 @@ class Proofs:
                 parts.append(part)
             if not parts:
                 return False
-            hashed = await self._threads.disk(_update, running.hash.copy(), parts)
+            hashed = await self._threads.disk(updated, running.hash.copy(), parts)
         # Only after the thread has finished, because the caller may be cancelled while it waits.
         running.hash, running.next_chunk = hashed, first + len(parts)
         return True
@@ -237,14 +232,3 @@ class Proofs:
             f"{content.key} hashes to {found}; it was deleted, and the next request fetches it again"
         )
         raise anew(running.disproof)
-
-
-def _update(running: "_Hash", parts: Sequence[Slice]) -> "_Hash":
-    """A running hash, updated with the bytes of `parts`. Runs in a thread."""
-    try:
-        for part in parts:
-            for piece in pieces_of(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):
-                running.update(piece)
-    except EOFError as error:
-        raise OSError(f"a cached file is too short: {error}") from error
-    return running

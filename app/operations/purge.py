@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
+from app.cache.layout import Meta
 from app.calls.documents import PurgeInstruction, PurgeResult
 from app.calls.nodes import OtherNodes
 from app.calls.table import PURGE
@@ -82,10 +83,7 @@ class Purger:
         known = self._resolver.remembered(Name.of_url(file.url))
         encodings = {*_ENCODINGS, known.encoding if known is not None else None}
         async for entry in self._cache:
-            validator = entry.meta.validator
-            is_version = validator is not None and any(
-                entry.meta.key.impersonal == ContentKey.of_url(file.url, validator, encoding) for encoding in encodings
-            )
+            is_version = any(_is_version(entry.meta, file.url, encoding) for encoding in encodings)
             if is_version or (digest is not None and entry.meta.digest == digest):
                 yield entry
 
@@ -161,3 +159,10 @@ def needed_only_by(roots: Collection[Digest], graph: Graph, parts: Collection[Di
     own = parts_of([*roots, *parts], graph)
     others = [manifest for manifest in graph if manifest not in own]
     return own - parts_of(others, graph, without=roots)
+
+
+def _is_version(meta: Meta, url: str, encoding: str | None) -> bool:
+    if meta.validator is None:
+        return False
+    whole_query = ContentKey.of_url(url, meta.validator, encoding)
+    return meta.key.impersonal in (whole_query, ContentKey.of_any_query(url, meta.validator, meta.size, encoding))

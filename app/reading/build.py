@@ -4,17 +4,20 @@ from collections.abc import Callable
 
 from app.cache.advertised import HeldListener
 from app.cache.chunk_cache import ChunkCache
+from app.cache.entry import Entry
 from app.cache.table import NameTable
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
 from app.content.source import Content
 from app.fetching.fetch import FetchCounter
+from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.pause import Pause
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.scattered import Scattered
+from app.reading.file_checks import FileChecks
 from app.reading.library import Library, Sources
 from app.reading.manifests import Manifests
 from app.reading.reader import Reader
@@ -48,12 +51,20 @@ class Core:
             listener=names,
         )
         replaced = Replaced(cache.clock, self.resolver.expire, sources.announce_replaced)
+
+        def on_committed(content: Content, fill: Fill) -> None:
+            proofs.follow(content, fill.entry)
+            checks.received(content, fill.entry)
+
+        def on_file(content: Content, entry: Entry) -> None:
+            checks.opened(content, entry)
+
         flights = Flights(
             cache,
             sources.asker,
             tasks=tasks,
             tally=tally,
-            on_committed=lambda content, fill: proofs.follow(content, fill.entry),
+            on_committed=on_committed,
             on_changed=replaced.changed,
             from_upstream=from_upstream,
             limits=sources.limits,
@@ -72,4 +83,7 @@ class Core:
             self.manifests.blob_sizes,
             pull_through=pull_through,
             checks_signatures=settings.consent != "cluster",
+            serves_blobs_as_files=settings.consent != "upstream",
+            on_file=on_file,
         )
+        checks: FileChecks = FileChecks(cache, self.library.keys, sources.upstream, threads=threads, tasks=tasks)

@@ -26,6 +26,7 @@ from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDel
 from app.errors import ContentUnknown
 from app.fetching.limit import Limits
 from app.fetching.uncached import Uncached
+from app.reading.file_keys import FileKeys
 from app.reading.fingerprints import Fingerprints
 from app.reading.reader import Reader
 from app.reading.resolver import Resolver
@@ -65,11 +66,10 @@ class Found:
 
     @property
     def etag(self) -> str | None:
-        """The digest if there is one, otherwise upstream's ETag."""
-        if self.content.digest is not None:
-            return f'"{self.content.digest}"'
-        validator = self.content.stat.validator
-        return validator.etag if validator else None
+        """Upstream's ETag for a version of a URL, and the digest for content that was requested by it."""
+        if (validator := self.content.stat.validator) is not None:
+            return validator.etag
+        return None if self.content.digest is None else f'"{self.content.digest}"'
 
 
 def at_no_node(digest: Digest, *, pull_through: bool) -> ContentUnknown:
@@ -81,8 +81,11 @@ def at_no_node(digest: Digest, *, pull_through: bool) -> ContentUnknown:
 class Library:
     """All blobs and files that can be read through this node, by any client: `app.consent` stands in front of it.
 
-    `checks_signatures`: whether upstream is asked about each signature of a URL. Otherwise its response to one is
-    reused for the others.
+    Args:
+        checks_signatures: whether upstream is asked about each signature of a URL. Otherwise its response to one is
+            reused for the others.
+        serves_blobs_as_files: whether a URL to which a listed registry redirects gets the bytes of its blob.
+        on_file: called for each file that is found under a file's key.
     """
 
     def __init__(
@@ -94,8 +97,14 @@ class Library:
         *,
         pull_through: bool,
         checks_signatures: bool = True,
+        serves_blobs_as_files: bool = True,
+        on_file: Callable[[Content, Entry], None] = lambda _content, _entry: None,
     ) -> None:
         self.fingerprints = Fingerprints()
+        self.keys = FileKeys(reader.cache, resolver, sources.catalogues, self.fingerprints)
+        self.key_of = self.keys.key_of
+        self._serves_blobs_as_files = serves_blobs_as_files
+        self._on_file = on_file
         self._checks_signatures = checks_signatures
         self._sources = sources
         self._uncached = Uncached(reader.cache, sources.upstream, reader.flights.supply)
@@ -215,31 +224,42 @@ class Library:
             ttl_seconds=ttl_seconds,
         )
 
-    async def key_of(self, location: FileAtUrl, version: Resolution) -> ContentKey | None:
-        """The key of a version of a URL for this client; None if it cannot be cached.
+    async def find_version(self, location: FileAtUrl, version: Resolution, key: ContentKey | None) -> Found:
+        """A version of a URL, with its key from `key_of`. If nodes have its bytes as a blob, that is found instead."""
+        if key is not None and (blob := await self._as_blob(location, version, key)) is not None:
+            return blob
+        found = self.file(location, version, key)
+        if found.entry is not None:
+            self._on_file(found.content, found.entry)
+        return found
 
-        A response to a request with `Authorization` is for that credential only (RFC 9111, section 3.5), unless its
-        ETag is unique to its bytes.
-        """
-        if version.validator is None:
+    async def _as_blob(self, location: FileAtUrl, version: Resolution, key: ContentKey) -> Found | None:
+        if not self._serves_blobs_as_files or self.keys.is_here(key):
             return None
-        key = ContentKey.of_url(location.url, version.validator, version.encoding)
-        if location.authorization is None or version.validator.is_unique:
-            return key
-        return key.personal(await self.fingerprints.of(location.authorization, location.host))
+        digest = await self.keys.digest_of(key)
+        if digest is None or version.size is None:
+            return None
+        # The size must be the blob's own. Under a shorter one, peers would send the beginning of any blob.
+        is_held = self.keys.has_blob(digest, location.host)
+        if not is_held and await self.keys.size_at_others(ContentKey.of_digest(digest)) != version.size:
+            return None
+        named = replace(location, digest=digest, size=version.size)
+        blob = await self._find_by_digest(named, digest, None, apart=False)
+        if blob.content.size != version.size:
+            return None
+        # Clients get the headers of the URL, which must not depend on where its bytes come from.
+        return replace(blob, content=replace(blob.content, stat=_stat_of(version)))
 
     def file(self, location: FileAtUrl, version: Resolution, key: ContentKey | None) -> Found:
-        """A version of a URL, under the key from `key_of`."""
-        stat = Stat(
-            version.size, version.validator, version.media_type, version.ranged, version.last_modified, version.encoding
-        )
+        """A version of a URL, under this very key."""
+        stat = _stat_of(version)
         if key is None:
             return Found(Content(ContentKey("passing"), None, stat.size or 0, stat, location), None)
         return self._create_entry(key, None, stat, location)
 
     async def _find_by_url(self, location: FileAtUrl) -> Found:
         version = await self.resolve(location)
-        return self.file(location, version, await self.key_of(location, version))
+        return await self.find_version(location, version, await self.key_of(location, version))
 
     async def _ask_others(self, keys: Sequence[ContentKey]) -> Stat | None:
         for catalogue in self._sources.catalogues:
@@ -307,3 +327,9 @@ class Library:
         """Wait until all received chunks are cached or their fetches have failed."""
         if found.entry is not None:
             await self._reader.flights.at_rest(found.entry)
+
+
+def _stat_of(version: Resolution) -> Stat:
+    return Stat(
+        version.size, version.validator, version.media_type, version.ranged, version.last_modified, version.encoding
+    )

@@ -145,6 +145,10 @@ class Resolver:
         known = filter(None, map(self.remembered, (name, Name.of_kept(name))))
         return replace(found, seen_at=max((one.seen_at for one in known if one.agrees_with(found)), default=0.0))
 
+    async def note(self, name: Name, found: Resolution) -> None:
+        """Store and advertise a resolution that this node has found out in another way than by `resolve`."""
+        await self._keep(name, replace(found, seen_at=self._clock()))
+
     async def known(self, *names: Name) -> list[Resolution]:
         """The resolutions that this node, its containerd and other nodes have for these names, the newest first."""
         known = [*map(self.remembered, names), *[await one.resolve(name) for one in self._catalogues for name in names]]

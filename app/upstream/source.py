@@ -8,9 +8,9 @@ import asyncio
 import itertools
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Self
@@ -21,7 +21,8 @@ from cachetools import FIFOCache
 from app.concurrency.followed import Followed
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
-from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.digest import Digest
+from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.source import Content, ManifestStat, Offer, Sink, Stat
 from app.content.url_digest import is_blob_url
 from app.errors import (
@@ -29,6 +30,7 @@ from app.errors import (
     ContentUnknown,
     PeerdError,
     RangesUnsupported,
+    SourceLied,
     SourceUnavailable,
     UpstreamDown,
     UpstreamRejected,
@@ -48,7 +50,7 @@ from app.upstream.redirects import Locations, ask, request_hash
 from app.upstream.registry import Registry
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport.async_client import ControlClient, GuardedTransport
-from app.upstream.transport.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body, probe_file
+from app.upstream.transport.body import REFUSES_RANGES, Accepts, check_part, check_whole, copy_body, probe_file, stat_of
 from app.upstream.transport.connections import ByteConnections
 from app.upstream.transport.dialler import Dialler
 
@@ -60,6 +62,9 @@ the same file, because of Apache's inodes or S3's part counts. Nothing proves th
 never combined. The larger number is for files that seem to have such replicas."""
 
 _FILES_MAX = 1000
+
+OnRedirect = Callable[[Digest, str, Stat], Awaitable[None]]
+"""Hears a blob's digest, the URL to which a listed registry has redirected for it, and what that URL responded."""
 
 
 @dataclass(eq=False, repr=False)
@@ -86,6 +91,7 @@ class UpstreamSource:
         self._gates = self._retries.gates
         self._locations = Locations(self._retries.clock)
         self._doubts: FIFOCache[Hashable, threading.Event] = FIFOCache(_FILES_MAX)
+        self._on_redirect: list[OnRedirect] = []
 
     @classmethod
     @asynccontextmanager
@@ -137,6 +143,10 @@ class UpstreamSource:
             hosts = Followed(config.registry_hosts, mirror_files, time.monotonic)
             registry = Registry(names, hosts, guard, tokens, client, retries)
             yield cls(registry, tokens, guard, client, connections, retries, names)
+
+    def follow_redirects(self, listener: OnRedirect) -> None:
+        """Tell `listener` from now on where listed registries store their blobs."""
+        self._on_redirect.append(listener)
 
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:
         """Attempts, as long as they make progress; none if the content's location at upstream is unknown."""
@@ -321,9 +331,32 @@ class UpstreamSource:
             hop = Hop(urls[0], location.authorization)
             last, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)
         else:
-            last, answer = await self._registry.ask(location, send, budget, client_only=client_only)
+            last, answer = await self._ask_registry(location, urls, send, budget, client_only=client_only)
         self._locations.remember(location, last.url if last.url in urls else urls[0], last, answer.status)
         return answer
+
+    async def _ask_registry(
+        self, blob: BlobInRegistry, urls: list[UpstreamUrl], send: Send, budget: RetryBudget, *, client_only: bool
+    ) -> tuple[Hop, Answer]:
+        """Request a blob, and report the target of the registry's own redirect. overlaybd sends its proxy that URL."""
+        target: UpstreamUrl | None = None
+
+        async def watched(hop: Hop) -> Answer:
+            nonlocal target
+            if hop.url in urls:
+                target = None
+            elif target is None:
+                target = hop.url
+            return await send(hop)
+
+        last, answer = await self._registry.ask(blob, watched, budget, client_only=client_only)
+        # With a credential, the store may have sent other bytes than it sends for the URL alone.
+        is_at_store = answer.status in (200, 206) and last.authorization is None
+        if target is not None and is_at_store and self.is_trusted(blob.registry):
+            with suppress(SourceLied):  # The caller checks the response.
+                for listener in self._on_redirect:
+                    await listener(blob.digest, str(target), stat_of(answer))
+        return last, answer
 
     async def _urls(self, location: Requested) -> list[UpstreamUrl]:
         if isinstance(location, FileAtUrl):
@@ -340,6 +373,6 @@ class UpstreamSource:
 
 def _is_worth_a_retry(error: PeerdError, location: Location) -> bool:
     """Whether another attempt at a transfer may succeed. A busy upstream has had its retries."""
-    if isinstance(error, UpstreamRejected) and isinstance(location, FileAtUrl) and location.is_signed:
+    if isinstance(error, UpstreamRejected) and isinstance(location, FileAtUrl) and not location.is_anonymous:
         return False  # S3 and Google Cloud Storage answer 400 to some expired signatures.
     return isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is None

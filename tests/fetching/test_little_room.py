@@ -98,8 +98,8 @@ async def test_refused_chunk_is_not_prefetched_again(tmp_path: Path, monkeypatch
 
 
 async def test_chunks_stay_until_they_are_hashed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    may_hash, update = threading.Event(), proofs._update
-    monkeypatch.setattr(proofs, "_update", lambda *args: may_hash.wait(20) and update(*args))
+    may_hash, update = threading.Event(), proofs.updated
+    monkeypatch.setattr(proofs, "updated", lambda *args: may_hash.wait(20) and update(*args))
     async with running_core(tmp_path, [InRuns(FakeSource(DATA))], quota=16 * CHUNK) as core:
         reading = asyncio.create_task(core.read(*core.content(DATA, digest=Digest.of(DATA))))
         await asyncio.sleep(0.3)

@@ -7,6 +7,7 @@ import time
 
 from tests.support.wire import End, Wire
 
+USER_AGENT = "overlaybd/1.0.17"
 TRIES = 4
 PAUSE_SECONDS = 0.001
 
@@ -53,7 +54,8 @@ class RemoteFile:
 
     def _try(self, offset: int, count: int) -> tuple[bytes, str]:
         self._wire = self._wire or Wire(self._host, self._port)
-        reply = self._wire.ask(self._target, headers={"Range": f"bytes={offset}-{offset + count - 1}"})
+        headers = {"User-Agent": USER_AGENT, "Range": f"bytes={offset}-{offset + count - 1}"}
+        reply = self._wire.ask(self._target, headers=headers)
         if reply.status != 206 or reply.end is not End.WHOLE:
             raise EOFError(f"status {reply.status}, ended {reply.end.value}")
         if reply.headers.get("connection") == "close":

@@ -165,7 +165,7 @@ async def test_registry_on_this_machine_needs_no_settings(open_source, authority
         config = UpstreamConfig(hosts=(name,), registry_tls=partial(registry_tls, []))
         source = await open_source(config, resolve=FakeDns([HOST]), connect_timeout_seconds=1)
         await pull(source, name)
-        await failures(source, f"https://{name}/v2/test/app/blobs/{DIGEST}")
+        assert (await source.stat(FileAtUrl(f"https://{name}/v2/test/app/blobs/{DIGEST}"))).size == len(BLOB)
 
 
 async def test_local_registry_that_refuses_the_handshake_is_asked_without_tls(open_source) -> None:

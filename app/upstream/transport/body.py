@@ -61,6 +61,13 @@ async def probe_file(ask_for: AskFor, what: str) -> Stat:
     return _stat(answer.headers, size, ranged=is_empty and size == 0)
 
 
+def stat_of(answer: Answer) -> Stat:
+    """What a response with status 200 or 206 says about the whole file. Raises SourceLied."""
+    if answer.status == 206:
+        return _stat(answer.headers, content_range(answer.headers)[1], ranged=True)
+    return _stat(answer.headers, content_length(answer.headers), ranged=False)
+
+
 def _stat(headers: Mapping[str, str], size: int | None, *, ranged: bool) -> Stat:
     return Stat(
         size=size,
