@@ -85,7 +85,7 @@ soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full co
 	scripts/test_requirements.sh python3-torch
 	$(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
 
-compare: $(VENV)/.installed-dev  ## Compare pulls with and without peerd for 300 new seeds
+compare: $(VENV)/.installed-dev  ## Compare pulls and overlaybd's reads with and without peerd for 300 new seeds
 	PEERD_COMPARE_SEEDS="$$(seq $(COMPARE_FROM) $$(($(COMPARE_FROM) + 299)))" \
 		$(BIN)/python -m pytest --numprocesses 3 --dist loadgroup tests/slow/compare
 
@@ -93,6 +93,10 @@ compare-with-faults: $(VENV)/.installed-dev  ## Fail unless the comparison finds
 	for fault in $$($(BIN)/python -c 'from tests.slow.compare.faults import FAULTS; print(*FAULTS)'); do \
 		echo "$$fault:"; \
 		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/slow/compare/test_workloads.py | grep -A3 '^too high' || exit 1; \
+	done
+	for fault in $$($(BIN)/python -c 'from tests.slow.compare.faults import LAZY_FAULTS; print(*LAZY_FAULTS)'); do \
+		echo "$$fault:"; \
+		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/slow/compare/lazy | grep -A3 '^unintended' || exit 1; \
 	done
 
 histories: $(VENV)/.installed-dev  ## Check the rules for consent and kept content in new generated histories

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from tests.containerd.network import Host
+from tests.support.overlaybd import USER_AGENT
 from tests.support.wire import Reply, Wire
 
 MIB = 1 << 20
@@ -102,7 +103,7 @@ class Player:
 
     def _play_lane(self, wire: Wire, lane: Lane) -> None:
         for read in lane:
-            headers = {"Range": f"bytes={read.offset}-{read.offset + read.size - 1}"}
+            headers = {"User-Agent": USER_AGENT, "Range": f"bytes={read.offset}-{read.offset + read.size - 1}"}
             self._replies.append((read, wire.ask(self._target, headers=headers)))
 
     def compare(self, layer: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Faults of earlier releases that raise a cost. `python -m tests.slow.compare.faults NAME …` is peerd with one.
+"""Old faults that the comparison must find. `python -m tests.slow.compare.faults NAME …` is peerd with one.
 
 Each change is a file of the product, a text in it, and its replacement.
 """
@@ -19,8 +19,15 @@ FAULTS = {
     ),
 }
 
+LAZY_FAULTS = {
+    "unknown-signatures-are-not-shared": (("content/key.py", "if not unknown_query or ", "if True or "),),
+    "overlaybd-is-refused": (("routes/error_responses.py", "if not is_lazy_read or ", "if True or "),),
+    "expiry-aborts-the-body": (("routes/responses/sending.py", 'if self.kind != "file" or ', "if True or "),),
+}
+"""Those that only overlaybd meets."""
+
 if __name__ == "__main__":
-    put_back(FAULTS[sys.argv.pop(1)])
+    put_back((FAULTS | LAZY_FAULTS)[sys.argv.pop(1)])
     from peerd import main
 
     main()

@@ -39,6 +39,23 @@ class Internet:
     def add(self, site: Site) -> None:
         self.sites |= dict.fromkeys(site.hosts, site)
 
+    def address_of(self, name: str) -> str:
+        site = self.sites[name]
+        return _ADDRESSES["refuses" if site.has("refuses") else site.server.tls]
+
+
+@dataclass(frozen=True)
+class HostWithNames(Host):
+    """A host whose programs use the test's name server and trust its public CA."""
+
+    resolv_conf: Path | None = None
+    ca: Path | None = None
+
+    def command(self, *command: str | Path) -> list[str | Path]:
+        script = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
+        trusting = ("env", f"SSL_CERT_FILE={self.ca}", f"CURL_CA_BUNDLE={self.ca}", "no_proxy=*", "NO_PROXY=*")
+        return super().command("unshare", "--mount", "sh", "-c", script, self.resolv_conf, *trusting, *command)
+
 
 @contextmanager
 def running_internet(folder: Path, host: Host) -> Iterator[Internet]:
@@ -94,7 +111,7 @@ class _Names(socketserver.BaseRequestHandler):
         if exists and is_for_ipv4:
             if site.server.slow == "name" and site.hosts[name].endswith("-auth"):
                 time.sleep(SLOW_NAME_SECONDS)
-            address = _ADDRESSES["refuses" if site.has("refuses") else site.server.tls]
+            address = self._internet.address_of(name)
             record = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(address)
         head = query[:2] + struct.pack("!HHHHH", 0x8580 if exists else 0x8583, 1, bool(record), 0, 0)
         with suppress(OSError):  # The test has ended.

@@ -21,7 +21,7 @@ from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.slow.compare.costs import Clock, running_clock
-from tests.slow.compare.internet import Internet, running_internet
+from tests.slow.compare.internet import HostWithNames, Internet, running_internet
 from tests.slow.compare.sites import DOMAIN, HEADER, PASSWORDS, PREFIX, USER, Site, Traffic, etag_of
 from tests.slow.compare.situations import MACHINES, Change, Pull, Runtime, Server, Situation
 from tests.support import made
@@ -62,19 +62,6 @@ class Result:
     def bypassed_bytes(self) -> int:
         """The layers that containerd got directly, by the servers' logs. A failed pull leaves none."""
         return sum(self.traffic.direct_layers.values()) if self.got else 0
-
-
-@dataclass(frozen=True)
-class _HostWithNames(Host):
-    """A host whose programs use the test's name server and trust its public CA."""
-
-    resolv_conf: Path | None = None
-    ca: Path | None = None
-
-    def command(self, *command: str | Path) -> list[str | Path]:
-        script = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
-        trusting = ("env", f"SSL_CERT_FILE={self.ca}", f"CURL_CA_BUNDLE={self.ca}", "no_proxy=*", "NO_PROXY=*")
-        return super().command("unshare", "--mount", "sh", "-c", script, self.resolv_conf, *trusting, *command)
 
 
 @dataclass(frozen=True)
@@ -183,7 +170,7 @@ def running_machines(folder: Path, situations: Sequence[Situation], peerd: Path 
         listed = [_name(one, "origin", with_peerd=True) for one in pulls if one.is_listed]
         hosts, containerds, own = {}, {}, {}
         for number, (name, runtime) in enumerate(MACHINES.items(), start=1):
-            host = _HostWithNames(**vars(net.host(number)), resolv_conf=folder / "resolv.conf", ca=internet.public_ca)
+            host = HostWithNames(**vars(net.host(number)), resolv_conf=folder / "resolv.conf", ca=internet.public_ca)
             programs = containerd_1() if runtime.release == 1 else containerd_2()
             containerd = Containerd(host, folder / f"in-use-{name}", programs=programs, images=_config(runtime, pulls))
             stack.callback(containerd.close)

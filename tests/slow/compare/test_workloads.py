@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.slow.compare.allowances import allowed_for_file
-from tests.slow.compare.faults import FAULTS
+from tests.slow.compare.faults import FAULTS, LAZY_FAULTS
 from tests.slow.compare.one_node import play
 from tests.slow.compare.workloads import Workload, workload
 from tests.support.forked import forked_peerd
@@ -62,7 +62,7 @@ def test_costs_are_within_the_allowances(played: Played, seed: int) -> None:
         pytest.fail("\n".join([str(workload(seed)), *found]), pytrace=False)
 
 
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize("name", FAULTS | LAZY_FAULTS)
 def test_old_fault_can_be_put_back(name: str) -> None:
-    for path, text, _ in FAULTS[name]:
+    for path, text, _ in (FAULTS | LAZY_FAULTS)[name]:
         assert (Path(__file__).parents[3] / "app" / path).read_text().count(text) == 1
