@@ -12,10 +12,13 @@ from click.testing import CliRunner
 from app.cli import main
 from app.containerd.config import USUAL_MIRROR_FOLDER, read_config
 from app.settings import Settings, load_settings
-from tests.docs.markdown import Page
+from tests.docs.markdown import ROOT, Page
 
 CONTAINERD = Page.named("docs/containerd.md")
-HOSTS_TOML, CONFIG_TOML, STARGZ_PLUGIN_TOML, STARGZ_DAEMON_TOML = CONTAINERD.blocks("toml")
+HOSTS_TOML, CONFIG_TOML = CONTAINERD.blocks("toml")
+LAZY_LOADING = Page.named("docs/lazy-loading.md")
+STARGZ_PLUGIN_TOML, STARGZ_DAEMON_TOML, SOCI_TOML = LAZY_LOADING.blocks("toml")
+CHART_ADDRESS = yaml.safe_load((ROOT / "deploy/helm/values.yaml").read_text())["peerd"]["addresses"]["http"]
 REGISTRIES_CONF, BUILDKITD_TOML = Page.named("docs/clients.md").blocks("toml")
 # The plugin sections of containerd 1 and 2.
 SECTION_1, SECTION_2 = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
@@ -46,16 +49,22 @@ def test_mirror_settings_of_other_clients() -> None:
 
 
 def test_overlaybd_uses_the_http_address() -> None:
-    (block,) = CONTAINERD.blocks("json")
+    (block,) = LAZY_LOADING.blocks("json")
     p2p = json.loads(f"{{{block}}}")["p2pConfig"]
-    assert p2p == {"enable": True, "address": f"http://{Settings.model_fields['http_addr'].default}/blobs"}
+    assert p2p == {"enable": True, "address": f"http://{CHART_ADDRESS}/blobs"}
+
+
+def test_soci_names_the_registry_in_the_path() -> None:
+    ((registry, host),) = tomllib.loads(SOCI_TOML)["resolver"]["host"].items()
+    assert host["mirrors"] == [{"host": f"http://{CHART_ADDRESS}/v2/{registry}", "insecure": True}]
 
 
 def test_stargz_uses_the_same_folder_and_host_as_containerd() -> None:
     (ours,), (its,) = (tomllib.loads(text)["plugins"].values() for text in (CONFIG_TOML, STARGZ_PLUGIN_TOML))
     assert its == ours
     (mirror,) = tomllib.loads(STARGZ_DAEMON_TOML)["resolver"]["host"]["docker.io"]["mirrors"]
-    host = tomllib.loads(HOSTS_TOML)["host"][f"http://{mirror['host']}"]
+    assert mirror["host"] == CHART_ADDRESS
+    host = tomllib.loads(HOSTS_TOML)["host"][f"http://{Settings.model_fields['http_addr'].default}"]
     assert mirror["header"] == {"OCI-Namespace": host["header"]["OCI-Namespace"]}
 
 
