@@ -147,7 +147,7 @@ async def test_reading_to_the_end_also_fetches_the_beginning(tmp_path: Path) -> 
 
 async def test_cancelled_reader_does_not_break_verification(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun, may_continue = threading.Event(), threading.Event()
-    update = proof._update
+    update = proof.updated
 
     def slow_update(running, part):
         begun.set()
@@ -162,7 +162,7 @@ async def test_cancelled_reader_does_not_break_verification(tmp_path: Path, monk
         assert entry.verified
     # A new cache, in which no chunk is hashed yet.
     async with running_core(tmp_path / "again", [FakeSource(DATA)]) as core:
-        monkeypatch.setattr(proof, "_update", slow_update)
+        monkeypatch.setattr(proof, "updated", slow_update)
         content, entry = core.content(DATA, digest=DIGEST)
         leaving = asyncio.create_task(core.proofs.prove(content, entry))
         while not begun.is_set():
