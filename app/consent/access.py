@@ -219,16 +219,16 @@ class Access:
         if (own := await self._as_node(image)) is not None:
             await self.gate.ledger.record_login(own, own.client)
 
-    async def renew_grants(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
+    async def renew_grants(self, image: ManifestInRegistry, digests: Iterable[Digest], *, inherits: bool) -> None:
         """Pass this node's access to the parts of an image on to its current password, which other nodes have too.
 
-        Where it has none, another holder may have done so for that password meanwhile.
+        `inherits`: whether to ask other nodes where it has none. Another holder may have done so for that password.
         """
         if (own := await self._as_node(image)) is None:
             return
         ledger = self.gate.ledger
         for key in map(ContentKey.of_digest, digests):
-            if not await ledger.record_use(own, own.client, key):
+            if not await ledger.record_use(own, own.client, key) and inherits:
                 await ledger.copy_grants(key, own.scope, image.host)
                 if not await ledger.record_use(own, own.client, key):
                     return

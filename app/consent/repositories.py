@@ -23,7 +23,7 @@ class Repositories:
         """The repository of a registry's blob or manifest, or of a hub's file; None for any other URL."""
         if match := _IN_REGISTRY.fullmatch(url):
             base, repository = match.groups()
-            registry = self._names.get(base) or base.partition("://")[2]
+            registry = self._names.get(base) or base.removeprefix("https://")
             return Within(Name.of_scope(full_name(registry, repository)), registry)
         return next(filter(None, (find(url) for find in self.of_hubs)), None)
 

@@ -119,7 +119,7 @@ class Fetcher:
             parts, is_alone = list(map(Digest.parse, held.parts)), progress.upstream != "available"
             if is_alone and not self._access.is_readable(image.location, parts):
                 await self._access.inherit_grants(image.location, parts)
-            await self._access.renew_grants(image.location, parts)
+            await self._access.renew_grants(image.location, parts, inherits=is_alone)
             if is_alone and not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
 
