@@ -39,6 +39,7 @@ class History:
     steps: tuple[Step, ...]
     has_two_platforms: bool = False
     has_small_tables: bool = False
+    has_tokens: bool = False
 
     def architecture(self, node: str) -> str:
         return "arm64" if self.has_two_platforms and self.pools[node] == "y" else "amd64"
@@ -47,6 +48,7 @@ class History:
         setup = f"pools {self.pools}, a credential on {list(self.with_credential)}, refusals with {self.refusal}"
         setup += ", two platforms" if self.has_two_platforms else ""
         setup += ", small tables" if self.has_small_tables else ""
+        setup += ", tokens" if self.has_tokens else ""
         return "\n    ".join([f"seed {self.seed}: {setup}", *map(str, self.steps)])
 
 
@@ -159,9 +161,8 @@ def generated(seed: int) -> History:
     # Trying lets time pass, so in other histories the steps must meet without it.
     tries = [Step("try_ready")] if rng.random() < 0.5 else []
     steps = [one for step in timed if not (has_two_platforms and step.kind == "relabel") for one in (step, *tries)]
-    return History(
-        seed, rng.choice((401, 404)), pools, with_credential, tuple(steps), has_two_platforms, has_small_tables
-    )
+    refusal, has_tokens = rng.choice((401, 404)), rng.random() < 0.3
+    return History(seed, refusal, pools, with_credential, tuple(steps), has_two_platforms, has_small_tables, has_tokens)
 
 
 def shrunk(history: History, fails: Callable[[History], bool]) -> History:

@@ -5,11 +5,12 @@ import hashlib
 import json
 import time
 from dataclasses import dataclass, field
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 from tests.slow.histories.versions import (
     FILE,
     FILES_URL,
+    HOST,
     HUB_URL,
     MODEL,
     PRIVATE,
@@ -25,6 +26,8 @@ ROBOT = "robot"
 
 LOGINS_FAIL = "401"
 """In place of an outage: every credential gets this status, as while a directory of users restarts."""
+
+_NO_USER = "anonymous"
 
 
 def basic(user: str, password: int = 0) -> str:
@@ -61,12 +64,14 @@ class Upstream:
     """`refusal` is the registry's status for a credential without the right: 401, or 404 to hide the repository.
 
     Attributes:
+        has_tokens: whether nodes must exchange a password for a token of the registry.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
         fails_in_download: whether an outage begins with the next download of a blob or file.
     """
 
-    def __init__(self, refusal: int) -> None:
+    def __init__(self, refusal: int, *, has_tokens: bool) -> None:
+        self.has_tokens = has_tokens
         self.refusal = refusal
         self.tags: dict[str, Version] = {}
         self.pushed: dict[str, list[Version]] = {}
@@ -108,17 +113,25 @@ class Upstream:
             self.fails_in_download, self.outage = False, "502"
         if self.outage not in (None, LOGINS_FAIL):
             return Reply(429 if self.outage == "429" else 502)
-        if url.startswith(FILES_URL):
+        needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
+        challenge = {"WWW-Authenticate": f'Bearer realm="https://{HOST}/token"' if needs_token else 'Basic realm="it"'}
+        user, is_logged_in = self._login(authorization)
+        if needs_token and (authorization or "").startswith("Basic"):
+            return Reply(401, challenge)
+        if path == "/token" and is_logged_in:
+            return Reply(200, {}, json.dumps({"token": _password(authorization) or _NO_USER}).encode())
+        if path == "/token":
+            repository, reference, reply = parse_qs(urlsplit(url).query)["scope"][0].split(":")[1], "", Reply(401)
+        elif url.startswith(FILES_URL):
             repository, reference, reply = self._file(path)
         elif url.startswith(HUB_URL):
             repository, reference, reply = self._of_hub(path)
         else:
             repository, reference, reply = self._of_registry(path)
-        user, is_logged_in = self._login(authorization)
         is_allowed = is_logged_in and (repository not in self.private or user in self.users)
         if not is_allowed:
             is_hidden = is_logged_in and user is not None and path.startswith("/v2/")
-            reply = Reply(self.refusal if is_hidden else 401, {"WWW-Authenticate": 'Basic realm="registry"'})
+            reply = Reply(self.refusal if is_hidden else 401, challenge)
         if node is not None:
             said = Answered(node, user, repository, reference, reply.status, is_allowed, is_download, time.monotonic())
             self.answers.append(said)
@@ -126,10 +139,8 @@ class Upstream:
 
     def _login(self, authorization: str | None) -> tuple[str | None, bool]:
         """The user, and whether the login works."""
-        if authorization is None:
+        if (password := _password(authorization)) in (None, _NO_USER):
             return None, True
-        scheme, text = authorization.split()
-        password = base64.b64decode(text).decode().partition(":")[2] if scheme == "Basic" else text
         user, number = password.split("-")
         has_expired = user == ROBOT and int(number) < self.password - 1
         return user, not (has_expired or self.outage == LOGINS_FAIL)
@@ -173,6 +184,14 @@ class Upstream:
         }
         body = json.dumps(pages.get(service, {})).encode()
         return repository, version.id, Reply(200, {"Content-Type": "application/json"}, body)
+
+
+def _password(authorization: str | None) -> str | None:
+    """A token is the password for which it was given."""
+    if authorization is None:
+        return None
+    scheme, text = authorization.split()
+    return base64.b64decode(text).decode().partition(":")[2] if scheme == "Basic" else text
 
 
 def _is_large(path: str) -> bool:

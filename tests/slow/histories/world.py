@@ -46,7 +46,7 @@ class World:
     """`tried` counts the clients that have tried ready content without upstream, by its kind."""
 
     def __init__(self, history: History, folder: Path, tried: Counter[str]) -> None:
-        self.upstream = Upstream(history.refusal)
+        self.upstream = Upstream(history.refusal, has_tokens=history.has_tokens)
         self._tried = tried
         self.gossips: list[Gossip] = []
         self.machines = {
