@@ -41,7 +41,7 @@ ASIDE_SECONDS = 10.0
 """How long they are held, unless a client still needs them. Then the disk is tried again, which may have room."""
 
 SUSPECT_SECONDS = 60.0
-"""How long peers are not asked for a blob after its hash did not match its digest."""
+"""How long a blob is in `Supply.suspects` after its hash did not match its digest."""
 
 FAILED_SECONDS = 60.0
 """How long a fetch that failed a client is remembered. This covers the client's next request."""
@@ -238,11 +238,11 @@ class Flights:
         return self._failed.get(key)
 
     def suspect(self, key: ContentKey) -> None:
-        """Ask only upstream for this content for a while, because data from peers may have failed verification."""
+        """Distrust peers about this content for a while, because data from peers may have failed verification."""
         self.supply.suspects[key] = None
 
     def is_suspect(self, key: ContentKey) -> bool:
-        """Whether peers must not be asked for this content now."""
+        """Whether peers are distrusted about this content now."""
         return key in self.supply.suspects
 
     # For other nodes

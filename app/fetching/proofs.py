@@ -2,8 +2,8 @@
 
 There is one running hash per blob, which follows the received chunks from the first one up to the first gap. So a blob
 that was read in order is verified immediately after its last byte; otherwise, the rest is then hashed from disk. A
-verified blob is shared under its digest. A blob that fails verification is deleted, and peers are not asked for it for
-a while.
+verified blob is shared under its digest. A blob that fails verification is deleted, and peers are distrusted about it
+for a while.
 
 A client that will wait for the result keeps its chunks pinned until they are hashed (`keep_up`).
 

@@ -38,7 +38,7 @@ from app.errors import (
 )
 from app.http1 import Pool, Response
 from app.upstream.auth.credentials import CredentialFile
-from app.upstream.auth.token import THIS_PROCESS, LogIns, Tokens
+from app.upstream.auth.token import LogIns, Tokens, is_own_secret
 from app.upstream.config import RegistryNames, UpstreamConfig
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Answer, Hop, Send, failure, sending
@@ -185,7 +185,7 @@ class UpstreamSource:
 
     async def has_credential(self, location: ManifestInRegistry) -> bool:
         """Whether this node has a credential for this very registry or a mirror of it, rather than only for others."""
-        return bool(set((await self.node_secret(location) or "").split()) - {THIS_PROCESS})
+        return is_own_secret(await self.node_secret(location) or "")
 
     async def is_down(self, location: Requested, seconds: float) -> bool:
         """Whether upstream has an outage: each of its hosts accepts no connection within `seconds`, or answers 5xx.
