@@ -244,7 +244,7 @@ class Puller:
             )
         job.versions.append(_content_id(found.content))
         job.parts[job.versions[-1]] = found.content.size
-        if found.content.digest is None:
+        if found.content.stat.validator is not None:
             job.names[Name.of_url(file.url)] = _resolution_of(found.content)
         return _Download(location, found.content.size)
 
