@@ -20,6 +20,7 @@ from app.containerd.store import ContainerdStore, SharedBlobs
 from app.content.manifest_document import BlobDescriptor
 from app.doctor.chart import Release
 from app.doctor.health import Health
+from app.doctor.lookups import WatchedDns
 from app.hub.hub import open_hubs
 from app.keeping.build import Keeping
 from app.keeping.facts import Facts
@@ -117,6 +118,7 @@ class _Base:
     advertiser: Advertiser
     cache: ChunkCache
     holdings: Holdings
+    dns: WatchedDns
     upstream: UpstreamSource
     gossip: Gossip | None
     until_handover: AsyncExitStack
@@ -140,11 +142,14 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
             kept=frozenset(parts_of(held.values())),
         ).open()
     )
-    upstream = await enter(opened_upstream(settings, environ, threads.upstream, on_refused=metrics.refused))
+    dns = WatchedDns()
+    upstream = await enter(
+        opened_upstream(settings, environ, threads.upstream, on_refused=metrics.refused, resolve=dns.resolve)
+    )
     until_handover = await enter(AsyncExitStack())
     gossip = await until_handover.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
     holdings = Holdings(cache, held)
-    return _Base(metrics, certificates, threads, advertiser, cache, holdings, upstream, gossip, until_handover)
+    return _Base(metrics, certificates, threads, advertiser, cache, holdings, dns, upstream, gossip, until_handover)
 
 
 async def _build(
@@ -169,7 +174,7 @@ async def _build(
 
     # What the node reports about itself
     savings = SavingsCounter(settings, copies)
-    health = Health(settings, release, store, cluster.others, metrics=metrics, disk=threads.disk)
+    health = Health(settings, release, store, cluster.others, dns=base.dns, metrics=metrics, disk=threads.disk)
 
     def written_to_containerd(layer: BlobDescriptor) -> None:
         savings.unpacked(layer.size)

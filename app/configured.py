@@ -14,6 +14,7 @@ from app.server.sockets import ListenError, check_addresses
 from app.settings import Settings, SettingsError
 from app.swarm.joining import membership_of
 from app.upstream import UpstreamSource, upstream_config
+from app.upstream.policy import dns
 
 
 async def check_options(settings: Settings, environ: Mapping[str, str]) -> None:
@@ -39,7 +40,12 @@ def certificates_of(settings: Settings) -> Certificates | None:
 
 @asynccontextmanager
 async def opened_upstream(
-    settings: Settings, environ: Mapping[str, str], executor: Executor, *, on_refused: Callable[[str], None]
+    settings: Settings,
+    environ: Mapping[str, str],
+    executor: Executor,
+    *,
+    on_refused: Callable[[str], None],
+    resolve: dns.Resolve = dns.resolve,
 ) -> AsyncIterator[UpstreamSource]:
     """Open the upstream source for this block; arguments as for `UpstreamSource.open`.
 
@@ -52,7 +58,9 @@ async def opened_upstream(
                 registry_tls=lambda name, host, port: registry_tls(search_path(settings), name, host, port),
                 registry_hosts=lambda name: registry_hosts(search_path(settings), name, settings.http_addr),
             )
-            source = await stack.enter_async_context(UpstreamSource.open(config, executor, on_refused=on_refused))
+            source = await stack.enter_async_context(
+                UpstreamSource.open(config, executor, on_refused=on_refused, resolve=resolve)
+            )
         except ValueError as error:
             raise SettingsError(str(error)) from error
         yield source

@@ -85,7 +85,9 @@ class NotCached(ContentError):
 
 
 class Unobtainable(ContentError):
-    """All sources failed; a later retry may help."""
+    """All sources failed; a later retry may help. `of_upstream` is why upstream did, if that is known."""
+
+    of_upstream: "UpstreamError | None" = None
 
 
 class UpstreamError(PeerdError):

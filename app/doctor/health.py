@@ -23,13 +23,14 @@ from app.doctor.bypasses import Bypasses, is_host
 from app.doctor.chart import Release, worded
 from app.doctor.checks import check_certificate
 from app.doctor.finding import Finding, Severity, warning
+from app.doctor.lookups import WatchedDns
 from app.doctor.neighbours import Neighbours, fault_of, neighbours_of, why_unreachable
 from app.doctor.report import report_of
 from app.doctor.watch import Disk, MirroringWatch
+from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
 from app.observability.metrics import Metrics
 from app.operations.items import CLUSTER_SECONDS
 from app.settings import Settings
-from app.upstream.policy import dns
 
 NEIGHBOUR_SECONDS = 10.0
 CERTIFICATE_SECONDS = 60.0
@@ -51,6 +52,7 @@ class Health:
         store: ContainerdStore,
         others: OtherNodes,
         *,
+        dns: WatchedDns,
         metrics: Metrics,
         disk: Disk,
     ) -> None:
@@ -61,6 +63,7 @@ class Health:
         self._release = release
         self._store = store
         self._others = others
+        self._dns = dns
         self._disk = disk
         self._neighbours = Neighbours(settings.node_name)
         self._certificate: list[Finding] = []
@@ -79,6 +82,15 @@ class Health:
             tasks.create_task(self._watch_dns(), name="checking DNS")
             with self._store.following_pulls(self._pulled):
                 yield
+
+    def declined(self, registry: str, error: PeerdError) -> None:
+        """Take an error that containerd got. If it has no cause, use upstream's own error, or a stalled lookup."""
+        if isinstance(error, Unobtainable):
+            if error.of_upstream is not None:
+                error = error.of_upstream
+            elif name := self._dns.stalled_name():
+                error = UpstreamUnresolved(f"DNS does not answer for {name}", host=name)
+        self.bypasses.declined(registry, error)
 
     def by_kind(self) -> dict[str, list[Finding]]:
         """The current findings, in the order in which an operator should deal with them."""
@@ -156,7 +168,7 @@ class Health:
             await asyncio.sleep(DNS_SECONDS)
             for name in self.bypasses.unresolved():
                 with suppress(OSError):
-                    await dns.resolve(name, 443)
+                    await self._dns.resolve(name, 443)
                     self.bypasses.resolved(name)
 
     async def _watch_certificate(self) -> None:

@@ -160,6 +160,7 @@ class Fetch(ABC):
         self._timer: asyncio.TimerHandle | None = None
         self._checked = 0, 0.0
         self._slow_checks = 0
+        self._upstream_error: UpstreamError | None = None
 
     @property
     @abstractmethod
@@ -207,6 +208,8 @@ class Fetch(ABC):
                 except (SourceError, UpstreamError, ContentError) as error:
                     level = logging.WARNING if isinstance(error, SourceLied) else logging.DEBUG
                     log.log(level, "chunk %d of %s from %s: %s", self.first, self.content.key, offer.name, error)
+                    if isinstance(error.__cause__, UpstreamError):
+                        self._upstream_error = error.__cause__
                     problems.append(without_frames(error))
                 if self._is_done:
                     return
@@ -356,9 +359,11 @@ class Fetch(ABC):
                 if isinstance(problem, kind):
                     return problem
         last = f"; the last error: {problems[-1]}" if problems else ""
-        return Unobtainable(
+        error = Unobtainable(
             f"chunk {self.first} of {self.content.key} cannot be obtained: {len(problems)} sources failed{last}"
         )
+        error.of_upstream = self._upstream_error
+        return error
 
 
 def _is_verified(offer: Offer) -> bool:

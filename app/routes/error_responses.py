@@ -88,7 +88,7 @@ def answer_error(request: Request, error: PeerdError) -> Response:
     answer = _answer(request, error)
     if is_mirror(request):
         if is_containerd(request.scope["headers"]):
-            node_of(request).health.bypasses.declined(request.query_params.get("ns", ""), error)
+            node_of(request).health.declined(request.query_params.get("ns", ""), error)
         # Nothing is wrong with this node or upstream: clients that do not log in at a mirror ask for private images.
         is_refused = isinstance(error, UpstreamRefused) and error.status == 401
         is_login = "WWW-Authenticate" in answer.headers or (is_refused and "authorization" not in request.headers)

@@ -1,7 +1,10 @@
 """A running node's report about other nodes that are older, silent or unreachable."""
 
 import asyncio
+import itertools
+import time
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -9,13 +12,17 @@ import pytest
 
 from app.calls.documents import NodeHealth
 from app.calls.nodes import UnknownToNode
+from app.containerd.store.pulls import Pull, PulledLayer
+from app.content.digest import Digest
 from app.doctor import causes, health
 from app.doctor.finding import warning
 from app.doctor.health import Health
-from app.errors import UpstreamUnresolved
+from app.doctor.lookups import WatchedDns
+from app.errors import Unobtainable, UpstreamUnresolved, UpstreamUntrusted
 from app.observability.metrics import FINDING_KINDS, Metrics
 from app.settings import load_settings
 from app.swarm.client.peer_client import Unreachable
+from app.upstream.policy.url import Address
 
 
 class Others:
@@ -34,10 +41,25 @@ class Others:
         return answers, {name: error for name, error in errors.items() if name in names}
 
 
+async def resolve(host: str, _port: int) -> list[Address]:
+    if host == "silent.test":
+        await asyncio.Event().wait()
+    if host == "unknown.test":
+        raise OSError
+    return []
+
+
 @pytest.fixture
-def node() -> Health:
+def dns() -> WatchedDns:
+    """Each look at its clock takes a minute."""
+    return WatchedDns(resolve, partial(next, itertools.count(0.0, 60.0)))
+
+
+@pytest.fixture
+def node(dns: WatchedDns) -> Health:
     settings = load_settings({"node_name": "b"}, {}).model_copy(update={"insecure_peers": True})
-    return Health(settings, None, MagicMock(unmirrored=()), Others(), metrics=Metrics("b"), disk=asyncio.to_thread)
+    store = MagicMock(unmirrored=())
+    return Health(settings, None, store, Others(), dns=dns, metrics=Metrics("b"), disk=asyncio.to_thread)
 
 
 def test_metric_has_all_kinds(node: Health) -> None:
@@ -70,15 +92,31 @@ async def test_complaint_of_a_neighbour_is_a_finding_and_an_older_neighbour_is_n
 async def test_finding_about_dns_ends_when_its_name_has_an_address(
     node: Health, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def resolve(host: str, _port: int) -> None:
-        if host != "repaired.test":
-            raise OSError
-
     monkeypatch.setattr(health, "DNS_SECONDS", 0)
-    monkeypatch.setattr(health.dns, "resolve", resolve)
-    for registry, host in (("a.test", "repaired.test"), ("b.test", "silent.test")):
+    for registry, host in (("a.test", "repaired.test"), ("b.test", "unknown.test")):
         node.bypasses.add(registry, causes.of_error(registry, UpstreamUnresolved("", host=host), ()))
     async with node.watching():
         for _ in range(20):
             await asyncio.sleep(0)
         assert [one.subject for one in node.of_node().findings] == ["b.test"]
+
+
+def cause_of_bypass(node: Health, error: Unobtainable) -> str:
+    node.declined("r.test", error)
+    node.bypasses.pulled(Pull("r.test", time.time(), (PulledLayer(Digest.of(b""), 1, is_stored=True),)))
+    return node.bypasses.findings()["r.test"].seen
+
+
+async def test_time_out_during_a_stalled_lookup_is_blamed_on_dns(node: Health, dns: WatchedDns) -> None:
+    lookup = asyncio.create_task(dns.resolve("silent.test", 443))
+    await asyncio.sleep(0)
+    assert "DNS" in cause_of_bypass(node, Unobtainable("no progress"))
+    lookup.cancel()
+    await asyncio.wait([lookup])
+    assert dns.stalled_name() is None
+
+
+def test_failed_chunk_is_blamed_on_the_error_of_upstream(node: Health) -> None:
+    error = Unobtainable("3 sources failed")
+    error.of_upstream = UpstreamUntrusted("")
+    assert "certificate" in cause_of_bypass(node, error)

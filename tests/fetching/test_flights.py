@@ -17,7 +17,15 @@ from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.source import Sink, SourceKind, Want
-from app.errors import FetchDeferred, PeerdError, RangesUnsupported, SourceUnavailable, Unobtainable, UpstreamRefused
+from app.errors import (
+    FetchDeferred,
+    PeerdError,
+    RangesUnsupported,
+    SourceUnavailable,
+    Unobtainable,
+    UpstreamRefused,
+    UpstreamUntrusted,
+)
 from app.fetching import fetch, flights
 from app.fetching.fetch import UNWATCHED_ATTEMPTS_MAX
 from app.fetching.fill import Fill
@@ -203,6 +211,16 @@ async def test_peer_without_checksum_is_rejected(tmp_path: Path) -> None:
         with pytest.raises(Unobtainable):
             await core.read(content, entry)
         assert not entry.present
+
+
+async def test_failed_chunk_keeps_the_error_of_upstream(tmp_path: Path) -> None:
+    def untrusted(*_: object) -> None:
+        raise SourceUnavailable("a retry may help") from UpstreamUntrusted("unknown CA")
+
+    async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(untrusted)])]) as core:
+        with pytest.raises(Unobtainable) as raised:
+            await core.read(*core.content(DATA))
+        assert isinstance(raised.value.of_upstream, UpstreamUntrusted)
 
 
 async def test_verified_chunk_is_refetched_only_with_the_same_checksum(tmp_path: Path) -> None:
