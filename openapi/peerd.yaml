@@ -1913,6 +1913,7 @@ components:
         Location:
           description: The URL after `/blobs/`.
           schema: { type: string }
+          example: https://minio.corp.example/layers/hello.txt
     BadUrl:
       description: The part after `/blobs/` is not a valid URL, or there are more than 1,024 ranges.
       headers: *common_headers

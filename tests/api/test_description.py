@@ -244,7 +244,7 @@ def test_operations_that_only_refuse_come_last() -> None:
 
 def test_statuses_of_files() -> None:
     _, operation = operation_named("get_file")
-    statuses = {"200", "206", "304", "400", "401", "403", "404", "412", "416", "500", "502", "503"}
+    statuses = {"200", "206", "304", "307", "400", "401", "403", "404", "412", "416", "500", "502", "503"}
     assert operation["responses"].keys() == statuses
 
 
