@@ -233,6 +233,12 @@ class Access:
                 if not await ledger.record_use(own, own.client, key):
                     return
 
+    async def is_node_refused(self, image: ManifestInRegistry, digest: Digest) -> bool:
+        """Whether an image is private, and upstream has refused this node's credential for its repository."""
+        if self.gate.mode is Mode.CLUSTER or await self._as_node(image) is None:
+            return False
+        return self.gate.ledger.is_node_refused(ContentKey.of_digest(digest), scope_of(image))
+
     def claim_own_download(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
         """See `Ledger.claim_own_download`."""
         self.gate.ledger.claim_own_download(list(map(ContentKey.of_digest, digests)), scope_of(image))

@@ -100,6 +100,10 @@ class Ledger:
         """The grant for this node itself, which reports leave out."""
         return Record(grants={one: size for one, size in self.record(subject).grants.items() if one == node_in(scope)})
 
+    def is_node_refused(self, key: ContentKey, scope: Name) -> bool:
+        """Whether content is not public, and this node's credential is refused in the scope."""
+        return PUBLIC not in self.record(key).grants and node_in(scope) in self._records.refusals
+
     def is_in_containerd(self, key: ContentKey, scope: Name, host: str) -> bool:
         """Whether this node's containerd has content in an image of the scope."""
         return self._records.report(key, scope, host).is_in_repository

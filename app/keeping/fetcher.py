@@ -122,6 +122,8 @@ class Fetcher:
             await self._access.renew_grants(image.location, parts, inherits=is_alone)
             if is_alone and not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
+            if is_alone and await self._access.is_node_refused(image.location, Digest.parse(held.version)):
+                raise ContentError("it is kept, but closed: upstream has refused this node's credential")
 
     def _upgrade(self, goal: Goal) -> None:
         """Releases up to 0.4.0 stored no subject or names, and knew the node's access only by its password."""
@@ -194,7 +196,6 @@ class Fetcher:
         Raises `failure` if no node knows a version.
         """
         goal, held = progress.goal, self._holdings.get(progress.goal.id)
-        was_deleted = held is not None and held.is_deleted
         is_missing = isinstance(failure, ContentUnknown) and self._pull_through
         is_down = isinstance(failure, _OUTAGES)
         kept = [Sighting(str(image.digest), 0.0)] if image.digest else await self._versions.of_holders(goal)
@@ -211,6 +212,7 @@ class Fetcher:
             is_lost = not await self._versions.is_at_upstream(pinned)
         if is_lost and is_missing:
             await self._access.record_login(pinned)
+        was_deleted = (held is not None and held.is_deleted) or self._holdings.is_deleted(goal.subject, wanted.version)
         is_deleted = is_lost and (is_missing or was_deleted)
         if is_deleted and held is not None and progress.upstream != "deleted":  # This copy may outlast all others.
             await self._access.inherit_grants(pinned, map(Digest.parse, held.parts))

@@ -126,6 +126,10 @@ class Holdings:
         held = self._held.get(goal_id)
         return held if held is not None and self._is_whole(held) else None
 
+    def is_deleted(self, subject: str, version: str) -> bool:
+        """Whether upstream has deleted a version that this node holds, perhaps for an entry before its edit."""
+        return any(one.is_deleted and (one.subject, one.version) == (subject, version) for one in self._held.values())
+
     def _is_whole(self, held: Holding) -> bool:
         entries = (self._cache.get(ContentKey(key)) for key in held.keys)
         return all(entry is not None and advertised.is_whole(entry) for entry in entries)
