@@ -449,7 +449,7 @@ class Keeping:
         have_records = all(consent.has_records(holder.name) for holder in self._copies(image.tag))
         if is_damaged or machine.is_list_empty or is_cramped or not have_records:
             return False
-        if not self._is_list_applied(machine) or not (is_image(image.tag) or image.tag in self._upstream.tags):
+        if not self._is_list_applied(machine) or (not is_image(image.tag) and self._is_missing(machine, image)):
             return False  # After a 404 for a model or URL, clients are refused.
         if repository not in consent.once_private:
             return self._was_seen(image)
@@ -457,6 +457,13 @@ class Keeping:
             return False
         ends = (200, 404) if image in self._ready(machine) else (200,)
         return not consent.has_failed_login(machine.name, ROBOT, repository, until=ends)
+
+    def _is_missing(self, machine: Machine, version: Version) -> bool:
+        """Whether upstream answers 404 now, or has done so in its last answer to a node."""
+        own = [
+            one for one in self._upstream.answers if (one.node, one.repository) == (machine.name, version.repository)
+        ]
+        return version.tag not in self._upstream.tags or [one.status for one in own[-1:]] == [404]
 
     def _is_list_applied(self, machine: Machine) -> bool:
         return time.monotonic() > machine.list_written_at + LIST_SECONDS

@@ -131,7 +131,27 @@ class _Choices:
             (0, 3, [delete, fill, Step("pin", (tag,), 6), Step("free", (ALL,))]),
             (0, 2, [Step("empty_list", (self.where(),), 4), Step("restore_list", (ALL,), 4)]),
             (1, 3, [Step("read_others", (ALL,))]),
+            (0, 2, self._edit_after_deletion()),
+            (2, 0, self._refusal_of_a_token()),
+            (2, 0, self._closing_of_the_file()),
         ]
+
+    def _edit_after_deletion(self) -> list[Step]:
+        tag = self.rng.choice(INDEXES)
+        edit = self.rng.choice((Step("pin", (tag,), 8), Step("list", (ALL, tag, "y", 1), 9)))
+        pressure = Step("fill", (ALL, "below the reserve"), 3)
+        return [Step("list", (ALL, tag, "x", 1), 9), Step("delete", (tag,), 5), edit, pressure, Step("free", (ALL,))]
+
+    def _refusal_of_a_token(self) -> list[Step]:
+        client = self.client_node(), self.user(), MODEL
+        gated, revoked = Step("make_private", (repository_of(MODEL),)), Step("revoke", (client[1],), 2)
+        return [gated, Step("pull", client, 2), revoked, Step(self.rng.choice(("read", "read", "pull")), client, 3)]
+
+    def _closing_of_the_file(self) -> list[Step]:
+        node = self.client_node()
+        pull, closed = Step("pull", (node, None, FILE), 2), Step("make_private", (repository_of(FILE),))
+        others = Step("pull", (ALL, None, FILE), 2)
+        return [others, closed, Step("fill", (node, "full")), pull, Step("kill", (node,))]
 
 
 def generated(seed: int) -> History:
