@@ -345,11 +345,15 @@ class Gate:
         reports: dict[ContentKey, Report] = {}
         silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
-            if subject.fixed is None and isinstance(self._memory.get(subject, identity), PeerdError):
+            answer = self._memory.get(subject, identity) if subject.fixed is None else None
+            was_missing = identity == ANONYMOUS and isinstance(answer, ContentUnknown)
+            if isinstance(answer, PeerdError) and not was_missing:
                 continue
             version = subject.fixed or await authority.last_known(identity)
             if version is None or (key := version.key) is None:
                 continue
+            if was_missing and self._memory.get(subject, identity, version.age_seconds) is not None:
+                continue  # No node has seen it since the 404.
             reports[key] = reports.get(key) or await self._report(subject, key)
             is_deleted = self.kept.is_deleted(key, subject.scope)
             if verdict := await self._verdict(subject, identity, version, reports[key], is_deleted=is_deleted):

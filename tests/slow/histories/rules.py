@@ -198,7 +198,9 @@ class Consent:
         own = (
             one for one in self._upstream.answers if (one.node, one.user, one.repository) == (node, user, repository)
         )
-        return [one.status for one in own if one.status in (401, *until)][-1:] == [401]
+        # Only answers to requests for consent count, which are for a digest.
+        counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
+        return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]
 
     def worth_repeating(self) -> Iterator[Read]:
         """The last clients that asked for private images, and a stranger at one of their nodes."""

@@ -57,6 +57,7 @@ class Answered:
     status: int
     is_allowed: bool
     is_download: bool
+    is_by_digest: bool
     at: float
 
 
@@ -133,7 +134,8 @@ class Upstream:
             is_hidden = is_logged_in and user is not None and path.startswith("/v2/")
             reply = Reply(self.refusal if is_hidden else 401, challenge)
         if node is not None:
-            said = Answered(node, user, repository, reference, reply.status, is_allowed, is_download, time.monotonic())
+            about = is_allowed, is_download, "/sha256:" in path
+            said = Answered(node, user, repository, reference, reply.status, *about, time.monotonic())
             self.answers.append(said)
         return reply
 
