@@ -46,7 +46,7 @@ FAULTS = {
     ),
     "wait-trusts-an-old-list": _fault(4, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")),
     "access-belongs-to-a-password": _fault(4, ("consent/rule.py", "return self.is_node and not self.is_borrowed", "return False")),
-    "passing-401-is-for-ever": _fault(4, ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:")),
+    "passing-401-is-for-ever": _fault(3, ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:")),
     "newest-name-wins": _fault(4, ("reading/resolver.py", "is_here(one) or any(", "True or any(")),
     "old-version-does-not-return": _fault(
         3,
