@@ -19,6 +19,8 @@ async def test_unknown_version_is_answered_in_the_oldest_text_format(accept: str
         certificates=None,
         gossip=None,
         goals=SimpleNamespace(refresh=lambda _metrics: None),
+        health=SimpleNamespace(by_kind=dict),
+        savings=SimpleNamespace(unpacked_bytes=0, selftest_bytes=0),
     )
     request = Request({"type": "http", "app": SimpleNamespace(state=SimpleNamespace(node=node))})
     response = await get_metrics(request, accept=accept)
