@@ -50,6 +50,8 @@ def _allowed(situation: Situation, direct: Cost, through: Result) -> Cost:
         return Cost(sent_bytes=sent_bytes + requests, requests=requests + len(reads) + chunks)
     if situation.is_large:
         touched = sum(len(_touched(situation.reads(container), CHUNK)) for container in containers)
+        if situation.store and situation.scheme == "opaque":  # Each URL is another file, also within one read.
+            touched += renewals
         return Cost(sent_bytes=touched * CHUNK + requests, requests=requests + touched)
     blocks = sum(len(_touched(_scattered_reads(situation, container), _BLOCK_BYTES)) for container in containers)
     copies = _copies(situation, renewals, was_pulled=through.was_pulled)

@@ -19,7 +19,11 @@ from tests.slow.compare.lazy.machines import running_machines
 from tests.slow.compare.lazy.rules import differences
 from tests.slow.compare.lazy.situations import Situation, situation
 
-SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or list(range(1, 31))
+SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or [
+    *range(1, 29),
+    547135753,
+    547135886,
+]
 PROGRAM, FAULT = os.environ.get("PEERD_COMPARE_PROGRAM"), os.environ.get("PEERD_COMPARE_FAULT")
 BATCH, AT_ONCE = 30, 6
 
