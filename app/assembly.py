@@ -235,6 +235,7 @@ async def _build(
         cache=cache,
         store=store,
         access=consent.access,
+        prefetcher=core.reader.prefetcher,
         hubs=hubs,
         operations=operations,
         goals=goals,

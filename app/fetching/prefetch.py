@@ -27,7 +27,7 @@ from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
 from app.content.location import Location, same_access
 from app.content.source import Asker, Content, Want
-from app.errors import FetchDeferred, UpstreamRefused, UpstreamRejected
+from app.errors import FetchDeferred, PeerdError, UpstreamRefused, UpstreamRejected, anew, without_frames
 from app.fetching.fetch import LOOK_SECONDS, Unwatched
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
@@ -74,12 +74,18 @@ def _access_hash(location: Location | None) -> int:
     return hash(None if location is None else (location, location.authorization))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Stop:
-    """When the prefetching of a file has failed. `refused` is an `_access_hash`, if a credential was the cause."""
+    """The prefetching of a file has failed.
+
+    Attributes:
+        refused: an `_access_hash`, if a credential was the cause.
+        refusal: upstream's answer to that credential, until its client has got it.
+    """
 
     at: float
     refused: int | None = None
+    refusal: PeerdError | None = None
 
     def holds_for(self, content: Content, now: float) -> bool:
         is_renewed = self.refused is not None and self.refused != _access_hash(content.location)
@@ -164,6 +170,15 @@ class Prefetcher:
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
+    def take_refusal(self, content: Content, entry: Entry) -> PeerdError | None:
+        """The error that has stopped prefetching, if upstream has refused this client's credential. Returned once."""
+        stop = self._stops.get(entry)
+        if stop is None or entry.whole or stop.refused != _access_hash(content.location):
+            return None
+        refusal = stop.refusal
+        stop.refusal = None
+        return refusal
+
     async def _fill(self, content: Content, entry: Entry) -> None:
         host = self._flights.supply.hosts.of(content)
         try:
@@ -220,8 +235,10 @@ class Prefetcher:
 
     def _stop(self, plan: _Plan, failed: Fill) -> None:
         log.info("stopped prefetching %s at chunk %d: %s", plan.content.key, failed.index, failed.error or "not cached")
-        refused = _access_hash(failed.location) if _is_refused(failed) else None
-        self._stops[failed.entry] = _Stop(self._cache.clock(), refused)
+        stop = self._stops[failed.entry] = _Stop(self._cache.clock())
+        if isinstance(failed.error, UpstreamRefused | UpstreamRejected):
+            stop.refused = _access_hash(failed.location)
+            stop.refusal = without_frames(anew(failed.error))
         plan.has_failed = True
 
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:

@@ -14,7 +14,7 @@ from app.errors import RangeNotSatisfiable
 from app.reading.library import Found, Library
 from app.routes.error_responses import problem
 from app.routes.file_url import upstream_url
-from app.routes.node import node_of
+from app.routes.node import Node, node_of
 from app.routes.responses import conditions
 from app.routes.responses.clients import is_overlaybd
 from app.routes.responses.http_range import parse_range
@@ -45,13 +45,25 @@ async def get_file(request: Request, *, authorization: str | None, **asked: Unpa
         url, digest_in_url(url, registry_hosts=node.access.registry_hosts), authorization, headers=headers
     )
     if is_overlaybd(request.scope["headers"]):
-        found = await node.detours.unless_failed(location, node.access.find)
+        found = await _find_for_overlaybd(node, location)
     else:
         found = await node.access.find(location)
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
     asked["range_"] = request.headers.get("x-ms-range", asked["range_"])
     return await answer_file(request, found, node.access, asked, {})
+
+
+async def _find_for_overlaybd(node: Node, location: FileAtUrl) -> Found:
+    """Find a file, or raise the refusal that prefetching has met with this credential.
+
+    overlaybd renews a credential only after an error status, which reads of cached bytes would not get. The layer would
+    stay incomplete, so it would never be compared with its digest, and overlaybd would repeat a damaged read in vain.
+    """
+    found = await node.detours.unless_failed(location, node.access.find)
+    if found.entry is not None and (refusal := node.prefetcher.take_refusal(found.content, found.entry)) is not None:
+        raise refusal
+    return found
 
 
 async def answer_file(

@@ -12,6 +12,7 @@ from app.consent.access import Access
 from app.consent.logins import Logins
 from app.containerd.store import ContainerdStore
 from app.doctor.health import Health
+from app.fetching.prefetch import Prefetcher
 from app.hub.hub import Hub
 from app.keeping.overview import Overview
 from app.observability.copies import Copies
@@ -42,6 +43,7 @@ class Node:
     cache: ChunkCache
     store: ContainerdStore
     access: Access
+    prefetcher: Prefetcher
     hubs: Mapping[str, Hub]
     operations: Operations
     goals: Overview

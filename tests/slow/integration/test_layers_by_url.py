@@ -320,6 +320,25 @@ def test_wrong_byte_heals_on_all_nodes(nodes: list[Node], store: Origin, request
     assert layer.copies == wrong_copies + 1
 
 
+def test_wrong_byte_heals_if_the_signature_expires_during_prefetching(new_folder, store: Origin, request) -> None:
+    layer = new_layer(request)
+    layer.damaged = [with_wrong_byte(layer.data, 50)]
+
+    async def expires_after_the_first_chunk(asked: Asked, wire: Wire) -> None:
+        if asked.headers["range"].startswith("bytes=0-") or "second" in asked.target:
+            await layer(asked, wire)
+        else:
+            await wire.send(response(403))
+
+    url = store.at(f"/blobs/{layer.digest}", expires_after_the_first_chunk) + "?X-Amz-Signature="
+    with running_alone(new_folder(), "--chunk-size", str(CHUNK)) as node:
+        assert read(node, url + "first", 0, 100).body == layer.damaged[0][:100]
+
+        assert becomes_true(lambda: read(node, url + "first", 0, 100).status == 403)
+        assert read(node, url + "first", 0, 100).status == 206, "a refusal may pass, so the client gets it only once"
+        assert becomes_true(lambda: read(node, url + "second", 0, 100).body == layer.data[:100])
+
+
 def test_path_that_only_looks_like_a_blob_is_fetched_twice(nodes: list[Node], store: Origin, request) -> None:
     layer = new_layer(request)
     url = store.at(f"/sha256/{'0' * 64}", layer) + "?X-Amz-Signature=first"
