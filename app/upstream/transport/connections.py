@@ -1,9 +1,10 @@
 """File transfers from upstreams. The event loop gets a connection, and a thread makes one request on it."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+import threading
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from cachetools import TTLCache
 
@@ -36,7 +37,8 @@ class ByteConnections:
         self._executor = executor
         self._pool = pool
         self._first_byte_seconds: TTLCache[Origin, float] = TTLCache(_SLOW_ORIGINS_MAX, _SLOW_SECONDS)
-        self._receiving: list[Origin] = []  # Threads add and remove them.
+        self._receiving: list[Origin] = []
+        self._receiving_lock = threading.Lock()  # Threads can switch while a list compares its items.
 
     async def exchange(
         self, hop: Hop, headers: Mapping[str, str], receive: Receive, *, only_source: bool = False
@@ -70,11 +72,8 @@ class ByteConnections:
             response.silence_seconds = self._read_timeout_seconds
             answer = Answer(response.status, response.headers)
             if response.status in (200, 206):
-                self._receiving.append(route.origin)
-                try:
+                with self._receiving_from(route.origin):
                     receive(answer, response)
-                finally:
-                    self._receiving.remove(route.origin)
             elif response.length is not None and response.length <= _DRAIN_BYTES_MAX:
                 with suppress(OSError):
                     response.read(response.length)
@@ -96,9 +95,23 @@ class ByteConnections:
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
             idle = None
 
+    @contextmanager
+    def _receiving_from(self, origin: Origin) -> Iterator[None]:
+        with self._receiving_lock:
+            self._receiving.append(origin)
+        try:
+            yield
+        finally:
+            with self._receiving_lock:
+                self._receiving.remove(origin)
+
+    def _is_receiving_from(self, origin: Origin) -> bool:
+        with self._receiving_lock:
+            return origin in self._receiving
+
     def _unless_too_many(self, origin: Origin, answer: Answer) -> Answer:
         is_refused = answer.status in (429, 503) and not any(name in answer.headers for name in _LIMIT_HEADERS)
-        if is_refused and origin in self._receiving:
+        if is_refused and self._is_receiving_from(origin):
             raise TooManyConnections(f"{origin} answers {answer.status} while it sends other responses")
         return answer
 
