@@ -225,8 +225,10 @@ def _is_closed(one: Difference) -> bool:
 
 def _mirror_refuses(one: Difference) -> bool:
     """Whether the node stops at the mirror, although containerd goes on."""
-    is_closed = any(c.at != "origin" and (c.kind == "closed" or c.status == 401) for c in one.changes)
-    return is_closed or one.servers[0].tls == "unknown"
+    mirror, changes = one.servers[0], [change for change in one.changes if change.at != "origin"]
+    is_closed = any(change.kind == "closed" or change.status == 401 for change in changes)
+    gives_no_token = mirror.login == "token" and any(c.step == "token" and c.status == 403 for c in changes)
+    return is_closed or gives_no_token or mirror.tls == "unknown"
 
 
 def _several_hosts(one: Difference) -> bool:
