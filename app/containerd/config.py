@@ -1,4 +1,4 @@
-"""Reads the settings for mirror files from containerd's own `config.toml`. Never writes it.
+"""Reads the settings for mirror files, and the content folder, from containerd's own `config.toml`. Never writes it.
 
 The section of the CRI plugin, which pulls for the kubelet, depends on the file's `version` and on the release of
 containerd:
@@ -30,6 +30,7 @@ from google.protobuf.empty_pb2 import Empty
 from app.containerd._pb import version_pb2
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.errors import PeerdError
+from app.settings import distributions
 
 _TIMEOUT_SECONDS = 5.0
 
@@ -81,6 +82,8 @@ def release_at(socket: Path) -> Release | None:
 
 _OLDEST, _OLDER, _NEWEST = "cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
 _PLUGINS = (_OLDEST, _OLDER, _NEWEST)
+_CONTENT_PLUGIN = "io.containerd.content.v1.content"
+_GRPC_PLUGIN = "io.containerd.server.v1.grpc"  # Replaces the section `grpc` in version 4.
 # Settings that containerd 2 moves from the older section of the CRI plugin, and from `containerd` in it
 # (`migrateConfig`).
 _MOVED_SETTINGS = ("registry", "max_concurrent_downloads", "image_pull_with_sync_fs")
@@ -164,6 +167,28 @@ def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
         and running >= _HAS_TRANSFERS
         and not _pulls_without_transfer_service(images),
     )
+
+
+def find_content_dir(path: Path, socket: Path, running: Release | None) -> Path | None:
+    """The content folder of the containerd at `socket`, according to its configuration file `path`. Blocks.
+
+    None if this process cannot read the file or the folder, or if the file belongs to another containerd.
+    """
+    try:
+        documents = [] if is_missing(path) else list(_documents(path, running))
+    except ConfigUnreadable:
+        return None
+    root = distributions.root_for(path)
+    address = distributions.socket_for(path)
+    for document in documents:
+        server = _table(_table(document, "plugins"), _GRPC_PLUGIN)
+        root = document.get("root") or root
+        address = server.get("address") or _table(document, "grpc").get("address") or address
+    # containerd runs in / as a service.
+    if os.path.realpath(Path("/", str(address))) != os.path.realpath(socket):
+        return None
+    folder = Path("/", str(root), _CONTENT_PLUGIN)
+    return folder if os.access(folder, os.X_OK) else None
 
 
 def is_missing(path: Path) -> bool:

@@ -23,7 +23,7 @@ from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recogni
 from app.containerd.mirrors import mirror_url, node_url
 from app.doctor.chart import Release, worded
 from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
-from app.doctor.mirroring import check_logins, examine_mirroring, nearest_existing, observe_mirroring
+from app.doctor.mirroring import advise_igzip, check_logins, examine_mirroring, nearest_existing, observe_mirroring
 from app.doctor.overlaybd import check_overlaybd
 from app.doctor.pem import PemUnreadable, read_certificates, read_key
 from app.errors import PeerdError
@@ -93,6 +93,7 @@ def _checks(
         yield check_certificate(settings.tls, settings.node_name, now)
     yield check_clock(now)
     yield check_disk(settings, status.cache if status else None)
+    yield from advise_igzip(mirroring.containerd, is_installed=shutil.which("igzip") is not None)
 
 
 def check_endpoint(url: str) -> Finding:

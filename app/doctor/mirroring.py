@@ -33,12 +33,14 @@ from app.containerd.mirrors import (
 )
 from app.containerd.mirrors.lookup import DEFAULT
 from app.containerd.store.inventory import Unmirrored
-from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
+from app.doctor.finding import Finding, Severity, counted, failed, ok, size_text, warning
 from app.settings import MirroredRegistry, Settings
 from app.upstream.auth.credentials import CredentialFile
 
 # The first version with `hosts.toml`.
 _OLDEST_CONTAINERD = (1, 5)
+# The first version that looks for `igzip` on its PATH.
+_USES_IGZIP = (2, 0)
 # Version of config.toml from which on plugins have names such as io.containerd.grpc.v1.cri.
 _VERSION_OF_FULL_NAMES = 2
 
@@ -131,6 +133,16 @@ def check_containerd(facts: ContainerdFacts, *, mirrored: bool) -> Finding:
     if release is not None and release < _OLDEST_CONTAINERD:
         return failed("containerd", f"version {facts.version} does not support hosts.toml", "use 1.5 or newer")
     return ok("containerd", f"version {facts.version} at {facts.socket}")
+
+
+def advise_igzip(facts: ContainerdFacts, *, is_installed: bool) -> list[Finding]:
+    """Advice for faster pulls. It is not a warning: peerd works without, and a pod cannot see the node's programs."""
+    release = Release.parse(facts.version)
+    if is_installed or release is None or release < _USES_IGZIP:
+        return []
+    seen = "with igzip, containerd needs half the CPU time for a gzip layer"
+    advice = "if the node lacks it, install it (Debian and Ubuntu: isal) and restart containerd"
+    return [Finding("unpacking", Severity.OK, seen, advice)]
 
 
 def check_config(facts: ConfigFacts, version: str | None) -> Finding:

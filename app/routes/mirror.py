@@ -176,7 +176,7 @@ def _for_containerd(request: Request, found: Found) -> Found:
     """Have even a freshly cached layer checked: containerd asks only once for it, unless its pull has failed."""
     if found.entry is not None and found.entry.whole and clients.falls_back(request.scope["headers"]):
         found.entry.distrust(0, found.entry.meta.chunks)
-    has_files = node_of(request).settings.containerd_content_dir is not None
+    has_files = node_of(request).store.has_files
     return replace(found, content=replace(found.content, is_for_containerd=has_files))
 
 

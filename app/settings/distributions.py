@@ -6,6 +6,7 @@ from typing import Any, Final
 
 USUAL_SOCKET: Final = "/run/containerd/containerd.sock"
 USUAL_CONFIG: Final = "/etc/containerd/config.toml"
+USUAL_ROOT: Final = "/var/lib/containerd"
 
 _SOCKETS: Final = {
     "/var/lib/rancher/k3s/agent/etc/containerd/config.toml": "/run/k3s/containerd/containerd.sock",
@@ -17,6 +18,14 @@ _SOCKETS: Final = {
 }
 """Socket by configuration file. The file exists before the distribution starts its containerd."""
 
+_ROOTS: Final = {
+    "/var/lib/rancher/k3s/agent/etc/containerd/config.toml": "/var/lib/rancher/k3s/agent/containerd",
+    "/var/lib/rancher/rke2/agent/etc/containerd/config.toml": "/var/lib/rancher/rke2/agent/containerd",
+    "/etc/k0s/containerd.toml": "/var/lib/k0s/containerd",
+    "/var/snap/microk8s/current/args/containerd.toml": "/var/snap/microk8s/common/var/lib/containerd",
+}
+"""Data folder by configuration file. These distributions may name it only on containerd's command line."""
+
 
 def find_socket() -> str:
     """The containerd socket of the distribution that is installed on this machine."""
@@ -27,6 +36,16 @@ def find_config(given: Mapping[str, Any]) -> str:
     """The configuration file of the containerd at `containerd_socket`."""
     at = str(given.get("containerd_socket"))
     return next((config for config, socket in _SOCKETS.items() if socket == at and _exists(config)), USUAL_CONFIG)
+
+
+def socket_for(config: Path) -> str:
+    """The socket of the containerd with this configuration file, if the file names none."""
+    return _SOCKETS.get(str(config), USUAL_SOCKET)
+
+
+def root_for(config: Path) -> str:
+    """The data folder of the containerd with this configuration file, if the file names none."""
+    return _ROOTS.get(str(config), USUAL_ROOT)
 
 
 def _exists(config: str) -> bool:

@@ -317,7 +317,10 @@ class ContainerdOptions(Options):
     )
     containerd_namespace: Word = _option("k8s.io", "containerd namespace whose images are shared.")
     containerd_content_dir: Directory | None = _option(
-        None, "containerd's content folder, if readable. Files are then sent from it directly."
+        None,
+        "containerd's content folder, from which blobs are sent directly. If it is unreadable, they are read through"
+        " containerd, which is slower.",
+        shown="found: the one that --containerd-config leads to",
     )
     share_filter: Pattern | None = _option(None, "Images to share.", shown="all")
     prepare: Annotated[tuple[RepositoryPattern, ...], _SEVERAL] = _list(

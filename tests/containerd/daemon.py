@@ -87,6 +87,15 @@ class Containerd:
         disabled = [_NRI_PLUGIN] if cri else [_NRI_PLUGIN, _CRI_PLUGIN]
         self.config.write_text(_CONFIG.format(version=version, folder=self.folder, disabled=disabled) + cri)
 
+    def config_without_files(self) -> Path:
+        """A copy of `config.toml` whose content folder is missing, as in a pod that does not mount it.
+
+        Call it before `start`, or a node reports that the file is newer than containerd.
+        """
+        copy = self.folder / "without-files.toml"
+        copy.write_text(self.config.read_text().replace(str(self.content_dir.parent), str(self.folder / "absent")))
+        return copy
+
     def start(self) -> None:
         # In a mount namespace, so that its mounts disappear when it and its containers have ended.
         command = self._command_on_host("unshare", "--mount", "--", "containerd", "--config", self.config)

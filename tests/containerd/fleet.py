@@ -256,6 +256,7 @@ def _machine(
     with ExitStack() as stack:
         containerd = new_containerd(host, mirrors)
         stack.callback(containerd.close)
+        config = containerd.config_without_files() if by_api else containerd.config
         containerd.start()
         command = (
             peerd or forked_peerd(),
@@ -269,7 +270,7 @@ def _machine(
             *("--hosts", REGISTRY_NAME),
             *("--containerd-socket", str(containerd.socket)),
             *(() if by_api else ("--containerd-content-dir", str(containerd.content_dir))),
-            *("--containerd-config", str(containerd.config)),
+            *("--containerd-config", str(config)),
             *("--drain-timeout", "2s"),
             *("--log-format", "text"),
             *options,

@@ -11,6 +11,7 @@ from app.containerd.config import (
     ConfigUnreadable,
     ContainerdConfig,
     Release,
+    find_content_dir,
     plugin_section,
     read_config,
 )
@@ -221,3 +222,29 @@ def test_joined_folders_of_containerd_2(images: str, is_joined: bool) -> None:
         containerd.start()
         assert ("Falling back to local image pull mode" in (containerd.folder / "log").read_text()) is not is_joined
         assert read_config(containerd.config, containerd.programs.release).is_joined is is_joined
+
+
+ROOT = 'root = "{folder}/data"\n'
+ADDRESS = '[grpc]\naddress = "{folder}/sock"\n'
+
+
+@pytest.mark.parametrize(
+    ("text", "is_found"),
+    [
+        pytest.param(ROOT + ADDRESS, True, id="root and socket"),
+        pytest.param(
+            ROOT + '[plugins."io.containerd.server.v1.grpc"]\naddress = "{folder}/sock"', True, id="version 4"
+        ),
+        pytest.param('root = "/absent"\nimports = ["root.toml"]\n' + ADDRESS, True, id="an import takes precedence"),
+        pytest.param(ROOT, False, id="the file of the containerd at the usual socket"),
+        pytest.param('root = "{folder}/absent"\n' + ADDRESS, False, id="a folder that is not mounted"),
+        pytest.param("root = 1\n" + ADDRESS, False, id="not a path"),
+        pytest.param("root = ", False, id="not TOML"),
+    ],
+)
+def test_content_folder(tmp_path: Path, text: str, is_found: bool) -> None:
+    content = tmp_path / "data/io.containerd.content.v1.content"
+    content.mkdir(parents=True)
+    (tmp_path / "root.toml").write_text(ROOT.format(folder=tmp_path))
+    (tmp_path / "config.toml").write_text(text.format(folder=tmp_path))
+    assert find_content_dir(tmp_path / "config.toml", tmp_path / "sock", None) == (content if is_found else None)

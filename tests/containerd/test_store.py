@@ -76,12 +76,18 @@ class Environment:
         self._folder = folder
 
     def store(
-        self, rule: ShareRule = EVERYTHING, *, content_dir: Path | None = None, timing: Timing | None = None
+        self,
+        rule: ShareRule = EVERYTHING,
+        *,
+        content_dir: Path | None = None,
+        config: Path = Path("/nonexistent"),
+        timing: Timing | None = None,
     ) -> ContainerdStore:
         options = {
             "containerd_socket": self.containerd.socket,
             "containerd_namespace": self.containerd.namespace,
             "containerd_content_dir": content_dir,
+            "containerd_config": config,
             "hosts": tuple(MirroredRegistry(name, "https") for name in rule.registries),
             "share_filter": rule.pattern,
         }
@@ -228,6 +234,13 @@ async def test_bytes_of_all_blobs(environment: Environment, by_file: bool) -> No
                 assert store.can_serve(content_of(digest, len(data)))
                 assert await fetched(store, digest, span) == data[span.start : span.stop]
         assert not store.can_serve(content_of(image.config, len(image.blobs[image.config]) + 1))
+
+
+@with_each_release
+async def test_content_folder_is_found_in_the_configuration(environment: Environment, image: OciImage) -> None:
+    async with environment.sharing(image, config=environment.containerd.config) as store:
+        assert store.has_files
+        assert store.open_file(image.config) is not None
 
 
 async def test_open_file_outlives_deletion(environment: Environment, image: OciImage) -> None:

@@ -1,6 +1,7 @@
 """The exact output of `peerd doctor` for a node without problems, and for each fault."""
 
 import datetime as dt
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -66,6 +67,7 @@ def report(**faults: Any) -> list[str]:
         read_key=Mock(return_value=own.key),
         ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
         os=Mock(access=Mock(return_value=False), statvfs=Mock(side_effect=OSError)),
+        shutil=Mock(wraps=shutil, which=Mock(return_value=given("igzip", "/usr/bin/igzip"))),
         nearest_existing=lambda folder: folder.parent,
         mirror_url=Mock(return_value=URL),
         check_overlaybd=Mock(return_value=None),
@@ -184,3 +186,13 @@ def test_fault_has_the_expected_finding(fault: str) -> None:
 
 def test_golden_file_has_no_unused_texts() -> None:
     assert set(GOLDEN) == {*FAULTS, "no problems", "no mirrors and no peers"}
+
+
+@pytest.mark.parametrize(
+    ("version", "igzip", "is_advised"),
+    [("2.0.0", None, True), ("2.0.0", "/usr/bin/igzip", False), ("1.7.12", None, False)],
+)
+def test_igzip_is_advised_without_a_warning(version: str, igzip: str | None, is_advised: bool) -> None:
+    lines = report(containerd=ContainerdFacts(SOCKET, version), igzip=igzip)
+    assert all(line.startswith("ok ") for line in lines)
+    assert any("igzip" in line for line in lines) == is_advised

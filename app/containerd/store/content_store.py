@@ -23,6 +23,7 @@ from typing import Self
 
 from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
+from app.containerd.config import Release, find_content_dir
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
 from app.containerd.store.inventory import (
     Change,
@@ -77,8 +78,8 @@ class ContainerdStore:
     """Shared content of containerd. A `Catalogue` of blobs and tags, which also reads their bytes.
 
     Args:
-        settings: name the shared images, containerd's socket, which may be missing, and its content folder. Without
-            that folder, bytes are read through containerd's API.
+        settings: name the shared images, containerd's socket, which may be missing, and its content folder or the
+            configuration file that leads to it. Without that folder, bytes are read through containerd's API.
         executor: threads for reading files, hashing, and writing into sinks.
         timing: intervals and time limits.
         on_listed: called on the event loop with `unmirrored` after each listing.
@@ -95,6 +96,7 @@ class ContainerdStore:
         self._namespace = settings.containerd_namespace
         self._rule = ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter)
         self._executor = executor
+        self._config = settings.containerd_config
         self._content_dir = settings.containerd_content_dir
         self._followers: list[Callable[[Change], None]] = []
         self._pull_followers: dict[PullFinder, Callable[[Pull], None]] = {}
@@ -142,6 +144,11 @@ class ContainerdStore:
 
     # What is shared: these methods only read memory.
 
+    @property
+    def has_files(self) -> bool:
+        """Whether containerd's content folder is known, so that blobs are sent from its files."""
+        return self._content_dir is not None
+
     def shared(self, digest: Digest | None) -> SharedBlob | None:
         """The blob of this digest, if it is shared."""
         return None if digest is None else self._shared.blobs.get(digest)
@@ -172,7 +179,7 @@ class ContainerdStore:
     def can_serve(self, content: Content) -> bool:
         """Whether the content is a shared blob of the same size, and can be read now."""
         blob = self.shared(content.digest) if content.key.names_digest else None
-        is_readable = self._content_dir is not None or self._api is not None
+        is_readable = self.has_files or self._api is not None
         return blob is not None and blob.size == content.size and is_readable
 
     # Bytes.
@@ -335,7 +342,7 @@ class ContainerdStore:
                     _log.info("%s; peerd keeps looking for it", errors.exceptions[0])
                     is_logged = True
             self._api = None
-            if self._content_dir is None and loop.time() - disconnected_at > self._timing.grace_seconds:
+            if not self.has_files and loop.time() - disconnected_at > self._timing.grace_seconds:
                 self._set_shared(Inventory())
             await asyncio.sleep(retry_seconds)
             retry_seconds = min(2 * retry_seconds, self._timing.retry_seconds_max)
@@ -344,10 +351,23 @@ class ContainerdStore:
         """Use one connection until it ends. Always raises ContainerdUnavailable."""
         version = await api.version()
         _log.info("containerd %s at %s: images of namespace %s are shared", version, self._socket, self._namespace)
+        if not self.has_files:
+            await self._find_files(Release.parse(version))
         self._api = api
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._listen(api.events()), name="containerd events")
             tasks.create_task(self._list_repeatedly(api), name="containerd listings")
+
+    async def _find_files(self, running: Release | None) -> None:
+        """Look for the content folder. It may not exist before containerd has started."""
+        loop = asyncio.get_running_loop()
+        self._content_dir = await loop.run_in_executor(
+            self._executor, find_content_dir, self._config, self._socket, running
+        )
+        if self._content_dir is None:
+            _log.info("%s leads to no readable content folder: blobs are read through containerd", self._config)
+        else:
+            _log.info("blobs are sent from containerd's files in %s", self._content_dir)
 
     async def _listen(self, topics: AsyncGenerator[str, None]) -> None:
         async with aclosing(topics):

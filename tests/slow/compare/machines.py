@@ -174,12 +174,13 @@ def running_machines(folder: Path, situations: Sequence[Situation], peerd: Path 
             programs = containerd_1() if runtime.release == 1 else containerd_2()
             containerd = Containerd(host, folder / f"in-use-{name}", programs=programs, images=_config(runtime, pulls))
             stack.callback(containerd.close)
+            config = containerd.config_without_files()
             containerd.start()
             shutil.copytree(folder / "before", folder / f"written-{name}")
             hosts[name], containerds[name] = host, containerd
             own[name] = [
                 *("--hosts-dir", str(folder / f"written-{name}")),
-                *("--containerd-socket", str(containerd.socket), "--containerd-config", str(containerd.config)),
+                *("--containerd-socket", str(containerd.socket), "--containerd-config", str(config)),
             ]
         options = [*_OPTIONS, *(word for name in listed for word in ("--hosts", name))]
         nodes = stack.enter_context(running_hosted_nodes(folder, hosts, *options, own=own, program=peerd))
