@@ -12,7 +12,7 @@ import logging
 import weakref
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack, aclosing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Self
 
 from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
@@ -22,6 +22,8 @@ from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
 from app.content.source import Content, Want
 from app.errors import DigestMismatch, PeerdError
+from app.fetching.cursors import Cursor
+from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
@@ -38,6 +40,23 @@ SAVE_SECONDS = 5.0
 
 SLICE_CHUNKS = 64
 """How many chunks one slice has at most. A slow client keeps all of them from being evicted."""
+
+
+@dataclass(slots=True)
+class _Read:
+    """How one range is served.
+
+    Attributes:
+        held_back: the first chunk that waits until the whole is verified; None if none does.
+        disagreements: those of the entry when the read began.
+        is_prefetched: whether the prefetcher fetches the rest of the content.
+        is_scattered: whether the client jumps around, so that parts of a missing chunk may serve it sooner.
+    """
+
+    held_back: int | None
+    disagreements: int
+    is_prefetched: bool
+    is_scattered: bool
 
 
 class Reading:
@@ -78,57 +97,37 @@ class Reading:
         """
         if wanted is None and not self.content.size:
             return
-        entry, content, reader, flights = self.entry, self.content, self._reader, self._reader.flights
-        wanted = wanted or ByteRange(0, content.size)
-        chunk_size = entry.meta.chunk_size
-        is_left = reader.proofs.leave_to_client(content, entry, wanted)
-        held_back, disagreements = None if is_left else self._held_back(wanted), entry.disagreements
-        streak = reader.note_read(entry, wanted.start, wanted.stop)
-        filling = reader.prefetcher.read(
-            content, entry, wanted.start // chunk_size, whole=_wants_the_rest(wanted, entry.meta), streak=streak
-        )
-        is_scattered = not (streak or is_left) and held_back is None
+        wanted = wanted or ByteRange(0, self.content.size)
+        entry = self.entry
+        cache = self._reader.cache
+        read = self._begin(wanted)
         position = wanted.start
-        with flights.cursors.open(content, entry, wanted.chunks(chunk_size)) as cursor:
+        with self._reader.flights.cursors.open(self.content, entry, wanted.chunks(entry.meta.chunk_size)) as cursor:
             while position < wanted.stop:
-                index = position // chunk_size
-                if held_back is not None and index >= held_back:
-                    await self._prove(disagreements)
-                    held_back = None
-                if is_scattered and (part := await self._part(index, ByteRange(position, wanted.stop))) is not None:
+                index = position // entry.meta.chunk_size
+                rest = ByteRange(position, wanted.stop)
+                if read.held_back is not None and index >= read.held_back:
+                    await self._prove(read)
+                if read.is_scattered and (part := await self._part(index, rest)) is not None:
                     yield part
                     position += part.count
                     continue
-                done = index if held_back is None else await reader.proofs.keep_up(content, entry, index)
-                flights.cursors.release(cursor, done)
-                flights.look_ahead(cursor, index, is_prefetched=filling)
-                if await reader.cache.check(entry, index):
-                    most = min(held_back or cursor.stop, index + self._slice_chunks(is_prefetched=filling))
-                    # The first chunk counts even if its check has just expired.
-                    slice_stop = max(index + 1, reader.slice_stop(entry, index, most))
-                    stop = min(wanted.stop, entry.span(slice_stop - 1).stop)
-                    with entry.pinned(index, slice_stop):
-                        yield Slice(entry.file(), position, stop - position, entry.origin(index))
-                        entry.touch(index, slice_stop, reader.cache.clock())
-                    position = stop
-                    continue
-                if entry.has(index) and reader.cache.is_fresh(entry, index):
-                    continue  # Another fetch has replaced a corrupt chunk meanwhile.
-                fill = flights.join(content, entry, index, Want(awaited=True, until=cursor.reach))
-                with entry.pinned(index, index + 1):
-                    stop = min(wanted.stop, fill.span.stop)
-                    while position < stop:
-                        fill.was_read = True
-                        await fill.wait_beyond(position)
-                        until = min(stop, fill.released)
-                        if position < until:
-                            yield fill.slice(position, until)
-                            position = until
-                        elif entry.has(index):
-                            break  # Another fetch has completed the chunk.
-                        else:
-                            fill = flights.again(content, fill, cursor.reach)
-                    entry.touch(index, index + 1, reader.cache.clock())
+                await self._advance(read, cursor, index)
+                if await cache.check(entry, index):
+                    stop = self._cached_stop(read, cursor, index)
+                    count = min(wanted.stop, entry.span(stop - 1).stop) - position
+                    with entry.pinned(index, stop):
+                        yield Slice(entry.file(), position, count, entry.origin(index))
+                        entry.touch(index, stop, cache.clock())
+                    position += count
+                elif not self._was_replaced(index):
+                    fill = self._reader.flights.join(self.content, entry, index, Want(awaited=True, until=cursor.reach))
+                    with entry.pinned(index, index + 1):
+                        async with aclosing(self._arriving(fill, rest, cursor)) as pieces:
+                            async for piece in pieces:
+                                yield piece
+                                position += piece.count
+                        entry.touch(index, index + 1, cache.clock())
 
     async def slices_together(self, wanted: ByteRange) -> AsyncGenerator[Slice, None]:
         """As `slices`, but gets all bytes before it yields any. For short ranges, because their chunks stay pinned."""
@@ -162,17 +161,67 @@ class Reading:
         chunks = wanted.chunks(self.entry.meta.chunk_size)
         return next((index for index in chunks if not self.entry.has(index)), None)
 
+    def _begin(self, wanted: ByteRange) -> _Read:
+        """Announce a read to the proofs and the prefetcher, and decide how it is served."""
+        reader = self._reader
+        entry = self.entry
+        is_left = reader.proofs.leave_to_client(self.content, entry, wanted)
+        held_back = None if is_left else self._held_back(wanted)
+        streak = reader.note_read(entry, wanted.start, wanted.stop)
+        first = wanted.start // entry.meta.chunk_size
+        whole = _wants_the_rest(wanted, entry.meta)
+        return _Read(
+            held_back=held_back,
+            disagreements=entry.disagreements,
+            is_prefetched=reader.prefetcher.read(self.content, entry, first, whole=whole, streak=streak),
+            is_scattered=not streak and not is_left and held_back is None,
+        )
+
+    async def _advance(self, read: _Read, cursor: Cursor, index: int) -> None:
+        """The client has reached chunk `index`: unpin the chunks that it no longer needs, and fetch the next ones."""
+        flights = self._reader.flights
+        done = index if read.held_back is None else await self._reader.proofs.keep_up(self.content, self.entry, index)
+        flights.cursors.release(cursor, done)
+        flights.look_ahead(cursor, index, is_prefetched=read.is_prefetched)
+
+    def _cached_stop(self, read: _Read, cursor: Cursor, index: int) -> int:
+        """The end of the chunks that are sent as one slice with chunk `index`, which was just checked."""
+        most = min(read.held_back or cursor.stop, index + self._slice_chunks(is_prefetched=read.is_prefetched))
+        # The first chunk counts even if its check has just expired.
+        return max(index + 1, self._reader.slice_stop(self.entry, index, most))
+
     def _slice_chunks(self, *, is_prefetched: bool) -> int:
         """The longest slice. Runs that follow this client move on only between two slices."""
         flights = self._reader.flights
         is_followed = flights.is_fetching(self.entry) and not (is_prefetched and flights.has_room(self.entry))
         return 1 if is_followed else SLICE_CHUNKS
 
-    async def _prove(self, disagreements: int) -> None:
-        """Verify the whole, and that no chunk was replaced since the entry had this number of `disagreements`."""
+    def _was_replaced(self, index: int) -> bool:
+        """Whether another fetch has brought a chunk since its check failed."""
+        return self.entry.has(index) and self._reader.cache.is_fresh(self.entry, index)
+
+    async def _arriving(self, fill: Fill, rest: ByteRange, cursor: Cursor) -> AsyncGenerator[Slice, None]:
+        """The bytes of `rest` in one chunk, as its fetch releases them. Ends early if another fetch has cached it."""
+        position = rest.start
+        stop = min(rest.stop, fill.span.stop)
+        while position < stop:
+            fill.was_read = True
+            await fill.wait_beyond(position)
+            until = min(stop, fill.released)
+            if position < until:
+                yield fill.slice(position, until)
+                position = until
+            elif self.entry.has(fill.index):
+                return
+            else:
+                fill = self._reader.flights.again(self.content, fill, cursor.reach)
+
+    async def _prove(self, read: _Read) -> None:
+        """Verify the whole, and that no chunk was replaced since the read began. Then nothing is held back."""
         await self._reader.proofs.prove(self.content, self.entry)
-        if self.entry.disagreements != disagreements:
+        if self.entry.disagreements != read.disagreements:
             raise DigestMismatch(f"a chunk of {self.content.key} changed while a client was reading")
+        read.held_back = None
 
     async def _part(self, index: int, rest: ByteRange) -> Slice | None:
         """What a scattered read needs of chunk `index`, if that is missing and its parts come sooner."""
