@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, HeldListener
+from app.cache.checks_ahead import ChecksAhead
 from app.cache.entry import Entry
 from app.cache.eviction import excess_of_removed, victims
 from app.cache.hashing import hash_of
@@ -137,6 +138,7 @@ class ChunkCache:
         self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
         self._unmoved: WeakValueDictionary[Path, Entry] = WeakValueDictionary()
         self._tasks = Tasks()
+        self.checks_ahead = ChecksAhead(threads, self._tasks, clock, self.is_fresh)
         self._is_handed_over = False
 
     @asynccontextmanager

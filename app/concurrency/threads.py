@@ -15,13 +15,16 @@ from typing import Self, TypeVar, TypeVarTuple, Unpack
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
+DISK_THREADS = 16
+"""One thread at a time can hash a file for its digest, so this many files can use separate cores."""
+
 _M_ARENA_MAX = -8
 
 
 class Threads:
     """Owns the pools. Leaving the `async with` block drops waiting functions, and waits for running ones of `disk`."""
 
-    def __init__(self, *, upstream: int = 256, peers: int = 64, disk: int = 3) -> None:
+    def __init__(self, *, upstream: int = 256, peers: int = 64, disk: int = DISK_THREADS) -> None:
         self.upstream = ThreadPoolExecutor(upstream, "upstream")
         self.peers = ThreadPoolExecutor(peers, "peers")
         self._disk = ThreadPoolExecutor(disk, "disk")

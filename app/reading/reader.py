@@ -15,6 +15,7 @@ from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, replace
 from typing import Self
 
+from app.cache.checks_ahead import AHEAD_CHUNKS, GROUP_CHUNKS
 from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import PRESENT, Meta
@@ -51,12 +52,14 @@ class _Read:
         disagreements: those of the entry when the read began.
         is_prefetched: whether the prefetcher fetches the rest of the content.
         is_scattered: whether the client jumps around, so that parts of a missing chunk may serve it sooner.
+        checks_stop: the end of the chunks that were given to `ChecksAhead`.
     """
 
     held_back: int | None
     disagreements: int
     is_prefetched: bool
     is_scattered: bool
+    checks_stop: int = 0
 
 
 class Reading:
@@ -113,8 +116,9 @@ class Reading:
                     position += part.count
                     continue
                 await self._advance(read, cursor, index)
-                if await cache.check(entry, index):
+                if await self._check(read, index):
                     stop = self._cached_stop(read, cursor, index)
+                    self._check_ahead(read, range(stop, cursor.stop))
                     count = min(wanted.stop, entry.span(stop - 1).stop) - position
                     with entry.pinned(index, stop):
                         yield Slice(entry.file(), position, count, entry.origin(index))
@@ -183,6 +187,20 @@ class Reading:
         done = index if read.held_back is None else await self._reader.proofs.keep_up(self.content, self.entry, index)
         flights.cursors.release(cursor, done)
         flights.look_ahead(cursor, index, is_prefetched=read.is_prefetched)
+
+    async def _check(self, read: _Read, index: int) -> bool:
+        """Whether chunk `index` is cached and correct. See `ChunkCache.check`."""
+        cache = self._reader.cache
+        if index < read.checks_stop:
+            await cache.checks_ahead.wait(self.entry, index)
+        return await cache.check(self.entry, index)
+
+    def _check_ahead(self, read: _Read, later: range) -> None:
+        """Have the next of the client's `later` chunks checked, as soon as they make a whole group."""
+        chunks = range(max(later.start, read.checks_stop), min(later.stop, later.start + AHEAD_CHUNKS))
+        if len(chunks) >= GROUP_CHUNKS:
+            self._reader.cache.checks_ahead.start(self.entry, chunks)
+            read.checks_stop = chunks.stop
 
     def _cached_stop(self, read: _Read, cursor: Cursor, index: int) -> int:
         """The end of the chunks that are sent as one slice with chunk `index`, which was just checked."""

@@ -1,0 +1,82 @@
+"""Hashes cached chunks whose checks have expired, before a client reaches them.
+
+Checked one by one, each chunk would make its client wait, and cost the event loop a change of thread. Here, threads
+hash groups of chunks while the client receives earlier ones.
+
+These checks only confirm. A chunk that is corrupt, unreadable or evicted meanwhile stays unchecked, and
+`ChunkCache.check` deals with it when a client needs it. So nothing is pinned, and nobody must wait for the result.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from app.cache.entry import Entry
+from app.cache.hashing import hash_of
+from app.cache.open_file import OpenFile
+from app.concurrency.tasks import Tasks
+from app.concurrency.threads import DISK_THREADS, Threads
+from app.content.byte_range import ByteRange
+
+GROUP_CHUNKS = 8
+"""How many chunks a thread hashes in one call."""
+
+AHEAD_CHUNKS = 4 * GROUP_CHUNKS
+"""How far checks run ahead of a client. It is also the most that is hashed in vain if the client leaves."""
+
+GROUPS_AT_ONCE = DISK_THREADS // 2
+"""On a slow disk, single chunks for peers and small reads must not queue behind the groups."""
+
+
+class ChecksAhead:
+    """The groups that are being hashed. Clients that read the same chunks share them."""
+
+    def __init__(
+        self, threads: Threads, tasks: Tasks, clock: Callable[[], float], is_fresh: Callable[[Entry, int], bool]
+    ) -> None:
+        self._threads = threads
+        self._tasks = tasks
+        self._clock = clock
+        self._is_fresh = is_fresh
+        self._slots = asyncio.Semaphore(GROUPS_AT_ONCE)
+        self._running: dict[tuple[Entry, int], asyncio.Task[None]] = {}
+
+    def start(self, entry: Entry, chunks: range) -> None:
+        """Begin to hash those of these chunks that are cached and need a check. Returns immediately."""
+        expired = [
+            index
+            for index in chunks
+            if entry.has(index) and not self._is_fresh(entry, index) and (entry, index) not in self._running
+        ]
+        for first in range(0, len(expired), GROUP_CHUNKS):
+            group = expired[first : first + GROUP_CHUNKS]
+            task = self._tasks.create_task(self._check(entry, group), name=f"check {entry.meta.key}")
+            self._running.update(((entry, index), task) for index in group)
+
+    async def wait(self, entry: Entry, index: int) -> None:
+        """Wait for the group with chunk `index`, if there is one. Cancelling does not end it."""
+        if (task := self._running.get((entry, index))) is not None:
+            await asyncio.wait([task])
+
+    async def _check(self, entry: Entry, group: Sequence[int]) -> None:
+        try:
+            async with self._slots:
+                with suppress(OSError):
+                    await self._confirm(entry, [index for index in group if entry.has(index)])
+        finally:
+            for index in group:
+                del self._running[entry, index]
+
+    async def _confirm(self, entry: Entry, group: Sequence[int]) -> None:
+        """Mark the correct ones of these chunks as checked. Raises OSError."""
+        if not group:
+            return
+        began = self._clock()
+        found = await self._threads.disk(_checksums, entry.file(), [entry.span(index) for index in group])
+        for index, checksum in zip(group, found, strict=True):
+            if entry.has(index) and checksum == entry.checksum(index):
+                entry.checked_at[index] = max(entry.checked_at[index], began)
+
+
+def _checksums(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
+    return [hash_of(file.fileno(), span) for span in spans]
