@@ -5,12 +5,15 @@ import os
 import re
 import socket
 import struct
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from app.cache.open_file import Slice
+from app.content.byte_range import ByteRange
+from app.server.copying import copy_in_thread
 from app.server.listener import Listener
 from app.server.messages import REASON, SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
@@ -20,6 +23,9 @@ PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 4 << 20, 8 << 20
 LOOP_BYTES_MAX = 1 << 20
 """A larger piece is read in a thread, because copying it takes the event loop longer than the change of thread."""
 
+COPIED_BYTES_MIN = 4 << 20
+"""From this size on, a thread copies a slice to the client."""
+
 TURN_BYTES = 4 << 20
 """After this number of bytes the event loop serves other connections, however fast the client reads."""
 
@@ -28,6 +34,16 @@ _READERS = ThreadPoolExecutor(2 * ALL_PIECES_BYTES // LOOP_BYTES_MAX, "readers")
 
 _REASON_BYTES_MAX = 512
 _NOT_IN_REASON = re.compile(r"[^ -~]")  # RFC 9112, section 4
+
+
+@dataclass(frozen=True, slots=True)
+class _Copied:
+    """Stands for bytes that a thread has sent already. uvicorn must count them towards `Content-Length`."""
+
+    count: int
+
+    def __len__(self) -> int:
+        return self.count
 
 
 class Wire:
@@ -45,8 +61,10 @@ class Wire:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transport, name)
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: bytes | _Copied) -> None:
         """Keep `data` until the next call if it is the expected head; otherwise send it."""
+        if isinstance(data, _Copied):
+            return
         if self.expects_head:
             self.expects_head, self._head = False, data
         elif self.is_closing():
@@ -96,6 +114,8 @@ class Exchange:
         self._send = send
         self._is_received = not has_body
         self._turn_bytes = 0
+        self._headers: Iterable[tuple[bytes, bytes]] = ()
+        self._body_bytes = 0
 
     @property
     def is_last(self) -> bool:
@@ -117,7 +137,7 @@ class Exchange:
 
     async def _start(self, message: Message) -> None:
         await self._ready()
-        headers = message.get("headers", ())
+        headers = self._headers = message.get("headers", ())
         if self._scope["http_version"] == "1.0" and all(name != b"content-length" for name, _ in headers):
             # uvicorn would send chunks, which HTTP/1.0 lacks (RFC 9112, section 6.1). The body ends with the
             # connection.
@@ -138,6 +158,7 @@ class Exchange:
         if body := message.get("body"):
             await self._ready()
             await self._send({"type": "http.response.body", "body": body, "more_body": True})
+            self._body_bytes += len(body)
         self._wire.write(b"")  # The head, if there was no body.
         if message.get("more_body"):
             return
@@ -150,23 +171,53 @@ class Exchange:
             await self._send({"type": "http.response.body"})
 
     async def _send_slice(self, part: Slice, sent: Callable[[int], None]) -> None:
-        offset, stop = part.offset, part.offset + part.count
+        offset = part.offset
+        stop = part.offset + part.count
+        may_copy = part.count >= COPIED_BYTES_MIN and self._body_bytes + part.count <= self._body_length()
         while offset < stop:
-            if self._turn_bytes >= TURN_BYTES:
-                self._turn_bytes = 0
-                await asyncio.sleep(0)
-            await self._ready()
-            share = max(PIECE_BYTES_MIN, ALL_PIECES_BYTES // len(self._listener.responses))
-            count = min(stop - offset, PIECE_BYTES_MAX, share)
-            if count <= LOOP_BYTES_MAX and (piece := _from_page_cache(part, offset, count)):
-                self._turn_bytes += len(piece)
-            else:
-                piece = await asyncio.get_running_loop().run_in_executor(_READERS, _read, part, offset, count)
-                await self._ready()
-            await self._send({"type": "http.response.body", "body": piece, "more_body": True})
-            count, piece = len(piece), b""  # Only the transport keeps it, and only while the socket is full.
+            count = 0
+            if may_copy and stop - offset > LOOP_BYTES_MAX:
+                # The event loop sends the end. So a response is counted before its client can ask for the counts.
+                count = await self._copy(part, ByteRange(offset, stop - PIECE_BYTES_MIN))
+            if not count:
+                count = await self._send_piece(part, offset, stop)
             offset += count
+            self._body_bytes += count
             sent(count)
+
+    def _body_length(self) -> int:
+        """The length of a body that is sent without framing; 0 if it has chunks, or must not be sent."""
+        lengths = (int(value) for name, value in self._headers if name == b"content-length")
+        return 0 if self._scope["method"] == "HEAD" else next(lengths, 0)
+
+    async def _copy(self, part: Slice, span: ByteRange) -> int:
+        """Let a thread send the first bytes of `span`. Returns their number, which may be 0."""
+        self._wire.write(b"")  # The head, if it is still kept.
+        await self._ready()
+        if self._wire.get_write_buffer_size():  # The thread's bytes would overtake these.
+            return 0
+        count = await copy_in_thread(part.file, span, self._wire.get_extra_info("socket").fileno())
+        await self._send({"type": "http.response.body", "body": _Copied(count), "more_body": True})
+        return count
+
+    async def _send_piece(self, part: Slice, offset: int, stop: int) -> int:
+        """Send at least one of these bytes through the transport, and return their number.
+
+        Only the transport keeps the piece afterwards, and only while the socket is full.
+        """
+        if self._turn_bytes >= TURN_BYTES:
+            self._turn_bytes = 0
+            await asyncio.sleep(0)
+        await self._ready()
+        share = max(PIECE_BYTES_MIN, ALL_PIECES_BYTES // len(self._listener.responses))
+        count = min(stop - offset, PIECE_BYTES_MAX, share)
+        if count <= LOOP_BYTES_MAX and (piece := _from_page_cache(part, offset, count)):
+            self._turn_bytes += len(piece)
+        else:
+            piece = await asyncio.get_running_loop().run_in_executor(_READERS, _read, part, offset, count)
+            await self._ready()
+        await self._send({"type": "http.response.body", "body": piece, "more_body": True})
+        return len(piece)
 
     async def _send_until_close(self, message: Message) -> None:
         if not message.get("more_body"):
