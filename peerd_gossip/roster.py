@@ -34,7 +34,8 @@ class Roster:
     def report(self, member: Member, state: MemberState, *, now: float, final: bool = False) -> list[MembershipEvent]:
         """Record a report that `member` is `state`; returns the resulting changes."""
         if member.name == self.me.name:
-            self.refused += member.life != self.me.life
+            if member.life != self.me.life:
+                self.refused += 1
             return []
         entry = self._entries.get(member.name)
         if entry is None:

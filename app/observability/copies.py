@@ -73,6 +73,12 @@ class Received:
             whole -= size - len(chunk_range(last, self.size, size))
         return min(whole, self.count)
 
+    def add(self, other: "Received") -> None:
+        """Include what another node has received of the same blob."""
+        self.count += other.count
+        self.pieces |= other.pieces
+        self.at = max(self.at, other.at)
+
 
 def piece_size(size: int) -> int:
     """Return the piece size for a blob of `size` bytes: a power of two with which it has at most PIECES_MAX pieces."""
@@ -125,7 +131,7 @@ def combined(reported: Iterable[Received]) -> list[Received]:
         # If nodes report different sizes, it is not the same blob.
         identity = (one.name, one.content, one.size)
         total = known.setdefault(identity, Received(*identity, count=0, pieces=0, at=0))
-        total.count, total.pieces, total.at = total.count + one.count, total.pieces | one.pieces, max(total.at, one.at)
+        total.add(one)
     return sorted(known.values(), key=lambda one: one.at, reverse=True)[:CONTENTS_MAX]
 
 

@@ -54,8 +54,7 @@ class RequestLog:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
-        sent = next((value for name, value in scope["headers"] if name == CORRELATION_HEADER), None)
-        correlation_id = sent if sent and _CORRELATION_ID.fullmatch(sent) else b"%032x" % random.getrandbits(128)
+        correlation_id = _correlation_id(scope["headers"])
         scope[CORRELATION_ID] = correlation_id.decode()
         began = time.perf_counter()
         status = 0
@@ -79,6 +78,12 @@ class RequestLog:
             raise
         finally:
             log_request(scope["method"], scope["raw_path"], status, ending, time.perf_counter() - began, correlation_id)
+
+
+def _correlation_id(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    """Return the correlation id of a request, or a new one if it has no valid one."""
+    sent = next((value for name, value in headers if name == CORRELATION_HEADER), None)
+    return sent if sent and _CORRELATION_ID.fullmatch(sent) else b"%032x" % random.getrandbits(128)
 
 
 def log_request(

@@ -46,11 +46,10 @@ class Transfer:
     def rate(self, now: float) -> float:
         """Return bytes per second: over the last RATE_SECONDS, or over the whole duration if the transfer has ended."""
         if self.ended_at is not None:
-            before, seconds = 0, self.ended_at - self.started_at
-        else:
-            since = max(self.started_at, now - RATE_SECONDS)
-            before, seconds = next((done for at, done in self.samples if at >= since), self.done), now - since
-        return (self.done - before) / seconds if seconds > 0 else 0.0
+            return _per_second(self.done, self.ended_at - self.started_at)
+        since = max(self.started_at, now - RATE_SECONDS)
+        before = next((done for at, done in self.samples if at >= since), self.done)
+        return _per_second(self.done - before, now - since)
 
 
 class Transfers:
@@ -108,3 +107,7 @@ class Transfers:
         self._sent(kind, count)
         if transfer.on_sent is not None:
             transfer.on_sent(count)
+
+
+def _per_second(count: int, seconds: float) -> float:
+    return count / seconds if seconds > 0 else 0.0

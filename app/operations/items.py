@@ -252,7 +252,8 @@ def _image(name: str | None, root: str, manifests: Mapping[str, _Manifest]) -> _
         if digest not in parts and (manifest := manifests.get(digest)) is not None:
             parts |= manifest.sizes
             pending += manifest.manifests
-            has_size |= not manifest.manifests
+            if not manifest.manifests:  # An index alone does not tell the size.
+                has_size = True
     return _Group("image", name, root, parts, has_size and sum(parts.values()) < 1 << 63)  # Manifests may claim any.
 
 
@@ -271,7 +272,7 @@ def _item(group: _Group, held: Sequence[_Held]) -> Item:
         size_bytes=size,
         held_bytes=count,
         nodes=1,
-        complete_nodes=int(count == size),
+        complete_nodes=1 if count == size else 0,
         last_read_at=datetime.fromtimestamp(read, UTC) if read else None,
     )
 

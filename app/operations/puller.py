@@ -7,8 +7,8 @@ lead to the manifest. Everything is downloaded completely, and verified if it ha
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import partial
@@ -104,7 +104,6 @@ class PullJob:
         errors: the first one of each reference, by its position.
         done: number of bytes in complete manifests and blobs.
         total: number of bytes of the whole instruction, as soon as it is known.
-        left_out: why foreign layers are not available; the image is still useful without them.
     """
 
     instruction: PullInstruction
@@ -121,13 +120,13 @@ class PullJob:
     state: PullState = "waiting"
     total: int | None = None
     done: int = 0
-    readings: set[Readable] = field(default_factory=set)
-    left_out: list[str] = field(default_factory=list)
+    _readings: set[Readable] = field(default_factory=set)
+    _left_out: list[str] = field(default_factory=list)
 
     @property
     def progress(self) -> PullProgress:
         """The current progress."""
-        done = self.done + sum(readable.progress() for readable in self.readings)
+        done = self.done + sum(readable.progress() for readable in self._readings)
         errors = [
             f"{parse_reference(self.instruction.references[position])}: {error}"
             for position, error in sorted(self.errors.items())
@@ -138,13 +137,29 @@ class PullJob:
             self.total,
             "; ".join(errors) or None,
             frozenset(range(len(self.instruction.references)) if self.ended else ()).difference(self.errors),
-            "; ".join(self.left_out) or None,
+            "; ".join(self._left_out) or None,
         )
 
     @property
     def ended(self) -> bool:
         """Whether the instruction has finished or failed."""
         return self.state in ("finished", "failed")
+
+    @contextmanager
+    def reading(self, readable: Readable, size: int) -> Iterator[None]:
+        """Track a download of `size` bytes within this block. It is complete if the block ends without an error."""
+        self._readings.add(readable)
+        try:
+            yield
+            self.done += size
+        finally:
+            self._readings.discard(readable)
+
+    def skip(self, size: int, reason: str) -> None:
+        """Skip a foreign layer of `size` bytes that is not available; the image is still useful without it."""
+        if self.total:
+            self.total -= size
+        self._left_out.append(reason)
 
     def fail(self, positions: Iterable[int], error: Exception) -> None:
         """Record an error for these references."""
@@ -192,9 +207,7 @@ class Puller:
             async with asyncio.TaskGroup() as tasks:
                 for one in planned:
                     tasks.create_task(self._fetch(job, one, slots), name=f"pull {one.location}")
-            for one in planned:  # A cache that is too small for all blobs has evicted some for later ones.
-                for error in filter(None, map(self._shortfall, one.cached)):
-                    job.fail(one.positions, error)
+            self._fail_evicted(job, planned)
         except asyncio.CancelledError:
             job.fail(positions, PeerdError("the node was stopped"))
             raise
@@ -211,19 +224,21 @@ class Puller:
         planned: dict[Location | ContentKey, _Download] = {}
         for position, text in enumerate(job.instruction.references):
             try:
-                match parse_reference(text):
-                    case FileReference() as file:
-                        downloads = [await self._plan_file(job, file)]
-                    case ModelReference() as model:
-                        downloads = await self._plan_model(job, text, model)
-                    case image:
-                        downloads = await self._plan_image(job, image)
-                for one in downloads:
+                for one in await self._plan_reference(job, text):
                     # Images share layers: download each digest only once.
                     planned.setdefault(one.key or one.location, one).positions.add(position)
             except (PeerdError, OSError) as error:
                 job.fail([position], error)
         return list(planned.values())
+
+    async def _plan_reference(self, job: PullJob, text: str) -> list[_Download]:
+        match parse_reference(text):
+            case FileReference() as file:
+                return [await self._plan_file(job, file)]
+            case ModelReference() as model:
+                return await self._plan_model(job, text, model)
+            case image:
+                return await self._plan_image(job, image)
 
     async def file_id(self, file: FileReference) -> str:
         """Return the content ID of the current version of a file."""
@@ -268,7 +283,8 @@ class Puller:
         for is_private in {commit is not None, *(file.is_private for file in files)}:
             targets = [file.target for file in files if file.is_private == is_private]
             documents = hub.memory.documents(pinned, targets, is_private=is_private)
-            job.has_all_names &= hub.memory.are_described(pinned, targets, documents, is_private=is_private)
+            if not hub.memory.are_described(pinned, targets, documents, is_private=is_private):
+                job.has_all_names = False
             job.parts |= {str(one.digest): one.size or 0 for one in documents.values()}
             job.names |= documents
             if files:
@@ -300,13 +316,8 @@ class Puller:
             try:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
-                elif job.instruction.from_members and await self._fetch_from_nodes(job, planned):
-                    return
-                elif planned.model is None:
-                    await self._download(job, planned, await self._find(job, planned))
-                else:
-                    files, file = planned.model
-                    await files.read(file, partial(self._download, job, planned), job.authorization)
+                elif not (job.instruction.from_members and await self._fetch_from_nodes(job, planned)):
+                    await self._fetch_from_anywhere(job, planned)
             except (PeerdError, OSError) as error:
                 log.warning("could not download %s: %s", planned.key or planned.location, error)
                 job.fail(planned.positions, error)
@@ -318,6 +329,13 @@ class Puller:
         if job.via is not Via.ANY and isinstance(planned.location, BlobInRegistry):
             return await self._access.find_copy(replace(planned.location, peers_only=job.via is Via.PEERS))
         return await self._access.find(planned.location)
+
+    async def _fetch_from_anywhere(self, job: PullJob, planned: _Download) -> None:
+        if planned.model is None:
+            await self._download(job, planned, await self._find(job, planned))
+        else:
+            files, file = planned.model
+            await files.read(file, partial(self._download, job, planned), job.authorization)
 
     async def _download(self, job: PullJob, planned: _Download, found: Found) -> None:
         await self._read_to_end(job, found)
@@ -337,8 +355,7 @@ class Puller:
                 return
         reason = skipped_layer(planned.location.digest, errors)
         log.warning("skipping the %s", reason)
-        job.total = job.total and job.total - planned.size
-        job.left_out.append(reason)
+        job.skip(planned.size, reason)
         job.parts.pop(str(planned.location.digest), None)
 
     async def _fetch_from_nodes(self, job: PullJob, planned: _Download) -> bool:
@@ -373,15 +390,11 @@ class Puller:
         """Read a blob to the end, as background work; the reader downloads, verifies and caches it."""
         found, size = replace(found, content=replace(found.content, is_background=True)), found.content.size
         async with self._access.reading(found, [ByteRange(0, size)] if size else []) as readable:
-            job.readings.add(readable)
-            try:
+            with job.reading(readable, size):
                 async with aclosing(readable.slices(None)) as slices:
                     if size:
                         async for _ in slices:
                             pass
-                job.done += size
-            finally:
-                job.readings.discard(readable)
 
     async def _check_cached(self, planned: _Download, found: Found) -> None:
         await self._access.at_rest(found)
@@ -389,7 +402,15 @@ class Puller:
             raise error
         planned.cached.append(found.content)
 
+    def _fail_evicted(self, job: PullJob, planned: Sequence[_Download]) -> None:
+        """Find blobs that the cache has evicted for later ones, because it is too small for all of them."""
+        for one in planned:
+            for content in one.cached:
+                if error := self._shortfall(content):
+                    job.fail(one.positions, error)
+
     def _shortfall(self, content: Content) -> NotCached | None:
+        """The error for content that is not completely in the cache."""
         verified = self._cache.get(ContentKey.of_digest(content.digest)) if content.digest else None
         entry = verified or self._cache.get(content.key)
         if entry is None or not entry.whole:

@@ -201,10 +201,14 @@ class RetryPolicy:
         while True:
             attempt = _Attempt(host, self, fetch, number, previous_start=start)
             yield attempt
-            number, start, timeouts = attempt.number + 1, attempt.start, timeouts + attempt.timed_out
+            number = attempt.number + 1
+            start = attempt.start
+            if attempt.timed_out:
+                timeouts += 1
             number_max = _LATER_ATTEMPTS_MAX if chunk and not attempt.is_lasting else _ATTEMPTS_MAX
-            # Only the start of the next attempt shows whether the received bytes were kept.
-            if attempt.is_last or timeouts >= _ATTEMPTS_MAX or number >= number_max + attempt.has_received:
+            if attempt.has_received:  # Only the start of the next attempt shows whether these bytes were kept.
+                number_max += 1
+            if attempt.is_last or timeouts >= _ATTEMPTS_MAX or number >= number_max:
                 return
 
 

@@ -248,8 +248,11 @@ class UpstreamSource:
             try:
                 await self._fetch(content, location, span, sink, accepts)
             except ContentChanged:  # Or another replica answered. None of its bytes were used.
-                is_alike = received is not expected and received.last_modified is not None
-                is_alike &= (received.size, received.last_modified) == (expected.size, expected.last_modified)
+                is_alike = (
+                    received is not expected
+                    and received.last_modified is not None
+                    and (received.size, received.last_modified) == (expected.size, expected.last_modified)
+                )
                 has_replicas = self._doubts.setdefault(key, threading.Event()).is_set() or is_alike
                 if repeats >= (_REPLICA_RETRIES if has_replicas else _VERSION_RETRIES):
                     raise

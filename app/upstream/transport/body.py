@@ -215,14 +215,10 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
             raise SourceLied(f"upstream sends more than the expected {size} bytes")
         sink.write(piece)
 
+    # Ask for one byte more than expected, to notice a body that is too long.
+    bytes_max = size if size is None or from_whole else size + 1
     try:
-        # Ask for one byte more than expected, to notice a body that is too long.
-        response.copy_to(
-            write,
-            None if size is None else size + (not from_whole),
-            enough_bytes=_ENOUGH_BYTES,
-            seconds_max=_READ_SECONDS_MAX,
-        )
+        response.copy_to(write, bytes_max, enough_bytes=_ENOUGH_BYTES, seconds_max=_READ_SECONDS_MAX)
     except OSError as error:
         raise SourceUnavailable(f"upstream ended after {count} of {total} bytes: {reason(error)}") from error
     if count < (size or 0) or (response.is_over and response.length):
