@@ -76,6 +76,25 @@ def pull_image(
         PeerdError: as `fetch` does.
     """
     walk = ImageWalk(reference, platform, only_best=True)
+    documents = _walk_documents(node, reference, walk, tally, layout)
+    root, *manifests = documents
+    blobs = list(walk.blobs.values())
+    named = walk.entry.platform if platform and walk.entry else None
+    if platform and is_platform_required and not (named and platform.runs(named)):
+        _check_platform(node, reference, blobs[0], platform, tally)
+    results = in_parallel(node, partial(_blob, tally=tally, layout=layout), blobs, parallel)
+    if layout:
+        entry = documents[-1] if platform else root
+        media_type = plain_type(entry.headers.get("Content-Type", ""))
+        layout.add(BlobDescriptor(media_type, entry.digest, entry.size, named), reference)
+    parts = (*manifests, *(one for one in results if isinstance(one, Fetched)))
+    return Pulled(str(reference), root, parts, tuple(one for one in results if isinstance(one, str)))
+
+
+def _walk_documents(
+    node: Node, reference: ImageReference, walk: ImageWalk, tally: Tally, layout: OciLayout | None
+) -> list[Fetched]:
+    """Download the indexes and manifests of an image, from the top. Afterwards, `walk` has its blobs."""
     documents: list[Fetched] = []
     try:
         for location, size in walk:
@@ -90,25 +109,17 @@ def pull_image(
         raise Unobtainable(f"{reference} is not available: {error.reason}") from error
     except NotAnImage as error:
         raise NotAnImage(f"{documents[-1].item.name}: {error}") from error
-    root, *manifests = documents
-    blobs = list(walk.blobs.values())
-    named = walk.entry.platform if platform and walk.entry else None
-    if (
-        platform
-        and is_platform_required
-        and not (named and platform.runs(named))
-        and blobs[0].size <= DOCUMENT_SIZE_MAX
-    ):
-        found = Platform.of_json(parsed(_document(node, _item(blobs[0].location, blobs[0].size), tally)[1]))
-        if found and found.os and found.architecture and not platform.runs(found):
-            raise NotAnImage(f"{reference} is for {found}, not for {platform}")
-    results = in_parallel(node, partial(_blob, tally=tally, layout=layout), blobs, parallel)
-    if layout:
-        entry = documents[-1] if platform else root
-        media_type = plain_type(entry.headers.get("Content-Type", ""))
-        layout.add(BlobDescriptor(media_type, entry.digest, entry.size, named), reference)
-    parts = (*manifests, *(one for one in results if isinstance(one, Fetched)))
-    return Pulled(str(reference), root, parts, tuple(one for one in results if isinstance(one, str)))
+    return documents
+
+
+def _check_platform(node: Node, reference: ImageReference, config: ImageBlob, platform: Platform, tally: Tally) -> None:
+    """Raise NotAnImage if the configuration of an image names a platform that `platform` does not run."""
+    if config.size > DOCUMENT_SIZE_MAX:
+        return
+    _, data = _document(node, _item(config.location, config.size), tally)
+    found = Platform.of_json(parsed(data))
+    if found and found.os and found.architecture and not platform.runs(found):
+        raise NotAnImage(f"{reference} is for {found}, not for {platform}")
 
 
 def _item(location: Requested, size: int | None = None) -> Item:

@@ -1,6 +1,6 @@
 """Finds the manifests and blobs of an image, for all that download or unpack one. The caller downloads them."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -67,18 +67,21 @@ class ImageWalk:
             return
         if self._depth == INDEX_DEPTH_MAX:
             raise NotAnImage(f"more than {INDEX_DEPTH_MAX} levels of nested indexes")
-        entries = list(document.manifests)
-        if self._platform is not None:
-            entries = document.for_platform(self._platform)[: 1 if self._only_best else None]
-            others = [one for one in entries if not is_document_type(one.media_type)]
-            entries = [one for one in entries if is_document_type(one.media_type)]
-            if not (entries or self._pending or self.blobs):
-                there = ", ".join(sorted({str(one.platform) for one in document.manifests if one.platform}))
-                raise NotAnImage(
-                    f"the index has no manifest for {self._platform}; it has {there or 'none that names a platform'}"
-                )
-            self._add_blobs(others)  # containerd requests all that is not a manifest as a blob.
+        entries = document.manifests if self._platform is None else self._select(document, self._platform)
         self._pending += [(one, self._depth + 1) for one in reversed(entries)]
+
+    def _select(self, index: Index, platform: Platform) -> Sequence[BlobDescriptor]:
+        """The documents that an index has for a platform. Its other entries for that platform are added as blobs."""
+        entries = index.for_platform(platform)[: 1 if self._only_best else None]
+        documents = [one for one in entries if is_document_type(one.media_type)]
+        if not (documents or self._pending or self.blobs):
+            there = ", ".join(sorted({str(one.platform) for one in index.manifests if one.platform}))
+            raise NotAnImage(
+                f"the index has no manifest for {platform}; it has {there or 'none that names a platform'}"
+            )
+        # containerd requests all that is not a manifest as a blob.
+        self._add_blobs(one for one in entries if not is_document_type(one.media_type))
+        return documents
 
     def _add_blobs(self, blobs: Iterable[BlobDescriptor]) -> None:
         for one in blobs:

@@ -283,7 +283,11 @@ def _media_type(document: Mapping[str, Any], content_type: str) -> str:
         if not _fits(document, plain_type(own)):
             raise NotAnImage(f"a document of type {own!r} with the fields of another type")
         return plain_type(own)
-    said = plain_type(content_type)
+    return _inferred_type(document, plain_type(content_type))
+
+
+def _inferred_type(document: Mapping[str, Any], said: str) -> str:
+    """As `_media_type`, for a document without `mediaType`. `said` is the type in the response's header."""
     if is_document_type(said) and _fits(document, said) and not _FIELDS.isdisjoint(document):
         return said
     if "manifests" in document and _fits(document, INDEX_TYPES[0]):

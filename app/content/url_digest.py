@@ -59,11 +59,15 @@ def digest_in_url(url: str, *, registry_hosts: Collection[str]) -> Digest | None
     if (is_registry or _STORAGE_ACCOUNT.fullmatch(host)) and (match := _STORAGE_PATH.fullmatch(parts.path)):
         return Digest("sha256", match[2]) if match[2].startswith(match[1]) else None
     if has_queries and parts.path in ("", "/"):
-        # Azure's data endpoints have no path, but `?…&d=sha256:<hex>…`. Contradictory claims are ignored.
-        pairs = (pair.partition("=") for pair in parts.query.split("&"))
-        claims = {unquote(value) for name, _, value in pairs if name == "d"}
-        return Digest.if_valid(claims.pop()) if len(claims) == 1 else None
+        return _digest_in_query(parts.query)
     return None
+
+
+def _digest_in_query(query: str) -> Digest | None:
+    """Azure's data endpoints have no path, but `?…&d=sha256:<hex>…`. Contradictory claims are ignored."""
+    pairs = (pair.partition("=") for pair in query.split("&"))
+    claims = {unquote(value) for name, _, value in pairs if name == "d"}
+    return Digest.if_valid(claims.pop()) if len(claims) == 1 else None
 
 
 def digest_in_path(url: str) -> Digest | None:

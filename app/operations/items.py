@@ -335,18 +335,21 @@ def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item
                 names[item.id][item.name] = item.kind
     merged: list[Item] = []
     for identity, same in copies.items():
-        best = max(same, key=lambda item: item.held_bytes)
-        # A model's size counts the files requested on one node. An image's may differ by platform, and still be whole.
-        size_min = max(item.size_bytes or 0 for item in same) if best.kind == "model" else 0
-        totals = {
-            "nodes": len(same),
-            "complete_nodes": sum(size_min <= item.held_bytes == item.size_bytes for item in same),
-            "last_read_at": max((item.last_read_at for item in same if item.last_read_at), default=None),
-        }
         # One node may have pulled by tag what another has pulled by digest.
         known = {name: kind for name, kind in names[identity].items() if not name.endswith(f"@{identity}")}
         if not known and identity[-PART_DIGITS:] in parts:
             continue
         rows = [{"name": name, "kind": kind} for name, kind in (known or names[identity]).items()]
-        merged += [best.model_copy(update=totals | row) for row in rows or [{}]]
+        total = _total(same)
+        merged += [total.model_copy(update=row) for row in rows or [{}]]
     return sorted(merged, key=lambda item: -item.last_read_at.timestamp() if item.last_read_at else 0.0)
+
+
+def _total(copies: Sequence[Item]) -> Item:
+    """The most complete of the copies that nodes have of one item, with the counts of all."""
+    best = max(copies, key=lambda item: item.held_bytes)
+    # A model's size counts the files requested on one node. An image's may differ by platform, and still be whole.
+    size_min = max(item.size_bytes or 0 for item in copies) if best.kind == "model" else 0
+    complete = [item for item in copies if size_min <= item.held_bytes == item.size_bytes]
+    last_read_at = max((item.last_read_at for item in copies if item.last_read_at), default=None)
+    return best.model_copy(update={"nodes": len(copies), "complete_nodes": len(complete), "last_read_at": last_read_at})

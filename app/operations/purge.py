@@ -59,8 +59,7 @@ class Purger:
             case FileReference():
                 found, name = [entry async for entry in self._versions_of(target)], Name.of_url(target.url)
             case ImageReference():
-                named = (one.digest for one in self._remembered(target.name).values() if one.digest)
-                roots = instruction.roots.union([target.digest] if target.digest else named)
+                roots = instruction.roots.union(self._digests_of(target))
                 parts = needed_only_by(roots, await self._graph(), instruction.parts)
                 found = [entry for entry in self._cache if entry.meta.digest in parts]
                 name = target.name
@@ -73,6 +72,12 @@ class Purger:
         if found or names:
             log.info("purged %s: %d blobs, %d bytes", target, len(found), freed)
         return PurgeResult(freed, len(found), names, roots, frozenset(parts), any(map(self._cache.is_kept, found)))
+
+    def _digests_of(self, image: ImageReference) -> list[Digest]:
+        """The digest in a reference, or else those that this node remembers for its tag."""
+        if image.digest:
+            return [image.digest]
+        return [one.digest for one in self._remembered(image.name).values() if one.digest]
 
     async def _versions_of(self, file: FileReference) -> AsyncIterator[Entry]:
         """Find all versions of a URL.

@@ -94,9 +94,7 @@ def command(
         _check_output(output, parsed, as_json=as_json)
     if oci_layout and not any(isinstance(one, ImageReference) for one in parsed):
         raise click.UsageError("--oci-layout saves images; use --output FILE to save the file of a URL.")
-    if platform and all_platforms:
-        raise click.UsageError("--platform and --all-platforms cannot be used together.")
-    selected_platform = None if all_platforms else Platform.parse(platform) if platform else Platform.here()
+    selected_platform = _selected_platform(platform, all_platforms=all_platforms)
     layout = OciLayout(oci_layout) if oci_layout else None
     selection, authorization = model_arguments(parsed, include, exclude)
     download_image = partial(
@@ -126,6 +124,15 @@ def command(
         raise
     if as_json:
         click.echo(json.dumps({"pulled": summaries, "error": None}, indent=2))
+
+
+def _selected_platform(platform: str | None, *, all_platforms: bool) -> Platform | None:
+    """The platform to download; None for all."""
+    if platform and all_platforms:
+        raise click.UsageError("--platform and --all-platforms cannot be used together.")
+    if all_platforms:
+        return None
+    return Platform.parse(platform) if platform else Platform.here()
 
 
 def _check_output(output: Path, references: list[Reference], *, as_json: bool) -> None:

@@ -147,6 +147,11 @@ def check_part(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | N
     if answer.status == 200:
         _check_version(answer.headers, content_length(answer.headers), stat, accepts)
         raise RangesUnsupported(f"upstream sends the whole file instead of bytes {span.start} to {span.stop}")
+    _check_range(answer, span, stat, accepts)
+
+
+def _check_range(answer: Answer, span: ByteRange, stat: Stat, accepts: Accepts | None) -> None:
+    """The part of `check_part` for status 206."""
     received, total = content_range(answer.headers)
     _check_version(answer.headers, total, stat, accepts)
     length = content_length(answer.headers)
