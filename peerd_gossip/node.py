@@ -93,7 +93,8 @@ class Gossip:
         self._transport = GrpcTransport(self, config.tls)
         self._index = Index(bytes_max=config.index_bytes_max)
         self._roster = Roster(config.me, members_max=config.members_max)
-        limits, store = config.limits, FilterStore(config.me.id, self._index)
+        limits = config.limits
+        store = FilterStore(config.me.id, self._index)
         if config.interval_s is not None:
             limits = dataclasses.replace(limits, interval_s=config.interval_s)
         self._replica = Replica(config.me.id, store=store, now=clock(), rng=rng, limits=limits, fp_rate=config.fp_rate)
@@ -198,7 +199,8 @@ class Gossip:
 
     def statistics(self) -> GossipStatistics:
         """Return counters and the current state."""
-        replication, transport = self._replica.counters, self._transport.counters
+        replication = self._replica.counters
+        transport = self._transport.counters
         states = [state for _, state in self._roster.members()]
         refused = self._refused + transport.refused + Counter(member=self._roster.refused)
         exchanged = (self._roster.by_id(stamp.member) for stamp in self._replica.versions)
@@ -351,7 +353,8 @@ class Gossip:
 def _log_changes(changes: Sequence[MembershipEvent]) -> None:
     many = len(changes) > NAMED_MAX
     for event in changes:
-        member, state = event.member, event.state.value
+        member = event.member
+        state = event.state.value
         log.log(logging.DEBUG if many else logging.INFO, "member %s at %s: %s", member.name, member.gossip_addr, state)
     if many:
         states = Counter(event.state.value for event in changes)

@@ -38,7 +38,8 @@ class Credentials:
     def read(cls, certificate: Path, key: Path) -> Self:
         """Read the files of a CA; raises PeerdError."""
         try:
-            authority, authority_key = read_certificates(certificate)[0], read_key(key)
+            authority = read_certificates(certificate)[0]
+            authority_key = read_key(key)
         except PemUnreadable as error:
             raise PeerdError(
                 f"{error}; name the CA's files with --ca and --ca-key, or create a CA with `peerd certs init`"
@@ -122,7 +123,8 @@ def _unsigned(
     name: str, issuer: x509.Name | None, now: dt.datetime, end: dt.datetime
 ) -> tuple[x509.CertificateBuilder, ec.EllipticCurvePrivateKey]:
     """A new key, and its certificate without a signature. Without an `issuer`, it is that of a CA."""
-    key, is_ca = ec.generate_private_key(ec.SECP256R1()), issuer is None
+    key = ec.generate_private_key(ec.SECP256R1())
+    is_ca = issuer is None
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     usage = x509.KeyUsage(
         digital_signature=not is_ca,
@@ -135,7 +137,8 @@ def _unsigned(
         encipher_only=False,
         decipher_only=False,
     )
-    serial, begin = x509.random_serial_number(), now - _CLOCK_DIFFERENCE
+    serial = x509.random_serial_number()
+    begin = now - _CLOCK_DIFFERENCE
     builder = (
         x509.CertificateBuilder(subject if is_ca else issuer, subject, key.public_key(), serial, begin, end)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)

@@ -66,7 +66,8 @@ def hub_authorization(environment: Mapping[str, str]) -> str | None:
         text = Template(environment.get("HF_TOKEN_PATH") or f"{home}/token").safe_substitute(environment)
         path = Path(os.path.expanduser(text))  # noqa: PTH111 -- raises no error
         try:
-            place, token = str(path), path.read_text(errors="replace").strip()
+            token = path.read_text(errors="replace").strip()
+            place = str(path)
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:

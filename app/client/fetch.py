@@ -172,7 +172,9 @@ class _Download:
             raise ContentChanged(
                 f"{self._item.name} changes during the download, or has no ETag to show that it does not; it was started {self._restarts} times"
             )
-        self.offset, self._size, self._hash = 0, self._item.size, hashlib.new(self._hash.name)
+        self.offset = 0
+        self._size = self._item.size
+        self._hash = hashlib.new(self._hash.name)
         if self._sink:
             self._sink.truncate(0)
             self._sink.seek(0)
@@ -201,7 +203,8 @@ def _pieces(response: httpx.Response) -> Iterator[memoryview]:
     elif first := next(pieces, None):
         yield first
         connection = response.extensions["network_stream"].get_extra_info("socket")
-        left, buffer = int(response.headers["Content-Length"]) - len(first), memoryview(bytearray(_BUFFER_BYTES))
+        left = int(response.headers["Content-Length"]) - len(first)
+        buffer = memoryview(bytearray(_BUFFER_BYTES))
         while left and (count := connection.recv_into(buffer[:left])):
             left -= count
             yield buffer[:count]

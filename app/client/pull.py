@@ -127,7 +127,8 @@ def _item(location: Requested, size: int | None = None) -> Item:
     if isinstance(location, FileAtUrl):
         # The query may contain a signature, so it is not shown. Clients do not send the fragment (RFC 9110, 7.1).
         return Item(location.url.partition("?")[0], f"/blobs/{location.url.partition('#')[0]}", location.digest, size)
-    repository, query = f"/v2/{location.repository}", f"ns={quote(location.registry, safe='')}"
+    repository = f"/v2/{location.repository}"
+    query = f"ns={quote(location.registry, safe='')}"
     if isinstance(location, BlobInRegistry):
         return Item(str(location), f"{repository}/blobs/{location.digest}?{query}", location.digest, size)
     digest = location.reference if isinstance(location.reference, Digest) else None

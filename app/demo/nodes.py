@@ -32,7 +32,10 @@ class RunningNode:
     """Starts `peerd serve` with these arguments, and has its process, addresses and log."""
 
     def __init__(self, name: str, arguments: list[str], http_address: str, gossip_address: str, log: Path) -> None:
-        self.name, self.http_address, self.gossip_address, self.log = name, http_address, gossip_address, log
+        self.name = name
+        self.http_address = http_address
+        self.gossip_address = gossip_address
+        self.log = log
         self.client = Node(f"http://{http_address}")
         # The nodes must not use peerd options or proxies from the environment of the demo.
         env = {
@@ -81,7 +84,8 @@ class Cluster(ExitStack):
     def add_node(self) -> None:
         """Start another node, and wait until it is ready and all nodes know each other."""
         number = len(self.nodes) + 1
-        name, host = f"node-{number}", f"127.0.0.{number}"
+        name = f"node-{number}"
+        host = f"127.0.0.{number}"
         http, peer, gossip = (f"{host}:{port}" for port in _free_ports(host, 3))
         options = {
             "--node-name": name,

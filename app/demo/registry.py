@@ -111,7 +111,9 @@ class _Handler(BaseHTTPRequestHandler):
             "ETag": f'"{document.digest}"',
             "Accept-Ranges": "bytes",
         }
-        start, stop, status = 0, size, HTTPStatus.OK
+        start = 0
+        stop = size
+        status = HTTPStatus.OK
         range_ = _RANGE.fullmatch(self.headers.get("Range", "")) if body else None
         if range_:
             start, stop = int(range_[1]), min(size, int(range_[2]) + 1 if range_[2] else size)

@@ -99,7 +99,8 @@ class ApiServer:
         if self._pod.uid is None:  # If this pod may not read its uid, `kubectl describe` does not list the events.
             _, pod = self._request("GET", f"{namespace}/pods/{quote(self._pod.name)}")
             self._pod = replace(self._pod, uid=pod.metadata.uid)
-        body, events = event.document(self._pod), f"{namespace}/events"
+        body = event.document(self._pod)
+        events = f"{namespace}/events"
         if event.count > 1:
             status, reply = self._request("PATCH", f"{events}/{quote(body['metadata']['name'])}", body)
         if event.count == 1 or status == 404:  # The server deletes events after an hour.

@@ -101,7 +101,8 @@ class Event:
 
     def document(self, pod: Pod) -> dict[str, Any]:
         """The Event object (core/v1, OpenAPI of Kubernetes 1.37), which is also the merge patch that updates it."""
-        reason, detail = self.occurrence.reason, self.occurrence.detail
+        reason = self.occurrence.reason
+        detail = self.occurrence.detail
         message = f"{_SENTENCES[reason]} {pod.name}" + (f": {detail}" if detail else "")
         if len(message) > MESSAGE_CHARACTERS_MAX:
             message = f"{message[: MESSAGE_CHARACTERS_MAX - 1]}…"
@@ -177,4 +178,5 @@ class EventQueue:
 
     def close(self) -> None:
         """Let the pending events be written at once, without the rate limit, because the node is stopping."""
-        self.is_closing, self._retry_at = True, -math.inf
+        self.is_closing = True
+        self._retry_at = -math.inf

@@ -121,7 +121,8 @@ class Lifecycle:
             yield Occurrence(Reason.MIRROR, "Warning", f"containerd does not use this node as a mirror: {fault}")
         if facts.unmirrored_text is not None and facts.unmirrored - self._unmirrored:
             yield Occurrence(Reason.UNMIRRORED, "Warning", facts.unmirrored_text)
-        self._mirror_fault, self._unmirrored = fault, facts.unmirrored
+        self._mirror_fault = fault
+        self._unmirrored = facts.unmirrored
 
     def leaves(self) -> Occurrence | None:
         """The event for a regular shutdown, which is not a warning; None if the node was not connected."""

@@ -47,7 +47,8 @@ ZONE_RETRY_SECONDS = 0.5
 
 TAINT_CHECK_SECONDS = 0.25
 TAINT_PAUSE_SECONDS_MAX = 10.0
-TAINT_RECHECK_SECONDS, TAINT_RECHECKS = 10.0, 90
+TAINT_RECHECK_SECONDS = 10.0
+TAINT_RECHECKS = 90
 """Karpenter adds a pool's startup taints again when it registers the node, which it tries for 15 minutes. A kubelet
 renews its lease at the same interval, so these reads add little load."""
 
@@ -249,7 +250,8 @@ async def keep_untainted(server: "ApiServer", key: str, *, pause_seconds: float 
 
 async def _remove_taint(server: "ApiServer", key: str) -> None:
     """Remove the startup taint from the pod's node. Retries until it is cancelled."""
-    pause, is_logged = TAINT_CHECK_SECONDS, False
+    pause = TAINT_CHECK_SECONDS
+    is_logged = False
     while True:
         try:
             was_there = await _in_daemon_thread(partial(server.remove_taint, server.node, key))

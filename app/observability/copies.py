@@ -141,7 +141,8 @@ def images_in(reported: Iterable[Received]) -> Iterator[Image]:
     for one in combined(reported):
         by_name.setdefault(one.name, []).append(one)
     for name, parts in by_name.items():
-        count, distinct = sum(one.count for one in parts), sum(one.distinct for one in parts)
+        count = sum(one.count for one in parts)
+        distinct = sum(one.distinct for one in parts)
         yield Image(
             name=name,
             size_bytes=sum(one.size for one in parts),

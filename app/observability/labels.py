@@ -148,12 +148,14 @@ class Labels:
     async def _save(self) -> None:
         if self._is_saved:
             return
-        self._is_saved, saved = True, _Saved(consent=self.consent, labels=list(self))
+        self._is_saved = True
+        saved = _Saved(consent=self.consent, labels=list(self))
         try:
             await asyncio.to_thread(lambda: write_whole(self._path, saved.model_dump_json(exclude_none=True)))
         except OSError as error:
             if not self._is_failing:
                 log.warning("could not save the names of cached content: %s; retrying", error)
-            self._is_saved, self._is_failing = False, True
+            self._is_saved = False
+            self._is_failing = True
         else:
             self._is_failing = False

@@ -28,10 +28,12 @@ class _Output(logging.StreamHandler[TextIO]):
 
     def format(self, record: logging.LogRecord) -> str:
         record = copy.copy(record)
-        record.msg, record.args = remove_secrets(record.getMessage()), None
+        record.msg = remove_secrets(record.getMessage())
+        record.args = None
         if record.exc_info:
             # Formatters use this text if there is no `exc_info`.
-            record.exc_text, record.exc_info = remove_secrets(_TRACEBACKS.formatException(record.exc_info)), None
+            record.exc_text = remove_secrets(_TRACEBACKS.formatException(record.exc_info))
+            record.exc_info = None
         return super().format(record)
 
 

@@ -92,7 +92,8 @@ class Metrics:
             "Time during which any download waited for --download-limit or --cluster-upstream-limit.",
             limit=(),
         )
-        self.download_waited, self.upstream_waited = waited.labels("download"), waited.labels("cluster_upstream")
+        self.download_waited = waited.labels("download")
+        self.upstream_waited = waited.labels("cluster_upstream")
         self.cache_bytes = gauge("peerd_cache_bytes", "Size of the chunk cache in bytes.")
         self.cache_quota = gauge("peerd_cache_quota_bytes", "--cache-size in bytes.")
         self.cache_limit = gauge(

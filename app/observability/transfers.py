@@ -96,7 +96,8 @@ class Transfers:
 
     def sent(self, transfer: Transfer, kind: SourceKind, count: int) -> None:
         """Record bytes sent to the client."""
-        now, samples = self.clock(), transfer.samples
+        now = self.clock()
+        samples = transfer.samples
         if not samples or now - samples[-1][0] >= _SAMPLE_SECONDS:
             samples.append((now, transfer.done))
             if len(samples) > _SAMPLES + 1:

@@ -38,7 +38,9 @@ class Operations:
         tasks: Tasks,
         rng: random.Random,
     ) -> None:
-        me, access, hosts = settings.node_name, consent.own_access, consent.access.registry_hosts
+        me = settings.node_name
+        access = consent.own_access
+        hosts = consent.access.registry_hosts
         purger = Purger(core.cache, core.resolver, threads=threads, registry_hosts=hosts)
         self.purge = partial(purger.purge_nodes, me=me, others=others)
         self.puller = Puller(core.cache, access, hubs, registry_hosts=hosts, is_announced=others.is_announced)

@@ -166,7 +166,9 @@ class Items:
             kind: Literal["manifest", "blob"] = "manifest" if is_document_type(blob.media_type) else "blob"
             held[str(blob.digest)] = _Held(kind, "containerd", blob.size, blob.size)
         async for entry in self._cache:
-            meta, content, count = entry.meta, entry.meta.content_id, entry.held_bytes
+            meta = entry.meta
+            content = entry.meta.content_id
+            count = entry.held_bytes
             is_best = content not in held or count >= held[content].count
             if is_best and (count or not meta.size) and meta.media_type not in (MEDIA_TYPE, LISTING_TYPE):
                 held[content] = _Held(meta.kind, meta.source, meta.size, count, entry.last_read_wall)
@@ -187,11 +189,13 @@ class Items:
         entry = self._cache.get(ContentKey(digest))
         try:
             if entry is not None and entry.whole and entry.meta.kind == "manifest":
-                file, media_type = entry.file(), entry.meta.media_type or ""
+                file = entry.file()
+                media_type = entry.meta.media_type or ""
                 size = min(entry.meta.size, DOCUMENT_SIZE_MAX)
                 data = await self._threads.disk(lambda: os.pread(file.fileno(), size, 0))
             elif (blob := self._store.shared(Digest.parse(digest))) is not None and blob.size <= DOCUMENT_SIZE_MAX:
-                data, media_type = await self._store.read(blob.digest, ByteRange(0, blob.size)), blob.media_type
+                data = await self._store.read(blob.digest, ByteRange(0, blob.size))
+                media_type = blob.media_type
             else:
                 return None
         except (OSError, SourceError) as error:
@@ -246,7 +250,8 @@ def _groups(labels: Sequence[Label], manifests: Mapping[str, _Manifest]) -> Iter
 def _image(name: str | None, root: str, manifests: Mapping[str, _Manifest]) -> _Group:
     """An image, with those platforms whose manifests this node has."""
     parts: dict[str, int] = {}
-    pending, has_size = [root], False
+    pending = [root]
+    has_size = False
     while pending:
         digest = pending.pop()
         if digest not in parts and (manifest := manifests.get(digest)) is not None:
@@ -263,7 +268,8 @@ def _last_read(held: Iterable[_Held]) -> float:
 
 def _item(group: _Group, held: Sequence[_Held]) -> Item:
     size = sum(group.parts.values()) if group.has_size else None
-    count, read = sum(one.count for one in held), _last_read(held)
+    count = sum(one.count for one in held)
+    read = _last_read(held)
     return Item(
         kind=group.kind,
         name=group.name,
@@ -297,7 +303,8 @@ class ClusterItems:
         names = self._others.live()
         request = ItemsRequest(consent=self._own.consent, limit=max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)))
         own = await self._own.for_client(CLUSTER_ITEMS_MAX)
-        lists, parts = [own.items], set(own.parts)
+        lists = [own.items]
+        parts = set(own.parts)
         missing: dict[str, Reason] = dict.fromkeys([*expected, *names], "no_answer")
         answers, errors = await self._others.ask_all(names, ITEMS, request, CLUSTER_SECONDS)
         missing.update({name: "older_version" for name, error in errors.items() if isinstance(error, UnknownToNode)})

@@ -97,8 +97,11 @@ class Loads:
                 self._loads, _ = await self._others.ask_all(names, LOAD, Document())
                 # Combine the records once per round, in a thread: for a thousand nodes this takes a while.
                 records = [one for load in self._loads.values() for one in load.from_upstream]
-                self.from_upstream, self.answered = await asyncio.to_thread(combined, records), len(self._loads)
+                self.from_upstream = await asyncio.to_thread(combined, records)
+                self.answered = len(self._loads)
                 await asyncio.sleep(max(POLL_SECONDS, len(names) / REQUESTS_PER_SECOND))
         finally:
             self._is_polling = False
-            self._loads, self.from_upstream, self.answered = {}, [], 0
+            self._loads = {}
+            self.from_upstream = []
+            self.answered = 0

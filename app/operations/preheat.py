@@ -84,7 +84,8 @@ class Preheats:
     def __init__(
         self, me: str, zone: str, puller: Puller, others: OtherNodes, *, tasks: Tasks, rng: random.Random
     ) -> None:
-        self._me, self._zone = me, zone
+        self._me = me
+        self._zone = zone
         self._puller = puller
         self._others = others
         self._tasks = tasks

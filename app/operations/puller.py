@@ -264,7 +264,8 @@ class Puller:
         return _Download(location, found.content.size)
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:
-        tree, selection = parse_target(reference.files), job.instruction.selection
+        tree = parse_target(reference.files)
+        selection = job.instruction.selection
         if (hub := self.hubs.get(reference.hub)) is None or tree is None:
             raise ContentUnknown(f"{reference.hub} is not a hub of this node (--hub)")
         if (commit := job.instruction.private_commits.get(text)) is not None:
@@ -367,7 +368,8 @@ class Puller:
         clock = asyncio.get_running_loop().time
         if planned.key is not None:
             await self._wait_until_announced(planned.key)
-        held, deadline = -1, clock() + NODES_TIMEOUT_SECONDS
+        held = -1
+        deadline = clock() + NODES_TIMEOUT_SECONDS
         while clock() < deadline:
             found = await self._find(job, planned)
             if planned.key is None:
@@ -378,7 +380,8 @@ class Puller:
                 log.debug("%s from members: %s", planned.location, error)
                 now_cached = found.entry.held_bytes if found.entry is not None else 0
                 if now_cached > held:
-                    held, deadline = now_cached, clock() + NODES_TIMEOUT_SECONDS
+                    held = now_cached
+                    deadline = clock() + NODES_TIMEOUT_SECONDS
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             await self._check_cached(planned, found)
@@ -388,7 +391,8 @@ class Puller:
 
     async def _read_to_end(self, job: PullJob, found: Found) -> None:
         """Read a blob to the end, as background work; the reader downloads, verifies and caches it."""
-        found, size = replace(found, content=replace(found.content, is_background=True)), found.content.size
+        found = replace(found, content=replace(found.content, is_background=True))
+        size = found.content.size
         async with self._access.reading(found, [ByteRange(0, size)] if size else []) as readable:
             with job.reading(readable, size):
                 async with aclosing(readable.slices(None)) as slices:

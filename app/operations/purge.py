@@ -57,7 +57,8 @@ class Purger:
                 found = [one for one in self._cache if target.text in (one.meta.key.text, str(one.meta.digest))]
                 name = None
             case FileReference():
-                found, name = [entry async for entry in self._versions_of(target)], Name.of_url(target.url)
+                found = [entry async for entry in self._versions_of(target)]
+                name = Name.of_url(target.url)
             case ImageReference():
                 roots = instruction.roots.union(self._digests_of(target))
                 parts = needed_only_by(roots, await self._graph(), instruction.parts)

@@ -62,7 +62,9 @@ def parse_rate(text: str) -> int:
 
 def parse_duration(text: str) -> float:
     """A duration in seconds: `1m30s` is 90.0. A number without a unit is in seconds."""
-    seconds, position, stripped = 0.0, 0, text.strip()
+    seconds = 0.0
+    position = 0
+    stripped = text.strip()
     while match := _QUANTITY.match(stripped, position):
         if match[2] not in _DURATION_UNITS or (match[2] == "" and match.span() != (0, len(stripped))):
             break
@@ -231,7 +233,8 @@ class RegistryLocation:
         name, equals, url = text.strip().partition("=")
         if not equals:
             raise ValueError("has no =")
-        name, parts = cls._parse_name(name), urlsplit(url)
+        name = cls._parse_name(name)
+        parts = urlsplit(url)
         if parts.scheme not in {"http", "https"} or not parts.hostname:
             raise ValueError("has no http:// or https:// URL after the =")
         if "@" in parts.netloc:

@@ -70,7 +70,8 @@ class ApiRoots:
             evidence.append(await probe(root))
             if is_found := evidence[-1] is Evidence.FOUND:
                 break
-        best, now = roots[evidence.index(max(evidence))], self._clock()
+        best = roots[evidence.index(max(evidence))]
+        now = self._clock()
         if is_found or evidence.count(Evidence.NEEDS_LOGIN) == 1:
             self._chosen[roots] = best, now, now + (_FOUND_SECONDS if is_found else _NEEDS_LOGIN_SECONDS)
         return best

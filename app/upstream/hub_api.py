@@ -101,7 +101,8 @@ class HubApi:
 
 async def beginning_of(body: AsyncIterator[bytes], size: int) -> tuple[bytes, bool]:
     """Read a body until it ends or more than `size` bytes have come. Returns them, and whether the body has ended."""
-    pieces, count = [], 0
+    pieces = []
+    count = 0
     try:
         async with asyncio.timeout(_BODY_SECONDS):
             while count <= size and (piece := await anext(body, None)) is not None:

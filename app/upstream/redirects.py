@@ -55,7 +55,8 @@ async def ask(
         UpstreamForbidden: the guard forbids the target of a redirect.
         UpstreamUnavailable: upstream cannot be reached, stays busy, or redirects too often.
     """
-    first, redirects = hop.url, 0
+    first = hop.url
+    redirects = 0
     while redirects <= _REDIRECTS_MAX:
         answer = await budget.send(hop, send)
         if log_in is not None and answer.status in (401, 403):

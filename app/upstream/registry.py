@@ -59,7 +59,8 @@ _DIGEST = "Docker-Content-Digest"
 _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
 # How long a mirror that gave no response is asked last. Each attempt may cost a client a time-out.
-_DEAD_SECONDS, _DEAD_MAX = 30.0, 256
+_DEAD_SECONDS = 30.0
+_DEAD_MAX = 256
 # As in containerd, before it falls back to a host that may have another image under the tag.
 _LIMITED_TRIES = 5
 
@@ -105,7 +106,8 @@ class Registry:
 
     async def node_secret(self, location: _InRegistry) -> str | None:
         """Identifies this node's credentials for a location; None if it has none. Raises the errors of `urls`."""
-        repository, secrets = normal_repository(location.registry, location.repository), []
+        repository = normal_repository(location.registry, location.repository)
+        secrets = []
         for url in await self.urls(location):
             secrets.append(await self._tokens.node_secret(LoginScope(location.registry, url, repository)))
             secrets += [value for _, value in url.headers]
@@ -308,7 +310,8 @@ class Registry:
 
             async def probe(root: str) -> Evidence:
                 try:
-                    url, budget = self._url(host, root, location), self._retries.begin(quick_retries=0)
+                    url = self._url(host, root, location)
+                    budget = self._retries.begin(quick_retries=0)
                     _, answer = await ask_at(probed, url, send_probe, budget)
                 except UpstreamRefused:
                     return Evidence.NEEDS_LOGIN
@@ -446,7 +449,8 @@ def _document(answer: Answer, location: ManifestInRegistry | ListInRegistry) -> 
 
 def _stat_of_headers(headers: Mapping[str, str]) -> ManifestStat | None:
     """The manifest that a response to HEAD describes; None for a login page or missing headers."""
-    digest, media_type = Digest.if_valid(headers.get(_DIGEST, "")), plain_type(headers.get("Content-Type", ""))
+    digest = Digest.if_valid(headers.get(_DIGEST, ""))
+    media_type = plain_type(headers.get("Content-Type", ""))
     try:
         refuse_encoded(headers)  # The length would be that of the encoded bytes.
         size = content_length(headers)

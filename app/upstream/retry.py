@@ -64,13 +64,15 @@ Found = TypeVar("Found")
 _QUOTAS_MAX = 1000
 # The pause after a 429 without `Retry-After`. It doubles each time, minus a random part of up to a half, so that many
 # nodes do not retry together.
-_EMBARGO_SECONDS, _EMBARGO_SECONDS_MAX = 0.25, 4.0
+_EMBARGO_SECONDS = 0.25
+_EMBARGO_SECONDS_MAX = 4.0
 # So that a wrong date does not exclude a host forever.
 _RETRY_AFTER_SECONDS_MAX = 3600.0
 _UNTRUSTED_SECONDS = 10.0
 # Clients repeat requests that got a 404 or 401, and those of many nodes send the same ones. Newly pushed content must
 # still appear quickly.
-_FAILURE_SECONDS, _FAILURES_MAX = 2.0, 4096
+_FAILURE_SECONDS = 2.0
+_FAILURES_MAX = 4096
 
 
 @dataclass(slots=True)
@@ -110,7 +112,8 @@ class Gates:
 
     def limited(self, quota: Hashable, retry_after_seconds: float | None) -> None:
         """Pause after a 429."""
-        now, before = self._clock(), self.pauses.get(quota)
+        now = self._clock()
+        before = self.pauses.get(quota)
         if before is not None and before.until > now and not retry_after_seconds:
             return  # This request was sent before the pause began.
         since, count = (now, 0) if before is None else (before.since, before.count + 1)
@@ -122,7 +125,8 @@ class Gates:
 
     def untrusted(self, quota: Hashable, error: UpstreamUntrusted) -> None:
         """Pause after an untrusted certificate, and log the error if it is new."""
-        now, before = self._clock(), self.pauses.get(quota)
+        now = self._clock()
+        before = self.pauses.get(quota)
         self.pauses[quota] = Embargo(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
         if before is None or str(before.error) != str(error):
             log.warning("%s", error)
@@ -156,7 +160,8 @@ _WAIT_SECONDS_MAX = 2.0
 _PROBE_SECONDS_MAX = 1.0
 # Consecutive attempts from the same byte. Clients that have already received the first chunk cannot use another server,
 # and a file of 10,000 chunks must not fail because upstream answers one in twenty requests with an error.
-_ATTEMPTS_MAX, _LATER_ATTEMPTS_MAX = 3, 6
+_ATTEMPTS_MAX = 3
+_LATER_ATTEMPTS_MAX = 6
 
 Fetch = Callable[[ByteRange, Sink], Awaitable[None]]
 """Writes a range of the content to a sink; raises the same errors as `Offer.fetch`."""
@@ -197,7 +202,9 @@ class RetryPolicy:
         Some servers close each connection after part of the body, but still deliver. So only attempts that start at the
         same byte count. Time-outs always count: each takes long, and the client may have another server.
         """
-        number, start, timeouts = 0, -1, 0
+        number = 0
+        start = -1
+        timeouts = 0
         while True:
             attempt = _Attempt(host, self, fetch, number, previous_start=start)
             yield attempt
@@ -245,7 +252,8 @@ class RetryBudget:
 
     async def _send_once(self, hop: Hop, send: Send) -> Answer | None:
         """None if the caller should repeat the request. This operation's own pause before that is already over."""
-        started, gates = self._policy.clock(), self._policy.gates
+        started = self._policy.clock()
+        gates = self._policy.gates
         try:
             answer = await send(hop)
         except UpstreamUntrusted as error:

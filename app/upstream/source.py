@@ -56,7 +56,8 @@ from app.upstream.transport.dialler import Dialler
 
 _IDLE_CONNECTIONS_MAX = 64
 
-_VERSION_RETRIES, _REPLICA_RETRIES = 3, 64
+_VERSION_RETRIES = 3
+_REPLICA_RETRIES = 64
 """How often a request is repeated that returned another version. Servers behind one URL may have different ETags for
 the same file, because of Apache's inodes or S3's part counts. Nothing proves that their bytes are equal, so they are
 never combined. The larger number is for files that seem to have such replicas."""
@@ -294,7 +295,8 @@ class UpstreamSource:
             read_body(response)
 
         exchange = sending(partial(self._connections.exchange, receive=receive, only_source=only_source), headers)
-        remembered, sent_range = self._locations.remembered(location), self._locations.sent_range(location)
+        remembered = self._locations.remembered(location)
+        sent_range = self._locations.sent_range(location)
         first_answer: Answer | None = None
 
         async def send(hop: Hop) -> Answer:

@@ -87,7 +87,8 @@ class Bloom:
             self.tombstones.add(key)
             self.keys -= 1
         mask = (1 << self.size_log2) - 1
-        bits, tombstones = self.bits, self.tombstones
+        bits = self.bits
+        tombstones = self.tombstones
         new: list[int] = []
         for key in added:
             self.keys += 1

@@ -118,7 +118,8 @@ class RowTable:
                 row ^= low
         if self._fresh:
             first, *others = positions
-            place, bit = (first & mask) >> 3, 1 << (first & 7)
+            place = (first & mask) >> 3
+            bit = 1 << (first & 7)
             for member, bits in self._fresh.items():
                 if not bits[place] & bit:
                     continue
@@ -149,7 +150,8 @@ class RowTable:
             new = current.block[first:last]
             self._rows[first:last] = [(row & keep) | (bits << shift) for row, bits in zip(old, new, strict=True)]
         else:
-            to_int, block = int.from_bytes, current.block
+            to_int = int.from_bytes
+            block = current.block
             places = range(first * lanes, last * lanes, lanes)
             self._rows[first:last] = [
                 (row & keep) | (to_int(block[place : place + lanes], "little") << shift)

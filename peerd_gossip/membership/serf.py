@@ -96,7 +96,8 @@ class SerfMembership:
     async def leave(self) -> None:
         """Let our own agent leave the cluster, or remove our tags from an existing agent."""
         self._leaving = True
-        client, agent = self._client, self._agent
+        client = self._client
+        agent = self._agent
         if client is None:
             return
         try:

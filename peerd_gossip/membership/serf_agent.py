@@ -166,11 +166,13 @@ async def agent_running(config: SerfConfig, name: str, tags: Mapping[str, str]) 
 
     Raises SerfUnavailable if it cannot be started. The caller must check whether the agent answers.
     """
-    serf, setpriv = shutil.which(config.executable), shutil.which("setpriv")
+    serf = shutil.which(config.executable)
+    setpriv = shutil.which("setpriv")
     if serf is None or setpriv is None:
         missing = config.executable if serf is None else "setpriv"
         raise SerfUnavailable(f"{missing} not found: install Debian's packages serf and util-linux")
-    rpc_addr, auth_key = f"127.0.0.1:{_free_port()}", secrets.token_urlsafe(24)
+    rpc_addr = f"127.0.0.1:{_free_port()}"
+    auth_key = secrets.token_urlsafe(24)
     ours = {"rpc_addr": rpc_addr, "rpc_auth": auth_key, "tags": dict(tags)}
     with _in_pipe(json.dumps(_configuration(config, name) | ours).encode()) as file:
         process = await asyncio.create_subprocess_exec(

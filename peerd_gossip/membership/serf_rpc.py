@@ -134,7 +134,8 @@ class SerfConnection:
         is_idle = not (self._waiting or self._streams or self._body_of or self._body_may_come)
         if is_idle and self._fed > KEPT_BYTES_MAX:
             # The unpacker never frees the memory that a long list needed: megabytes, with thousands of members.
-            self._unpacker, self._fed = _new_unpacker(), 0
+            self._unpacker = _new_unpacker()
+            self._fed = 0
         return out
 
     def _message(self, message: object) -> Response | StreamItem | None:

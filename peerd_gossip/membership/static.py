@@ -87,7 +87,9 @@ class StaticMembership:
     @asynccontextmanager
     async def running(self, me: Member, greeter: Greeter, report: Report) -> AsyncIterator[None]:
         """Greet other nodes and report their state within this block."""
-        self._me, self._greeter, self._report = me, greeter, report
+        self._me = me
+        self._greeter = greeter
+        self._report = report
         async with owned_tasks() as self._tasks:
             self._tasks.start(self._resolve(), name="addresses of the list")
             self._tasks.start(self._rounds(me), name="static membership")
@@ -150,7 +152,8 @@ class StaticMembership:
 
     def _members_to_greet(self) -> list[_Known]:
         now = self._clock()
-        due, gone = [], []
+        due = []
+        gone = []
         for known in self._known.values():
             is_silent = now - max(known.answered, known.heard_at) > self._timing.failed_after_s
             # One greeting per pair is enough, and almost none if they exchange messages anyway.
@@ -213,7 +216,8 @@ class StaticMembership:
             if state is MemberState.ALIVE and (answered.life >= known.member.life or not known.alive):
                 known.member = answered
                 known.answered = self._clock()
-                known.alive, known.missed = True, False
+                known.alive = True
+                known.missed = False
                 if known.claim is not None and known.claim.life <= answered.life:
                     known.claim = None
                 self._report(answered, MemberState.ALIVE)

@@ -163,7 +163,8 @@ class Replica:
 
     def _remove(self, member: MemberId) -> Stamp | None:
         """Stop tracking a member. Returns the stamp of its filter, if the store has that."""
-        stamp, is_ignored = self.versions.remove(member), member in self._ignored
+        stamp = self.versions.remove(member)
+        is_ignored = member in self._ignored
         self._missing.discard(member)
         self._ignored.discard(member)
         self._wanted.pop(member, None)
@@ -284,7 +285,8 @@ class Replica:
     def _compare(self, sender: MemberId, buckets: int, stamps: tuple[Stamp, ...], now: float) -> None:
         """Second step of a push/pull: request what is newer there, send what is newer here."""
         self._request(sender, stamps, now)
-        theirs, mine = {stamp.member: stamp for stamp in stamps}, self.versions.within(buckets)
+        theirs = {stamp.member: stamp for stamp in stamps}
+        mine = self.versions.within(buckets)
         self._answer(sender, [theirs[one.member] for one in mine if one.member in theirs])
         # The other side may not know these members. It requests their filters if it does.
         if lacking := tuple(one for one in mine if one.member not in theirs):
@@ -333,7 +335,9 @@ class Replica:
                 size += len(image.bits) + 8 * len(image.tombstones)
             if size >= self._limits.answer_bytes:
                 yield Answer(tuple(deltas), tuple(filters))
-                deltas, filters, size = [], [], 0
+                deltas = []
+                filters = []
+                size = 0
         if size:
             yield Answer(tuple(deltas), tuple(filters))
 

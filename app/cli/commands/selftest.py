@@ -50,7 +50,8 @@ def command(*, settings: Settings, node: Node | None) -> None:
             "this node knows no other node, so there is nothing to share with. If the cluster has only one node, add another one and "
             "repeat the test; otherwise run `peerd doctor`"
         )
-    file, registry = Document.of("application/octet-stream", os.urandom(_SIZE_BYTES)), Registry()
+    file = Document.of("application/octet-stream", os.urandom(_SIZE_BYTES))
+    registry = Registry()
     registry.push_blob(file)
     url = f"http://127.0.0.1:{port}/v2/selftest/blobs/{file.digest}"
     try:

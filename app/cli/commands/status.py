@@ -37,7 +37,9 @@ def command(*, node: Node, cluster: bool, as_json: bool) -> None:
     if cluster:
         _show_cluster(api.savings(node), api.findings(node), as_json=as_json)
         return
-    status, members, transfers = api.status(node), api.members(node), api.transfers(node)
+    status = api.status(node)
+    members = api.members(node)
+    transfers = api.transfers(node)
     if as_json:
         documents = {"status": status, "members": members, "transfers": transfers}
         click.echo(json.dumps({name: one.model_dump(mode="json") for name, one in documents.items()}, indent=2))
@@ -70,7 +72,8 @@ def _show_cluster(savings: Savings, report: Report, *, as_json: bool) -> None:
 
 
 def _node_table(status: Status) -> Table:
-    node, cache = status.node, status.cache
+    node = status.node
+    cache = status.cache
     table = new_table(f"{node.name} (peerd {node.version})", "", "")
     table.add_row("state", f"{node.state}, for {seconds_text(node.uptime_seconds)}")
     table.add_row("zone", node.zone or "-")

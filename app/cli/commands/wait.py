@@ -73,7 +73,8 @@ def _poll(node: Node, names: list[str], deadline: float, bar: rich.progress.Prog
             total = sum((goal.size_bytes or 0) * goal.wanted_nodes for goal in found.goals)
             done = sum(goal.done_bytes for goal in found.goals)
             bar.update(tasks[name], completed=done, total=total or None, nodes=_nodes(found))
-        now, is_ready = time.monotonic(), all(map(_is_ready, states.values()))
+        now = time.monotonic()
+        is_ready = all(map(_is_ready, states.values()))
         unready_at = unready_at if is_ready else now
         is_prepared = any(goal.reason == "prepared" for found in states.values() for goal in found.goals)
         if now >= deadline or (is_ready and (not is_prepared or now - unready_at >= _STABLE_SECONDS)):

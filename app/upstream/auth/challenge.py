@@ -28,7 +28,8 @@ def challenges(header: str | None) -> list[Challenge]:
     text = header or ""
     position = 0
     while scheme := _SCHEME.match(text, position):
-        start, position = scheme.start(1), scheme.end()
+        start = scheme.start(1)
+        position = scheme.end()
         if token68 := _TOKEN68.match(text, position):
             position = token68.end()
         parameters: dict[str, str] = {}

@@ -95,7 +95,8 @@ def _parsed(data: bytes) -> DockerConfig:
     entries = settings["auths"] if "auths" in settings else dict(filter(_is_entry, config.items()))
     if not isinstance(entries, dict):
         raise ValueError('"auths" is not an object')  # noqa: TRY004 -- the same
-    helpers, store = settings.get("credhelpers") or {}, settings.get("credsstore") or None
+    helpers = settings.get("credhelpers") or {}
+    store = settings.get("credsstore") or None
     if not isinstance(helpers, dict) or not all(isinstance(name, str) for name in (*helpers.values(), store or "")):
         raise ValueError('"credHelpers" or "credsStore" does not name programs')
     return DockerConfig(entries, helpers, store)
@@ -244,7 +245,8 @@ def _credential(entry: object) -> Credential | None:
         raise ValueError("it is not an object")  # noqa: TRY004 -- the file is wrong, not an argument
     # Go, and so Docker and kubelet, ignores the case of names.
     fields = {str(name).lower(): value for name, value in entry.items()}
-    auth, identity_token = fields.get("auth"), fields.get("identitytoken")
+    auth = fields.get("auth")
+    identity_token = fields.get("identitytoken")
     username, password = fields.get("username"), fields.get("password")
     pair = _decoded_pair(auth) if isinstance(auth, str) else None
     if pair is None and isinstance(username, str) and isinstance(password, str) and username:

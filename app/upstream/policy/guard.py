@@ -242,7 +242,8 @@ class Guard:
         """
         policy = self._policy
         if referrer is not None and (referrer.host, referrer.port) == (host, port):
-            policy, referrer = policy.with_mirror(referrer), None
+            policy = policy.with_mirror(referrer)
+            referrer = None
         with self.counting_refusals():
             policy.check_host(host, port, is_referred=referrer is not None)
             found = await self._resolved(host, port)
@@ -277,7 +278,8 @@ class Guard:
         return self._policy.with_mirror(url.origin) if url.referrer == url.origin else self._policy
 
     def _checked(self, url: UpstreamUrl) -> UpstreamUrl:
-        policy, proxy = self._policy_for(url), self.proxy_for(url)
+        policy = self._policy_for(url)
+        proxy = self.proxy_for(url)
         policy.check_host(url.origin.host, url.origin.port, is_referred=url.referrer is not None and proxy is None)
         if proxy is not None:
             policy.check_proxied_name(url.origin.host, url.origin.port)

@@ -33,7 +33,8 @@ class Proxy:
     def parse(cls, text: str) -> Self:
         """Parse `scheme://user:password@host:port`, where everything but the host is optional. Raises ValueError."""
         scheme, userinfo, authority = _URL.fullmatch(text).groups("")  # type: ignore[union-attr]  # It matches any text.
-        scheme, unusable = scheme.lower() or "http", f"the proxy at {authority[:64]!r} cannot be used"
+        scheme = scheme.lower() or "http"
+        unusable = f"the proxy at {authority[:64]!r} cannot be used"
         if scheme not in _DEFAULT_PORT:
             raise ValueError(f"{unusable}: its scheme is {scheme}; expected one of {', '.join(_DEFAULT_PORT)}")
         try:

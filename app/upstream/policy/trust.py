@@ -115,7 +115,8 @@ def _client_tls(settings: RegistryTls, authorities: Sequence[str | bytes]) -> Cl
     def new_context() -> ssl.SSLContext:
         context = _new_context(authorities)
         if settings.skip_verify:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
         for file in settings.ca:
             try:
                 _add_authorities(context, file)

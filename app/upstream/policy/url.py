@@ -131,7 +131,8 @@ class UpstreamUrl:
             netloc = self.netloc
             base, question_mark, base_query = self.target.partition("?")
             if not path:
-                path, query = base, f"{question_mark}{base_query}" if query is None else query
+                path = base
+                query = f"{question_mark}{base_query}" if query is None else query
             elif not path.startswith("/"):
                 path = base[: base.rindex("/") + 1] + path
         target = _escaped(_without_dots(path) + (query or ""))

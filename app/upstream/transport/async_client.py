@@ -139,7 +139,8 @@ class _Stream(httpcore.AsyncNetworkStream):
 
 
 # A server without ranges sends the whole file. Up to these limits it is read, to keep the connection.
-_UNNEEDED_BODY_SECONDS_MAX, _UNNEEDED_BODY_BYTES_MAX = 1.0, 64 * 1024
+_UNNEEDED_BODY_SECONDS_MAX = 1.0
+_UNNEEDED_BODY_BYTES_MAX = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +193,8 @@ class ControlClient:
         """
         deadline = asyncio.get_running_loop().time() + self._answer_timeout_seconds
         async with self.stream(method, hop, headers=headers, content=content, on_connected=on_connected) as answer:
-            body, limit = None, asyncio.timeout_at(deadline)
+            body = None
+            limit = asyncio.timeout_at(deadline)
             try:
                 async with limit, asyncio.timeout(None if needs_body else _UNNEEDED_BODY_SECONDS_MAX):
                     body = await _short_body(method, answer, body_bytes_max)

@@ -211,7 +211,8 @@ def copy_body(response: Response, sink: Sink, size: int | None, *, from_whole: b
         SourceLied: the body has more than `size` bytes.
         Abandoned: the bytes are no longer needed.
     """
-    count, total = 0, "an unknown number of" if size is None else size
+    count = 0
+    total = "an unknown number of" if size is None else size
 
     def write(piece: memoryview) -> None:
         nonlocal count

@@ -104,7 +104,8 @@ class Dialler:
 
     async def route(self, url: UpstreamUrl) -> Route:
         """The route for a request to `url`."""
-        origin, registry = url.origin, url.registry
+        origin = url.origin
+        registry = url.registry
         proxy = self.guard.proxy_for(url)
         has_tls = origin.scheme == "https" or (proxy is not None and proxy.origin.scheme == "https")
         tls = await self.trust.for_registry(registry if has_tls else None)
@@ -124,7 +125,8 @@ class Dialler:
         return await self._dial(route, tunnel_seconds, has_tls=False)
 
     async def _dial(self, route: Route, tunnel_seconds: float, *, has_tls: bool) -> Connection:
-        origin, proxy = route.origin, route.proxy
+        origin = route.origin
+        proxy = route.proxy
         if proxy is None:
             addresses, port = await self.guard.addresses(origin.host, origin.port, route.referrer), origin.port
         else:
