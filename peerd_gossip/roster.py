@@ -1,4 +1,4 @@
-"""All known members, with incarnation and state.
+"""The roster: all known members, with incarnation and state.
 
 Each name has one incarnation, the latest. A higher incarnation replaces a lower one at once, and reports about the
 lower one are ignored while the higher one is alive. Afterwards a lower one may follow: a node that lost its cache and

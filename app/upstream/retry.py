@@ -64,8 +64,8 @@ Found = TypeVar("Found")
 _QUOTAS_MAX = 1000
 # The pause after a 429 without `Retry-After`. It doubles each time, minus a random part of up to a half, so that many
 # nodes do not retry together.
-_EMBARGO_SECONDS = 0.25
-_EMBARGO_SECONDS_MAX = 4.0
+_HOST_PAUSE_SECONDS = 0.25
+_HOST_PAUSE_SECONDS_MAX = 4.0
 # So that a wrong date does not exclude a host forever.
 _RETRY_AFTER_SECONDS_MAX = 3600.0
 _UNTRUSTED_SECONDS = 10.0
@@ -76,7 +76,7 @@ _FAILURES_MAX = 4096
 
 
 @dataclass(slots=True)
-class Embargo:
+class HostPause:
     """A time without requests, after a 429 or an untrusted certificate. A 503 causes none: it may be about one file.
 
     Attributes:
@@ -105,7 +105,7 @@ class Gates:
     """
 
     def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
-        self.pauses: LRUCache[Hashable, Embargo] = LRUCache(_QUOTAS_MAX)
+        self.pauses: LRUCache[Hashable, HostPause] = LRUCache(_QUOTAS_MAX)
         self._clock = clock
         self._rng = rng
         self._failures: TTLCache[Hashable, PeerdError] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
@@ -120,14 +120,16 @@ class Gates:
         if retry_after_seconds:
             seconds = min(retry_after_seconds, _RETRY_AFTER_SECONDS_MAX)
         else:
-            seconds = min(_EMBARGO_SECONDS * 2 ** min(count, 10), _EMBARGO_SECONDS_MAX) * self._rng.uniform(0.5, 1)
-        self.pauses[quota] = Embargo(since, now + seconds, bool(retry_after_seconds), count=count)
+            seconds = min(_HOST_PAUSE_SECONDS * 2 ** min(count, 10), _HOST_PAUSE_SECONDS_MAX) * self._rng.uniform(
+                0.5, 1
+            )
+        self.pauses[quota] = HostPause(since, now + seconds, bool(retry_after_seconds), count=count)
 
     def untrusted(self, quota: Hashable, error: UpstreamUntrusted) -> None:
         """Pause after an untrusted certificate, and log the error if it is new."""
         now = self._clock()
         before = self.pauses.get(quota)
-        self.pauses[quota] = Embargo(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
+        self.pauses[quota] = HostPause(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
         if before is None or str(before.error) != str(error):
             log.warning("%s", error)
 
@@ -276,7 +278,7 @@ class RetryBudget:
         await self._back_off(hop, None)
         return None
 
-    async def _wait_for(self, pause: Embargo, hop: Hop) -> None:
+    async def _wait_for(self, pause: HostPause, hop: Hop) -> None:
         """Sleep until the host accepts requests again; raises at once if that is too late for this operation."""
         if pause.error is not None:
             raise anew(pause.error)
