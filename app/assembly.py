@@ -126,9 +126,13 @@ class _Base:
 
 async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | None, stack: AsyncExitStack) -> _Base:
     """Open the cache and upstream, and join the cluster."""
-    enter, metrics, certificates = stack.enter_async_context, Metrics(settings.node_name), certificates_of(settings)
+    enter = stack.enter_async_context
+    metrics = Metrics(settings.node_name)
+    certificates = certificates_of(settings)
     _warn(settings, metrics)
-    threads, advertiser, held = await enter(Threads()), Advertiser(), stored_holdings(Layout(settings.cache_dir))
+    threads = await enter(Threads())
+    advertiser = Advertiser()
+    held = stored_holdings(Layout(settings.cache_dir))
     cache = await enter(
         ChunkCache(
             settings.cache_dir,
@@ -161,8 +165,13 @@ async def _build(
     release: Release | None,
 ) -> tuple[Node, App | None]:
     """Build the parts, from the sources up. Returns what clients use, and the application for other nodes."""
-    cache, upstream, gossip, metrics, threads = base.cache, base.upstream, base.gossip, base.metrics, base.threads
-    tasks, copies = await stack.enter_async_context(Tasks()), Copies(settings.consent)
+    cache = base.cache
+    upstream = base.upstream
+    gossip = base.gossip
+    metrics = base.metrics
+    threads = base.threads
+    tasks = await stack.enter_async_context(Tasks())
+    copies = Copies(settings.consent)
     transfers = Transfers(sent=lambda kind, count: metrics.served[kind].inc(count))
 
     # Sources: containerd, other nodes and upstream
@@ -209,16 +218,27 @@ async def _build(
     hubs = open_hubs(settings.hub, upstream.hub_api, core, consent.own_access, consent.labels)
 
     # Background work. It ends before what it uses, and keeping also before a handover.
-    jobs, pursuits, load = Tasks(), Tasks(), partial(load_of, cache, metrics, savings, copies)
+    operation_tasks = Tasks()
+    keeping_tasks = Tasks()
+    load = partial(load_of, cache, metrics, savings, copies)
     operations = Operations(
-        settings, core, consent, hubs, store, cluster.others, load=load, threads=threads, tasks=jobs, rng=_RANDOM
+        settings,
+        core,
+        consent,
+        hubs,
+        store,
+        cluster.others,
+        load=load,
+        threads=threads,
+        tasks=operation_tasks,
+        rng=_RANDOM,
     )
     await base.until_handover.enter_async_context(consent.labels.stored(operations.items.held))
     if gossip is not None:
         base.advertiser.connect(gossip)
     await stack.enter_async_context(store.running())
-    await base.until_handover.enter_async_context(await stack.enter_async_context(pursuits))
-    await stack.enter_async_context(jobs)
+    await base.until_handover.enter_async_context(await stack.enter_async_context(keeping_tasks))
+    await stack.enter_async_context(operation_tasks)
     goals = keeping.start(
         cache,
         consent,
@@ -226,7 +246,7 @@ async def _build(
         has_clients=lambda: bool(transfers),
         on_written=written_to_containerd,
         read_labels=read_labels,
-        tasks=pursuits,
+        tasks=keeping_tasks,
         rng=_RANDOM,
     )
 

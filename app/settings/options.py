@@ -6,7 +6,8 @@ Each class below is one group of options, as the help and the page show them. Op
 import shutil
 import socket
 import sys
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -435,19 +436,7 @@ class Settings(
 
 def _conflicts(settings: Settings) -> Iterator[str]:
     """Yield a message for each conflict between options that are each valid alone."""
-    tls = {"--tls-ca": settings.tls_ca, "--tls-cert": settings.tls_cert, "--tls-key": settings.tls_key}
-    missing = [name for name, path in tls.items() if path is None]
-    if missing and len(missing) < len(tls):
-        yield f"--tls-ca, --tls-cert and --tls-key must be given together: {' and '.join(missing)} missing"
-    if settings.insecure_peers and len(missing) < len(tls):
-        yield "--insecure-peers cannot be combined with --tls-*: leave out --insecure-peers"
-    elif settings.insecure_peers:
-        yield from _exposed(settings)
-    elif len(missing) == len(tls) and settings.join:
-        yield (
-            f"--join {settings.join[0]} needs peers, but without --tls-ca, --tls-cert and --tls-key the node runs alone: give "
-            "these (`peerd certs` creates them), or --insecure-peers if all nodes are on loopback"
-        )
+    yield from _tls_conflicts(settings)
     if settings.serf_rpc_auth_file and settings.serf_rpc_addr is None:
         yield (
             "--serf-rpc-auth-file is only for an existing Serf agent: also give the agent's address as --serf-rpc-addr, "
@@ -460,13 +449,33 @@ def _conflicts(settings: Settings) -> Iterator[str]:
             f"--cache-size {format_size(settings.cache_size)} is smaller than one chunk of --chunk-size "
             f"{format_size(settings.chunk_size)}: give a larger cache or smaller chunks"
         )
-    hubs = [location.name for location in settings.hub]
-    if duplicates := sorted({name for name in hubs if hubs.count(name) > 1}):
+    if duplicates := _duplicates(location.name for location in settings.hub):
         yield f"--hub names {', '.join(duplicates)} more than once"
-    names = [location.name for location in settings.registry]
-    if duplicates := sorted({name for name in names if names.count(name) > 1}):
+    if duplicates := _duplicates(location.name for location in settings.registry):
         yield f"--registry names {duplicates[0]} twice: give it one URL"
     yield from _same_address(settings)
+
+
+def _tls_conflicts(settings: Settings) -> Iterator[str]:
+    """Yield the conflicts between the certificate's options, `--insecure-peers` and `--join`."""
+    tls = {"--tls-ca": settings.tls_ca, "--tls-cert": settings.tls_cert, "--tls-key": settings.tls_key}
+    missing = [name for name, path in tls.items() if path is None]
+    has_tls_option = len(missing) < len(tls)
+    if has_tls_option and missing:
+        yield f"--tls-ca, --tls-cert and --tls-key must be given together: {' and '.join(missing)} missing"
+    if settings.insecure_peers and has_tls_option:
+        yield "--insecure-peers cannot be combined with --tls-*: leave out --insecure-peers"
+    elif settings.insecure_peers:
+        yield from _exposed(settings)
+    elif settings.join and not has_tls_option:
+        yield (
+            f"--join {settings.join[0]} needs peers, but without --tls-ca, --tls-cert and --tls-key the node runs alone: give "
+            "these (`peerd certs` creates them), or --insecure-peers if all nodes are on loopback"
+        )
+
+
+def _duplicates(names: Iterable[str]) -> list[str]:
+    return sorted(name for name, count in Counter(names).items() if count > 1)
 
 
 def _listeners(settings: Settings) -> dict[str, Address]:

@@ -20,7 +20,8 @@ _DRAIN_BYTES_MAX = 64 * 1024
 # request. After a time-out, the next requests to the same origin wait twice as long, up to this maximum.
 _FIRST_BYTE_SECONDS_MAX = 20.0
 # How long an origin counts as slow after its last time-out.
-_SLOW_SECONDS, _SLOW_ORIGINS_MAX = 60.0, 1000
+_SLOW_SECONDS = 60.0
+_SLOW_ORIGINS_MAX = 1000
 # With one of these, a 429 or 503 is about the number of requests, not of connections.
 _LIMIT_HEADERS = ("Retry-After", "RateLimit")
 
@@ -122,7 +123,9 @@ class ByteConnections:
 
         `asyncio.wrap_future` would not wait for a cancelled thread, and needs more turns of the event loop.
         """
-        loop, done, is_wanted = asyncio.get_running_loop(), asyncio.Event(), True
+        loop = asyncio.get_running_loop()
+        done = asyncio.Event()
+        is_wanted = True
 
         def work() -> Answer | OSError:
             with self._pool.using(route, lambda: connection, asker=done):
@@ -147,4 +150,5 @@ class ByteConnections:
         finally:
             if running is not None and running.cancelled():
                 connection.close()
-            is_wanted, running = False, None  # Its error refers to this frame, which would be a cycle.
+            is_wanted = False
+            running = None  # Its error refers to this frame, which would be a cycle.
