@@ -1,8 +1,8 @@
 """Remembers which chunks of a blob other nodes have, with one bit per chunk.
 
 Requests and responses have their sender's field for the blob. A node keeps the latest ones, and prefers to request
-chunks that one of these nodes has. With this, thousands of nodes that start the same image take no longer than a
-hundred; without it, nodes would have to ask at random (docs/swarm.md has the simulation).
+chunks that one of these nodes has. Without this, nodes would have to ask at random, and would need more requests
+for each chunk (docs/swarm.md has the simulation).
 
 Bit fields are integers: bit i is chunk i.
 """
