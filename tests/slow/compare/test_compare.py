@@ -6,21 +6,20 @@
 import os
 import re
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.slow.compare.batches import for_each_seed, in_background
 from tests.slow.compare.differences import INTENDED, Difference, differences, row_of
 from tests.slow.compare.machines import running_machines
 from tests.slow.compare.situations import Situation, situation
 
 SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or [*range(1, 16), 26, 29, 41, 45, 52]
 PROGRAM = os.environ.get("PEERD_COMPARE_PROGRAM")
-BATCH = 30
-"""Situations for the same machines, which become slower with each image and registry."""
 AT_ONCE = 8
 """Situations mostly wait: for pauses between pulls, and for retries."""
 
@@ -30,7 +29,7 @@ Played = dict[int, Future[list[Difference]]]
 @pytest.fixture(scope="module")
 def played(request: pytest.FixtureRequest) -> Iterator[Played]:
     """The unintended differences of each seed of a batch. All are played in the background."""
-    situations = [situation(seed) for seed in SEEDS[request.param * BATCH :][:BATCH]]
+    situations = [situation(seed) for seed in request.param]
     # The same under other names.
     repeats = {one.seed: replace(one, seed=one.seed + 10**10) for one in situations}
     with (
@@ -45,22 +44,11 @@ def played(request: pytest.FixtureRequest) -> Iterator[Played]:
                 return play(repeats[one.seed])
             return found
 
-        pool = ThreadPoolExecutor(AT_ONCE)
-        try:
-            yield {one.seed: pool.submit(play, one) for one in situations}
-        finally:
-            pool.shutdown(cancel_futures=True)
+        with in_background(play, {one.seed: one for one in situations}, AT_ONCE) as results:
+            yield results
 
 
-@pytest.mark.parametrize(
-    ("played", "seed"),
-    [
-        pytest.param(place // BATCH, seed, id=str(seed), marks=pytest.mark.xdist_group(str(place // BATCH)))
-        for place, seed in enumerate(SEEDS)
-    ],
-    indirect=["played"],
-    scope="module",
-)
+@for_each_seed(SEEDS, "pulls")
 def test_all_differences_are_intended(played: Played, seed: int) -> None:
     if unintended := played[seed].result():
         pytest.fail("\n".join(map(str, [situation(seed), *unintended])), pytrace=False)

@@ -6,12 +6,13 @@ Each third of `PEERD_COMPARE_SEEDS` is also the seed of a workload. `PEERD_COMPA
 import os
 import sys
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from pathlib import Path
 
 import pytest
 
 from tests.slow.compare.allowances import allowed_for_file
+from tests.slow.compare.batches import in_background
 from tests.slow.compare.faults import FAULTS, LAZY_FAULTS
 from tests.slow.compare.one_node import play
 from tests.slow.compare.workloads import Workload, workload
@@ -48,11 +49,8 @@ def played() -> Iterator[Played]:
         first = excesses(one, program)
         return [text for name, text in excesses(one, program).items() if name in first] if first else []
 
-    pool = ThreadPoolExecutor(AT_ONCE)
-    try:
-        yield {seed: pool.submit(repeated, workload(seed)) for seed in SEEDS}
-    finally:
-        pool.shutdown(cancel_futures=True)
+    with in_background(repeated, {seed: workload(seed) for seed in SEEDS}, AT_ONCE) as results:
+        yield results
 
 
 @pytest.mark.xdist_group("workloads")

@@ -8,13 +8,14 @@ import os
 import shlex
 import sys
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.slow.compare.batches import for_each_seed, in_background
 from tests.slow.compare.lazy.machines import running_machines
 from tests.slow.compare.lazy.rules import differences
 from tests.slow.compare.lazy.situations import Situation, situation
@@ -25,7 +26,7 @@ SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()
     547135886,
 ]
 PROGRAM, FAULT = os.environ.get("PEERD_COMPARE_PROGRAM"), os.environ.get("PEERD_COMPARE_FAULT")
-BATCH, AT_ONCE = 30, 6
+AT_ONCE = 6
 
 MAY_BE_CHANCE = {"sent_bytes", "requests"}
 """A busy machine can cause these once: nodes ask upstream instead of a peer that seems slow."""
@@ -47,7 +48,7 @@ def _program(folder: Path) -> Path | None:
 @pytest.fixture(scope="module")
 def played(request: pytest.FixtureRequest) -> Iterator[Played]:
     """The unintended differences of each seed of a batch. All are played in the background."""
-    situations = [situation(seed) for seed in SEEDS[request.param * BATCH :][:BATCH]]
+    situations = [situation(seed) for seed in request.param]
     repeats = {one.seed: replace(one, name=f"{one.name}-again") for one in situations}
     with (
         TemporaryDirectory(prefix="peerd-tests-") as folder,
@@ -61,22 +62,11 @@ def played(request: pytest.FixtureRequest) -> Iterator[Played]:
                 return play(repeats[one.seed])
             return [*(f"unintended: {text}" for text in found.values()), *through.upstream.log] if found else []
 
-        pool = ThreadPoolExecutor(AT_ONCE)
-        try:
-            yield {one.seed: pool.submit(play, one) for one in situations}
-        finally:
-            pool.shutdown(cancel_futures=True)
+        with in_background(play, {one.seed: one for one in situations}, AT_ONCE) as results:
+            yield results
 
 
-@pytest.mark.parametrize(
-    ("played", "seed"),
-    [
-        pytest.param(place // BATCH, seed, id=str(seed), marks=pytest.mark.xdist_group(f"lazy {place // BATCH}"))
-        for place, seed in enumerate(SEEDS)
-    ],
-    indirect=["played"],
-    scope="module",
-)
+@for_each_seed(SEEDS, "lazy")
 def test_all_differences_are_intended(played: Played, seed: int) -> None:
     if unintended := played[seed].result():
         pytest.fail("\n".join([str(situation(seed)), *unintended]), pytrace=False)
