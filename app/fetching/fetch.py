@@ -161,6 +161,8 @@ class Fetch(ABC):
         self._checked = 0, 0.0
         self._slow_checks = 0
         self._upstream_error: UpstreamError | None = None
+        self._asked_at = time.monotonic()
+        self._has_asked_upstream = False
 
     @property
     @abstractmethod
@@ -190,6 +192,11 @@ class Fetch(ABC):
     def must_give_way(self) -> bool:
         """Whether it is background work, and must not use the link now."""
         return self._supply.background.must_wait(self.want)
+
+    @property
+    def source_seconds(self) -> float:
+        """How long ago it turned to its current source. Upstream's retries, and all that follows them, count as one."""
+        return time.monotonic() - self._asked_at
 
     async def run(self) -> None:
         """Try one offer after another, in `task`. Raises the most informative error if none succeeds."""
@@ -263,6 +270,9 @@ class Fetch(ABC):
 
     async def _attempt(self, offer: Offer) -> None:
         self.is_at_upstream = offer.kind is SourceKind.UPSTREAM
+        if not self._has_asked_upstream:
+            self._asked_at = time.monotonic()
+            self._has_asked_upstream = self.is_at_upstream
         if not self.is_at_upstream:
             await self._receive(offer)
             return

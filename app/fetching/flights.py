@@ -227,11 +227,18 @@ class Flights:
         """
         return self.received(entry) + sum(run.want.elsewhere for run in self._runs.get(entry, ()) if run.want.awaited)
 
-    def is_arriving(self, entry: Entry, index: int) -> bool:
-        """Whether chunk `index` itself has made progress, and no fetch of its blob has failed a client lately."""
+    def is_stalled(self, entry: Entry, index: int, seconds: float) -> bool:
+        """Whether one source has sent nothing of chunk `index` for this time, or the blob has failed a client lately.
+
+        A run that goes from one busy peer to the next is not stalled, however long that takes: if they make no
+        progress, it turns to upstream.
+        """
+        if entry.meta.key in self._failed:
+            return True
         run = self._owner(entry, index)
-        has_moved = entry.has(index) if run is None else run.is_writing or run.want.elsewhere + run.want.waited > 0
-        return has_moved and entry.meta.key not in self._failed
+        if run is None or run.is_writing or run.want.waited:
+            return False
+        return run.source_seconds >= seconds
 
     def recent_failure(self, key: ContentKey) -> PeerdError | None:
         """The error with which a fetch of this content has failed a client lately."""

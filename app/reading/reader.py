@@ -86,9 +86,9 @@ class Reading:
         """A number that grows whenever any of this content is received, for this or another client."""
         return self._reader.flights.progress(self.entry)
 
-    def is_arriving(self) -> bool:
-        """Whether the first bytes can be expected. Progress elsewhere in the content does not show that."""
-        return self._reader.flights.is_arriving(self.entry, 0)
+    def is_stalled(self, seconds: float) -> bool:
+        """Whether the first chunk may never come, whatever progress the others make. See `Flights.is_stalled`."""
+        return self._reader.flights.is_stalled(self.entry, 0, seconds)
 
     async def slices(self, wanted: ByteRange | None = None) -> AsyncGenerator[Slice, None]:
         """The bytes of `wanted` (None: all), in order. Each slice is correct when it is yielded.

@@ -14,6 +14,7 @@ from app.cache.open_file import MemoryFile, Slice
 from app.content.key import ContentKey
 from app.content.source import Content, Sink, SourceKind, Stat
 from app.errors import SourceUnavailable, Unobtainable
+from app.fetching import fetch
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfers
 from app.reading.library import Found
@@ -24,6 +25,8 @@ from app.routes.responses.sending import FoundContent, first_slice
 from tests.content.core import CHUNK, pattern, running_core
 from tests.server.responding import Serve
 from tests.support.virtual_time import in_virtual_time
+
+PEER, UPSTREAM = SourceKind.PEER, SourceKind.UPSTREAM
 
 
 @pytest.mark.parametrize(("seconds", "delay", "waited"), [(5, 0, 5), (5, 2, 11), (5, 20, 26), (60, 20, 60)])
@@ -61,11 +64,14 @@ def late_bytes(arrived: asyncio.Event) -> Callable[..., AsyncGenerator[Slice, No
     return slices
 
 
-async def response_to_containerd(readable: object, content: Content) -> Any:
+async def response_to_containerd(
+    readable: object, content: Content, *, timeout_seconds: float = 0.1, waited_seconds: float = 0.0
+) -> Any:
     library: Any = SimpleNamespace(reading=lambda *_: nullcontext(readable))
     transfers = Transfers(sent=lambda *_: None)
-    found = FoundContent(Found(content, None), {}, "a/b", "blob", library, transfers, MirrorTimeout(0.1))
-    return await found.respond(None, {CORRELATION_ID: "id", "headers": [(b"user-agent", b"containerd/2.1")]})
+    found = FoundContent(Found(content, None), {}, "a/b", "blob", library, transfers, MirrorTimeout(timeout_seconds))
+    scope = {CORRELATION_ID: "id", "headers": [(b"user-agent", b"containerd/2.1")]}
+    return await found.respond(None, scope, waited_seconds)
 
 
 async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progress(monkeypatch) -> None:
@@ -124,6 +130,54 @@ class SlowPeer:
         sink.write(b"x")
         await self.may_fail.wait()
         raise SourceUnavailable("connection reset")
+
+
+@pytest.mark.parametrize(
+    ("kinds", "gets_head"),
+    [
+        pytest.param([PEER], True, id="a peer was just asked"),
+        pytest.param(10 * [PEER], True, id="one busy peer after another"),
+        pytest.param([*10 * [PEER], UPSTREAM], True, id="upstream was just asked, after busy peers"),
+        pytest.param(10 * [UPSTREAM], False, id="upstream fails again and again"),
+        pytest.param([*10 * [UPSTREAM], PEER], False, id="peers are asked again after upstream has failed"),
+    ],
+)
+async def test_busy_peers_do_not_send_containerd_to_the_registry(
+    tmp_path: Path, monkeypatch, kinds: list[SourceKind], gets_head: bool
+) -> None:
+    sources = SourcesWithoutBytes(kinds)
+    monkeypatch.setattr(fetch, "time", SimpleNamespace(monotonic=lambda: sources.now))
+    async with running_core(tmp_path, [sources]) as core, asyncio.timeout(20):
+        content, entry = core.content(pattern(3 * CHUNK))
+        with core.reader.reading(content, entry) as reading:
+            core.flights.join(content, entry, 0)
+            await sources.last_was_asked.wait()
+            with nullcontext() if gets_head else pytest.raises(Unobtainable, match="first bytes"):
+                await response_to_containerd(reading, content, timeout_seconds=5, waited_seconds=sending.HEAD_SECONDS)
+
+
+class SourcesWithoutBytes:
+    """Each declines after two seconds on the clock `now`. The last never answers."""
+
+    def __init__(self, kinds: list[SourceKind]) -> None:
+        self.now = 0.0
+        self.last_was_asked = asyncio.Event()
+        self._kinds = kinds
+
+    def offers(self, *_: object) -> list[Any]:
+        fetches = [*(len(self._kinds) - 1) * [self._decline], self._hang]
+        return [
+            SimpleNamespace(kind=kind, name=kind.value, trusted=False, fetch=one)
+            for kind, one in zip(self._kinds, fetches, strict=True)
+        ]
+
+    async def _decline(self, *_: object) -> None:
+        self.now += 2
+        raise SourceUnavailable("is busy")
+
+    async def _hang(self, *_: object) -> None:
+        self.last_was_asked.set()
+        await asyncio.Event().wait()
 
 
 @pytest.mark.parametrize("timeout_seconds", [0.05, 0.4])

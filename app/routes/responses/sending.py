@@ -34,8 +34,8 @@ log = logging.getLogger(__name__)
 
 HEAD_SECONDS = 20.0
 """When a client that can fall back gets the head, although the first bytes are still in flight. containerd waits 30 s
-for a head, but minutes within a body. In an overloaded crowd, many would otherwise ask the registry at once. If these
-bytes are not arriving, it gets an error instead, because it does not fall back after a head."""
+for a head, but minutes within a body. In an overloaded crowd, many would otherwise ask the registry at once. If the
+first chunk has stalled, it gets an error instead, because it does not fall back after a head."""
 
 TOGETHER_BYTES_MAX = 2 << 20
 """overlaybd gets the head of a range up to this size only when the node has all of it. Containers read less at once."""
@@ -181,7 +181,7 @@ class FoundContent:
                 slices = await self._first_slices(readable, wanted[0], scope["headers"])
                 await stack.enter_async_context(aclosing(slices))
                 first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
-                if first is None and isinstance(readable, Reading) and not readable.is_arriving():
+                if first is None and _is_stalled(readable, mirror_timeout):
                     raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
                 begun = [] if first is None else [slices]
                 parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
@@ -236,6 +236,12 @@ class FoundContent:
         if isinstance(failure, UpstreamRefused | UpstreamRejected):
             await readable.fetch_first_missing(wanted)
         return readable.slices(wanted)
+
+
+def _is_stalled(readable: Readable, mirror_timeout: MirrorTimeout | None) -> bool:
+    if mirror_timeout is None or not isinstance(readable, Reading):
+        return False
+    return readable.is_stalled(mirror_timeout.extended_seconds())
 
 
 def _whole(size: int | None) -> list[ByteRange | None]:
