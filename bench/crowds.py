@@ -5,15 +5,17 @@ The crowd without limits has five rounds, of which the one with the median CPU t
 `--against FILE` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
 
 In the crowd `cells`, the nodes form two levels of cells, as a thousand would. With `--half FILE`, every other node runs
-that version.
+that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time.
 """
 
 import argparse
+import math
+import os
 import shlex
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -35,6 +37,7 @@ class Case:
     multiple_max: float = 1.5
     copies_max: float = 1.2
     has_cells: bool = False
+    has_one_core: bool = False
 
 
 CASES = {
@@ -44,6 +47,7 @@ CASES = {
     "24": Case(24, 16, 40, 64),
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
     "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
+    "one-core": Case(32, 8, 40, 48, multiple_max=math.inf, copies_max=1.15, has_one_core=True),
 }
 MIXED_COPIES_MAX = 1.3
 WITH_SMALL_CELLS = """
@@ -70,7 +74,7 @@ def main() -> int:
             is_met = False
             continue
         rows.append(row(case, result))
-        if case.link is not None:
+        if case.link is not None and case.multiple_max < math.inf:
             is_met &= check("time relative to the link", multiple(case, result), at_most=case.multiple_max)
         is_met &= check("copies", result.copies, at_most=MIXED_COPIES_MAX if arguments.half else case.copies_max)
         for other in filter(None, others):
@@ -101,8 +105,30 @@ def measure(case: Case, program: Path | None, half: Path | None) -> Crowd:
         world = stack.enter_context(running_world(folder, case.nodes, case.link, case.upstream))
         small, image = published(world, "former", 1), published(world, "image", case.size, case.layers)
         pids = stack.enter_context(running_cluster(folder / "nodes", world, program or launcher(folder, case, half)))
+        if case.has_one_core:  # Only now, because so many nodes would need minutes to start.
+            stack.enter_context(on_one_core())
         crowd(world, pull(world, small), pids, world.hosts)
         return crowd(world, pull(world, image), pids, world.hosts)
+
+
+@contextmanager
+def on_one_core() -> Iterator[None]:
+    """Confine this process and all that it has started to one core within this block."""
+    cores = os.sched_getaffinity(0)
+    confine(os.getpid(), {min(cores)})
+    try:
+        yield
+    finally:
+        confine(os.getpid(), cores)
+
+
+def confine(pid: int, cores: set[int]) -> None:
+    """Let all threads of a process and of its descendants run only on these cores."""
+    for thread in Path(f"/proc/{pid}/task").glob("*"):
+        with suppress(ProcessLookupError, FileNotFoundError):  # It has just ended.
+            os.sched_setaffinity(int(thread.name), cores)
+            for child in (thread / "children").read_text().split():
+                confine(int(child), cores)
 
 
 def launcher(folder: Path, case: Case, half: Path | None) -> Path:
@@ -122,7 +148,8 @@ def multiple(case: Case, result: Crowd) -> float:
 def title(case: Case) -> str:
     """Return the first column of a crowd's row."""
     cells = " in cells" if case.has_cells else ""
-    return f"{case.nodes}{cells}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
+    core = " on one core" if case.has_one_core else ""
+    return f"{case.nodes}{cells}{core}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
 
 
 def row(case: Case, result: Crowd) -> tuple[str, ...]:
