@@ -50,9 +50,10 @@ class Parts:
         """How many parts take memory, or are about to."""
         return self._added + len(self._coming)
 
-    def progress(self) -> int:
-        """A number that grows whenever a part arrives, or a fetch waits for a limit."""
-        return self._added * PART_BYTES + sum(want.waited for want in self.wants)
+    @property
+    def received_bytes(self) -> int:
+        """The size of all parts that have arrived."""
+        return self._added * PART_BYTES
 
     def __contains__(self, part: int) -> bool:
         return part in self._sources or part in self._coming

@@ -155,35 +155,54 @@ class Source(Protocol):
         """Offers for this chunk, best first. Only reads memory, takes microseconds, and never raises."""
 
 
-@dataclass(slots=True, eq=False)
-class Want:
-    """How urgent a chunk is. Shared with the fetch in progress, so that its urgency can increase.
+@dataclass(slots=True)
+class Waits:
+    """What a fetch has observed while it had no bytes. Each value only grows.
+
+    While one of them changes, the fetch is delayed and not stalled, so its client should not fall back to upstream.
 
     Attributes:
-        awaited: whether a client or background work waits for the chunk. If not, its fetch may be postponed while all
-            nodes that have it are busy.
-        elsewhere: grows while this node waits for another that is receiving the content, or is busy or overloaded.
-        asked_for: whether another node has asked for the chunk, and relies on this fetch. Limits also set it for a
-            fetch that must not be postponed any longer.
-        waited: grows while the fetch waits for a limit, as if bytes were received.
+        limit_seconds: how long it has waited for a bandwidth limit.
+        overdue_seconds: how long it has waited for silent peers that got extra time because the cluster is overloaded.
+        busy_replies: how often a peer that has the chunk had no place for another upload.
+        peer_bytes: the most bytes that a peer has reported to have received or hashed of the blob.
+    """
+
+    limit_seconds: float = 0.0
+    overdue_seconds: float = 0.0
+    busy_replies: int = 0
+    peer_bytes: int = 0
+
+
+@dataclass(slots=True, eq=False)
+class Want:
+    """The demand for a chunk: who needs it, and what else the same request may bring.
+
+    A fetch shares this object with the queues in which it waits, so that they notice when it becomes more urgent.
+
+    Attributes:
+        awaited: whether a client or background work waits for the chunk. If not, it is a prefetch, which is postponed
+            while all nodes that have the chunk are busy.
+        is_promoted: whether the fetch is urgent even without a client: a peer relies on it, upstream would close its
+            connection if it paused, or it has waited too long for a limit.
+        is_background: returns whether only background work needs the chunk.
+        file_order: the number of its file, in the order in which the prefetcher has started them.
         until: the chunks after this one and before `until` are needed too, so they may be fetched in the same run.
         is_paced: whether one response brings all of them, as fast as their clients read.
-        block: if only this range of the chunk is wanted.
-        begun: the number of its file in the order in which the prefetcher started them.
-        held: returns a bit set of the chunks of its blob that this node has.
-        is_background: returns whether only background work needs the chunk.
+        block: the only range of the chunk that is needed; None for all of it.
+        own_chunks: returns a bit set of the chunks of the blob that this node has. Requests tell peers about them.
+        waits: why the chunk has not arrived yet.
     """
 
     awaited: bool
-    elsewhere: int = 0
-    asked_for: bool = False
-    waited: int = 0
+    is_promoted: bool = False
+    is_background: Callable[[], bool] = lambda: False
+    file_order: int = 0
     until: int = 0
     is_paced: bool = False
     block: ByteRange | None = None
-    begun: int = 0
-    held: Callable[[], int] = int
-    is_background: Callable[[], bool] = bool
+    own_chunks: Callable[[], int] = lambda: 0
+    waits: Waits = field(default_factory=Waits)
 
     @property
     def has_client(self) -> bool:
@@ -192,8 +211,8 @@ class Want:
 
     @property
     def is_urgent(self) -> bool:
-        """Whether a client or another node needs the chunk."""
-        return self.has_client or self.asked_for
+        """Whether the fetch goes before prefetching and background work."""
+        return self.has_client or self.is_promoted
 
 
 class Asker(Protocol):

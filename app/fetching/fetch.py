@@ -57,8 +57,8 @@ IDLE_SECONDS, BACKGROUND_IDLE_SECONDS = 15.0, 1.0
 but background work was cancelled."""
 
 OVERDUE_SECONDS = 3.0
-"""A silent peer gets more time than this only if the cluster is overloaded. That wait counts as progress: after it, the
-node would ask upstream for a chunk, but a client that gave up would ask for the whole blob."""
+"""A silent peer gets more time than this only if the cluster is overloaded. Clients should then wait too: the node
+would ask upstream for one chunk, but a client that gave up would ask for the whole blob."""
 
 SLOW_CHECKS = 2
 """A connection is replaced if it was slow at this many checks in a row."""
@@ -303,7 +303,7 @@ class Fetch(ABC):
         is_long = kind is SourceKind.UPSTREAM and len(transfer.span) > min(self.entry.meta.chunk_size, limits.step())
         if is_long:
             limits.release(self.want)  # It is longer than what it holds, so it waits for the limits on its way.
-            self.want.asked_for = True
+            self.want.is_promoted = True
             transfer.is_replaceable = False
         self.transfer, self._checked, self._slow_checks = transfer, (transfer.position, began), 0
         self._note_sender(offer)
@@ -344,7 +344,8 @@ class Fetch(ABC):
         if is_idle or (self.is_resumable and not self.is_held and self.must_give_way):
             self.end()
         elif self.transfer is not None and self.transfer.offer.kind is SourceKind.PEER:
-            self.want.elsewhere += time.monotonic() - self._checked[1] > OVERDUE_SECONDS
+            if time.monotonic() - self._checked[1] > OVERDUE_SECONDS:
+                self.want.waits.overdue_seconds += CHECK_SECONDS
         elif self.transfer is not None and self.transfer.is_replaceable and self._is_slow(self.transfer):
             log.debug("chunk %d of %s continues on another connection", self.first, self.content.key)
             self.host.window.replaced()

@@ -11,6 +11,7 @@ import math
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 from cachetools import TTLCache
@@ -21,7 +22,7 @@ from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.location import same_access
-from app.content.source import Asker, Content, SourceKind, Want
+from app.content.source import Asker, Content, SourceKind, Waits, Want
 from app.errors import ContentChanged, FetchDeferred, PeerdError, SourceLied, Unobtainable, anew, without_frames
 from app.fetching import lengths
 from app.fetching.background import Background
@@ -56,6 +57,14 @@ CLIENTS = 32
 """Runs ahead of a client are only so long that those of this many clients fit into a quarter of the cache."""
 
 
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """What the fetches of one blob have received, and what they have observed while they waited."""
+
+    received_bytes: int
+    waits: Waits
+
+
 class Flights:
     """The chunks in flight.
 
@@ -82,7 +91,7 @@ class Flights:
         self._runs: dict[Entry, list[Run]] = {}
         self._fills: dict[Entry, dict[int, Fill]] = {}
         self._aside: dict[tuple[Entry, int], Fill] = {}
-        self._waited: weakref.WeakKeyDictionary[Entry, int] = weakref.WeakKeyDictionary()
+        self._ended_limit_seconds: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
         self._failed: TTLCache[ContentKey, PeerdError] = TTLCache(math.inf, FAILED_SECONDS, cache.clock)
         self._on_committed = on_committed
         self._on_changed = on_changed
@@ -220,12 +229,32 @@ class Flights:
         """The runs that receive the entry from an upstream that cannot send ranges."""
         return [run for run in self._runs.get(entry, ()) if run.is_stream]
 
-    def progress(self, entry: Entry) -> int:
-        """Like `received`, but also grows when another node receives a chunk that a client of this node waits for.
+    def received_bytes(self, entry: Entry) -> int:
+        """How many bytes of the entry have arrived, also in incomplete chunks and in parts."""
+        in_flight = sum(fill.position - fill.span.start for fill in self._fills.get(entry, {}).values())
+        in_parts = 0 if entry.parts is None else entry.parts.received_bytes
+        return entry.held_bytes + entry.dropped_bytes + in_flight + in_parts
 
-        Not for other nodes: two nodes that wait for each other would report progress to each other forever.
+    def limit_seconds(self, entry: Entry) -> float:
+        """How long the entry's fetches have waited for bandwidth limits, all together."""
+        wants = [run.want for run in self._runs.get(entry, ())]
+        if entry.parts is not None:
+            wants += entry.parts.wants
+        return self._ended_limit_seconds.get(entry, 0.0) + sum(want.waits.limit_seconds for want in wants)
+
+    def activity(self, entry: Entry) -> Activity:
+        """A value that changes as long as the entry's clients have a reason to wait.
+
+        Peers are not told about the waits for other peers: two nodes would keep each other waiting forever.
         """
-        return self.received(entry) + sum(run.want.elsewhere for run in self._runs.get(entry, ()) if run.want.awaited)
+        awaited = [run.want.waits for run in self._runs.get(entry, ()) if run.want.awaited]
+        waits = Waits(
+            limit_seconds=self.limit_seconds(entry),
+            overdue_seconds=sum(one.overdue_seconds for one in awaited),
+            busy_replies=sum(one.busy_replies for one in awaited),
+            peer_bytes=sum(one.peer_bytes for one in awaited),
+        )
+        return Activity(self.received_bytes(entry), waits)
 
     def is_stalled(self, entry: Entry, index: int, seconds: float) -> bool:
         """Whether one source has sent nothing of chunk `index` for this time, or the blob has failed a client lately.
@@ -236,7 +265,7 @@ class Flights:
         if entry.meta.key in self._failed:
             return True
         run = self._owner(entry, index)
-        if run is None or run.is_writing or run.want.waited:
+        if run is None or run.is_writing or run.want.waits.limit_seconds:
             return False
         return run.source_seconds >= seconds
 
@@ -286,13 +315,6 @@ class Flights:
                 async with asyncio.timeout(seconds):
                     await self._fill(run.content, entry, index).ended()
 
-    def received(self, entry: Entry) -> int:
-        """A number that grows with the bytes of this entry that are received, and while they wait for a limit."""
-        in_flight = sum(fill.position - fill.span.start for fill in self._fills.get(entry, {}).values())
-        waited = self._waited.get(entry, 0) + sum(run.want.waited for run in self._runs.get(entry, ()))
-        parts = 0 if entry.parts is None else entry.parts.progress()
-        return entry.held_bytes + entry.dropped_bytes + in_flight + waited + parts
-
     # Runs
 
     def _owner(self, entry: Entry, index: int) -> Run | None:
@@ -302,7 +324,8 @@ class Flights:
 
     def _start(self, content: Content, entry: Entry, index: int, want: Want) -> Run:
         want.until = self._plan(content, entry, index, want.until, is_paced=want.is_paced)
-        want.held, want.is_background = lambda: entry.bits, partial(self.cursors.is_background, content, entry)
+        want.own_chunks = lambda: entry.bits
+        want.is_background = partial(self.cursors.is_background, content, entry)
         run = Run(self.supply, self, content, self._fill(content, entry, index), want)
         self._runs.setdefault(entry, []).append(run)
         run.task = self._tasks.create_task(self._drive(run), name=f"fetch {content.key} {index}")
@@ -350,8 +373,8 @@ class Flights:
         run.task = None
         if reason is None and not run.was_ended:  # Only a bug or the end of the node leaves its fill open.
             self._fail(run.fill, Unobtainable(f"the fetch of chunk {run.first} of {run.content.key} was aborted"))
-        if run.want.waited:
-            self._waited[entry] = self._waited.get(entry, 0) + run.want.waited
+        if seconds := run.want.waits.limit_seconds:
+            self._ended_limit_seconds[entry] = self._ended_limit_seconds.get(entry, 0.0) + seconds
         self._runs[entry].remove(run)
         if not self._runs[entry]:
             del self._runs[entry]

@@ -84,7 +84,9 @@ class Queue(Generic[Waiter]):
         return place.waiter
 
     def _rank(self, want: Want) -> tuple[bool, bool, int]:
-        return not want.has_client, not want.asked_for, self._is_eldest_next * want.begun
+        """The lowest goes first."""
+        file_order = want.file_order if self._is_eldest_next else 0
+        return not want.has_client, not want.is_promoted, file_order
 
 
 class Host:

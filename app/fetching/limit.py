@@ -15,8 +15,8 @@ from typing import Protocol
 from app.concurrency.tasks import Tasks
 from app.content.source import Want
 
-TICK_SECONDS, TICK_BYTES = 0.1, 4 << 10
-"""Fetches that wait report progress, as if they received this many bytes in this time (`Want.waited`)."""
+TICK_SECONDS = 0.1
+"""How often the time is counted that fetches have waited."""
 
 STEP_SECONDS, STEP_BYTES_MIN = 2.0, 16 << 10
 """A fetch waits for the bytes of at most this time at once, because its client gets nothing meanwhile."""
@@ -200,8 +200,9 @@ class Limit:
         if self._is_ticking:
             self._waited(TICK_SECONDS)
             for want in self._waiting:
-                want.waited += TICK_BYTES
-                want.asked_for |= want.awaited and want.waited >= TICK_BYTES * YIELD_SECONDS / TICK_SECONDS
+                want.waits.limit_seconds += TICK_SECONDS
+                if want.awaited and want.waits.limit_seconds >= YIELD_SECONDS:
+                    want.is_promoted = True
             asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
 
 

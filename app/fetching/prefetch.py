@@ -102,7 +102,7 @@ class _Plan:
         first: the chunk at which the latest read began.
         whole: whether a client has asked for all the rest.
         scanned: how many chunks the latest client has read in a row. As many are prefetched at a time without a pause.
-        begun: its number in the order in which files were started.
+        file_order: its number in the order in which files were started.
     """
 
     content: Content
@@ -110,7 +110,7 @@ class _Plan:
     first: int
     whole: bool
     scanned: int
-    begun: int
+    file_order: int
     link_share: float = 1.0
     has_failed: bool = False
 
@@ -137,7 +137,7 @@ class Prefetcher:
         self._tasks = tasks
         self._enabled = enabled
         self._run_seconds = 0.0
-        self._begun = 0
+        self._files_started = 0
         self._plans: dict[Entry, _Plan] = {}
         self._stops: weakref.WeakKeyDictionary[Entry, _Stop] = weakref.WeakKeyDictionary()
 
@@ -165,8 +165,8 @@ class Prefetcher:
             return False
         if (stop := self._stops.get(entry)) is not None and stop.holds_for(content, self._cache.clock()):
             return False
-        self._begun += 1
-        self._plans[entry] = _Plan(content, content, first, whole, scanned, self._begun)
+        self._files_started += 1
+        self._plans[entry] = _Plan(content, content, first, whole, scanned, self._files_started)
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -210,7 +210,8 @@ class Prefetcher:
         while True:
             with await self._turn(entry, worker):
                 plan.link_share = self._asker.link_share(content)  # Also for the workers that already wait.
-                async with host.prefetch(Want(awaited=False, begun=plan.begun), worker, lambda: plan.link_share):
+                want = Want(awaited=False, file_order=plan.file_order)
+                async with host.prefetch(want, worker, lambda: plan.link_share):
                     if entry.whole or plan.has_failed or not self._is_wanted(entry):
                         return
                     if entry.dropped_bytes != dropped or not self._flights.cursors.fits(entry):
@@ -245,7 +246,7 @@ class Prefetcher:
         plan, began = self._plans[entry], time.monotonic()
         index = self._asker.choose(content, wanted, plan.first)
         until = entry.meta.chunks if plan.whole else index + plan.scanned
-        fill = self._flights.join(content, entry, index, Want(awaited=False, until=until, begun=plan.begun))
+        fill = self._flights.join(content, entry, index, Want(awaited=False, until=until, file_order=plan.file_order))
         await self._flights.run_ended(fill)
         if fill.done:
             self._run_seconds = time.monotonic() - began

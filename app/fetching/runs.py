@@ -138,7 +138,8 @@ class Run(Fetch):
 
     def urge(self, index: int, *, awaited: bool, is_for_peer: bool = False) -> None:
         """Like `need`, and the run becomes as urgent as that need."""
-        self.want.asked_for |= is_for_peer
+        if is_for_peer:
+            self.want.is_promoted = True
         self.need(index)
         if awaited and not self.want.awaited:
             self.want.awaited = True

@@ -181,6 +181,10 @@ class UncachedResponse:
         """Number of received bytes."""
         return self._position - self._start
 
+    def activity(self) -> object:
+        """As `Reading.activity`."""
+        return self.progress()
+
     async def measured(self) -> int:
         """Wait for the end of the response, and return its size. Raises PeerdError."""
         self._in_order = False

@@ -51,7 +51,10 @@ class Readable(Protocol):
     """Content that a route can send to a client."""
 
     def progress(self) -> int:
-        """A number that grows whenever bytes are received."""
+        """How many bytes have been received."""
+
+    def activity(self) -> object:
+        """A value that changes as long as a client has a reason to wait."""
 
     def slices(self, wanted: ByteRange | None) -> AsyncGenerator[Slice, None]:
         """The bytes of a range, or all if the size is unknown."""

@@ -83,8 +83,12 @@ class Reading:
         return bool(self._reader.flights.streams(self.entry))
 
     def progress(self) -> int:
-        """A number that grows whenever any of this content is received, for this or another client."""
-        return self._reader.flights.progress(self.entry)
+        """How many bytes of this content have been received, for this or another client."""
+        return self._reader.flights.received_bytes(self.entry)
+
+    def activity(self) -> object:
+        """A value that changes as long as this client has a reason to wait."""
+        return self._reader.flights.activity(self.entry)
 
     def is_stalled(self, seconds: float) -> bool:
         """Whether the first chunk may never come, whatever progress the others make. See `Flights.is_stalled`."""

@@ -58,6 +58,10 @@ CHECKSUM_HEADER = "X-MS-Peerd-Checksum"
 RUN_HEADER = "X-MS-Peerd-Run"
 WAIT_HEADER = "X-MS-Peerd-Wait"
 
+LIMITED_BYTES_PER_S = 40 << 10
+"""RECEIVED_HEADER is the only sign that a lease holder has not stalled. So it grows at this rate during the wait for a
+bandwidth limit, in which the next lease holder would be no faster."""
+
 WAIT_SECONDS_MAX = 1.0
 """A held request is answered after this time at the latest, or the node would seem frozen."""
 

@@ -72,7 +72,7 @@ class Swarm:
         # A lazy start waits for its reads one after another, so each further home would delay it many times.
         is_lazy = want.awaited and want.until <= chunk + 1 and content.size > CHUNKS_WITHOUT_PARTS * self._chunk_size
         # The first node of a crowd believes that it is alone. With long runs, all cells would depend on it.
-        is_probe = bool(self.roster().cells) and not (want.held() or content.may_expire)
+        is_probe = bool(self.roster().cells) and not (want.own_chunks() or content.may_expire)
         selector = SourceSelector(
             view,
             chunk,
@@ -97,8 +97,9 @@ class Swarm:
                 selector.failed(step.member)
                 continue
             yield offer
-            # A busy node has the chunk and is alive, which is better for the client than falling back to upstream.
-            want.elsewhere = max(want.elsewhere, offer.reply.received) + (offer.reply.answer is ReplyKind.BUSY)
+            want.waits.peer_bytes = max(want.waits.peer_bytes, offer.reply.received)
+            if offer.reply.answer is ReplyKind.BUSY:
+                want.waits.busy_replies += 1
             selector.answered(step.member, offer.reply)
         roster = self.roster()
 
@@ -291,7 +292,7 @@ class _ClusterView:
         wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if self._want.awaited else 0.0
         if self.block is not None:
             return ChunkRequest(member, key, self.name, self.block, without, seconds, span.start, wait, index=chunk)
-        held = protocol.write_bits(self._want.held(), chunk_count(size, self._chunk_size), chunk)
+        held = protocol.write_bits(self._want.own_chunks(), chunk_count(size, self._chunk_size), chunk)
         return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk, held=held)
 
     def _holders(self, text_of: Callable[[ContentKey], str], lacking: Container[str]) -> Iterator[str]:

@@ -125,7 +125,7 @@ class Node:
         if self.alive:
             share = (self.ranking.link_share() or FIRST_SHARE) if self._others(holding) else 1.0
             self._prefetches_max = prefetches(PREFETCHES, share)
-            want = Want(False, begun=holding.begun * self._choices.eldest)
+            want = Want(awaited=False, file_order=holding.begun if self._choices.eldest else 0)
             self._queue.put((holding, put_back), want, lambda: self._prefetches < self._prefetches_max)
             self._call_workers()
 
@@ -218,7 +218,7 @@ class Node:
         may_be_cycle = request.role is Role.HOME and (is_holder or bool(request.without))
         if may_be_cycle and not (flight.is_at_upstream or flight.is_in_progress):
             return None
-        flight.want.asked_for = True
+        flight.want.is_promoted = True
         self._urge(flight, awaited=request.is_awaited)
         return flight
 

@@ -77,7 +77,7 @@ async def response_to_containerd(
 async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progress(monkeypatch) -> None:
     monkeypatch.setattr(sending, "HEAD_SECONDS", 0.3)
     arrived = asyncio.Event()
-    readable: Any = SimpleNamespace(slices=late_bytes(arrived), progress=itertools.count().__next__)
+    readable: Any = SimpleNamespace(slices=late_bytes(arrived), activity=itertools.count().__next__)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
         answer = await response_to_containerd(readable, Content(ContentKey("a"), None, 4, Stat(4, None), None))
@@ -91,7 +91,7 @@ async def test_the_head_is_sent_before_first_bytes_that_are_late_but_make_progre
 
 async def test_only_progress_of_the_first_chunk_earns_the_head(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(sending, "HEAD_SECONDS", 0.2)
-    monkeypatch.setattr(Reading, "progress", itertools.count().__next__)  # Of later chunks.
+    monkeypatch.setattr(Reading, "activity", itertools.count().__next__)  # Of later chunks.
     data, peer = pattern(3 * CHUNK), SlowPeer()
     async with running_core(tmp_path, [peer]) as core, asyncio.timeout(20):
         content, entry = core.content(data)

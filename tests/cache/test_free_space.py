@@ -185,8 +185,8 @@ async def test_evicted_chunks_are_not_prefetched_again(tmp_path: Path) -> None:
         with core.reader.reading(content, entry):
             await core.read(content, entry, ByteRange(0, 1))
             await core.flights.at_rest(entry)
-            received = core.flights.received(entry)
+            received = core.flights.received_bytes(entry)
             core.cache.make_room(core.cache.quota)
-            assert core.flights.received(entry) >= received, "other nodes would take this one for stalled"
+            assert core.flights.received_bytes(entry) >= received, "other nodes would take this one for stalled"
             await core.settled()
         assert len(upstream.fetched) == len({chunk for chunk, _ in upstream.fetched})

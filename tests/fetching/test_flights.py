@@ -583,11 +583,11 @@ async def test_empty_file_has_no_bytes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "overdue_seconds", "is_progress"),
+    ("kind", "overdue_seconds", "is_activity"),
     [(SourceKind.PEER, 0, True), (SourceKind.PEER, 1000, False), (SourceKind.UPSTREAM, 0, False)],
 )
-async def test_only_the_wait_for_an_overdue_peer_counts_as_progress(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: SourceKind, overdue_seconds: int, is_progress: bool
+async def test_only_the_wait_for_an_overdue_peer_counts_as_activity(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: SourceKind, overdue_seconds: int, is_activity: bool
 ) -> None:
     monkeypatch.setattr(fetch, "OVERDUE_SECONDS", overdue_seconds)
     monkeypatch.setattr(fetch, "CHECK_SECONDS", 0.01)
@@ -599,6 +599,7 @@ async def test_only_the_wait_for_an_overdue_peer_counts_as_progress(
         while not source.fetched:
             await asyncio.sleep(0.001)
         await asyncio.sleep(0.03)
-        progress, for_peers = core.flights.progress(entry), core.flights.received(entry)
+        activity = core.flights.activity(entry)
         gate.set()
-    assert (progress > 0, for_peers) == (is_progress, 0)
+    assert (activity.waits.overdue_seconds > 0) is is_activity
+    assert activity.received_bytes == 0

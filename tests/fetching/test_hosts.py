@@ -28,20 +28,20 @@ def queue_of(*wants: Want) -> Queue[int]:
 
 
 def test_clients_go_first_and_other_nodes_next() -> None:
-    queue = queue_of(Want(False), Want(False, asked_for=True), Want(True, begun=9))
+    queue = queue_of(Want(False), Want(False, is_promoted=True), Want(True, file_order=9))
     assert [queue.take() for _ in range(4)] == [2, 1, 0, None]
 
 
 def test_every_other_turn_goes_to_the_file_started_first() -> None:
-    queue = queue_of(*(Want(False, begun=number % 3) for number in range(12)))
+    queue = queue_of(*(Want(False, file_order=number % 3) for number in range(12)))
     assert [queue.take() for _ in range(8)] == [0, 3, 1, 6, 2, 9, 4, 7]
 
 
-@given(before=st.lists(st.integers(1, 4)), begun=st.integers(1, 4))
-def test_wait_is_at_most_two_turns_per_earlier_request(before: list[int], begun: int) -> None:
-    queue, taken = queue_of(*(Want(False, begun=one) for one in (*before, begun))), 0
+@given(before=st.lists(st.integers(1, 4)), file_order=st.integers(1, 4))
+def test_wait_is_at_most_two_turns_per_earlier_request(before: list[int], file_order: int) -> None:
+    queue, taken = queue_of(*(Want(False, file_order=one) for one in (*before, file_order))), 0
     while queue.take() != len(before):
-        queue.put(-1, Want(False, begun=0), lambda: True)
+        queue.put(-1, Want(False, file_order=0), lambda: True)
         taken += 1
     assert taken <= 2 * len(before) + 1
 

@@ -13,7 +13,6 @@ from app.content.source import SourceKind, Want
 from app.fetching.limit import (
     BURST_SECONDS,
     RETRY_SECONDS_MAX,
-    TICK_BYTES,
     YIELD_SECONDS,
     Booking,
     Limit,
@@ -72,12 +71,12 @@ async def test_only_bytes_that_arrive_count(arrive: int, seconds: int) -> None:
 
 
 @in_virtual_time
-async def test_waiting_counts_as_progress() -> None:
+async def test_the_wait_is_counted() -> None:
     async with Tasks() as tasks:
         waited: list[float] = []
         want = Want(awaited=True)
         await receive(Limit(MIB, OwnSchedule(), tasks, waited=waited.append), 5 * MIB, want)
-    assert want.waited >= 45 * TICK_BYTES
+    assert want.waits.limit_seconds == pytest.approx(5, abs=0.25)
     assert sum(waited) == pytest.approx(5, abs=0.25)
 
 
@@ -118,7 +117,7 @@ async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
         await gate.asked.wait()
         assert core.flights.promise(entry, 0) is is_promised
         assert core.flights._runs[entry][0].want.is_urgent is is_promised
-        while not core.flights.received(entry):
+        while not core.flights.limit_seconds(entry):
             await asyncio.sleep(0.01)
         assert upstream.fetched == []
         gate.opened.set()

@@ -51,7 +51,7 @@ async def test_in_a_large_zone_the_first_runs_have_one_piece(
         setup, run = SwarmSetup(executor), WholeFile()
         setup.gossip.others = members(nodes)[1:]
         monkeypatch.setattr(setup.peers, "leased_until", leased_until)
-        await fetch_with_lease(setup, Want(awaited=True, until=8, held=lambda: held), run)
+        await fetch_with_lease(setup, Want(awaited=True, until=8, own_chunks=lambda: held), run)
     assert run.stop == stop
 
 

@@ -22,7 +22,7 @@ class MirrorTimeout:
     """
 
     seconds: float
-    delay: Callable[[], float] = float
+    delay: Callable[[], float] = lambda: 0.0
     extended_max: float = EXTENDED_SECONDS_MAX
 
     def extended_seconds(self) -> float:
@@ -30,11 +30,11 @@ class MirrorTimeout:
         return max(self.seconds, min(self.seconds + PEERS_IN_TURN * self.delay(), self.extended_max))
 
     @asynccontextmanager
-    async def limit(self, progress: Callable[[], int] = int) -> AsyncIterator[None]:
-        """End the block with Unobtainable if the result of `progress` has not changed within the time-out."""
+    async def limit(self, activity: Callable[[], object] = lambda: None) -> AsyncIterator[None]:
+        """End the block with Unobtainable if the result of `activity` has not changed within the time-out."""
         try:
             async with asyncio.timeout(None) as limit:
-                checks = _Checks(limit, progress, self)
+                checks = _Checks(limit, activity, self)
                 try:
                     yield
                 finally:
@@ -47,18 +47,19 @@ class MirrorTimeout:
 
 
 class _Checks:
-    """Looks for progress periodically, because received data does not always wake the event loop.
+    """Looks for activity periodically, because received data does not always wake the event loop.
 
     This is an object and not a closure: a closure that refers to itself would keep the content's file open until the
     garbage collector runs.
     """
 
-    def __init__(self, limit: asyncio.Timeout, progress: Callable[[], int], timeout: MirrorTimeout) -> None:
+    def __init__(self, limit: asyncio.Timeout, activity: Callable[[], object], timeout: MirrorTimeout) -> None:
         self._limit = limit
-        self._progress = progress
+        self._activity = activity
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
-        self._seen, self._seen_at = progress(), self._loop.time()
+        self._seen = activity()
+        self._seen_at = self._loop.time()
         self._timer = self._loop.call_later(timeout.seconds / 10, self._check)
 
     def stop(self) -> None:
@@ -66,9 +67,10 @@ class _Checks:
         del self._timer
 
     def _check(self) -> None:
-        progress, now = self._progress(), self._loop.time()
-        if progress != self._seen:
-            self._seen, self._seen_at = progress, now
+        now = self._loop.time()
+        if (activity := self._activity()) != self._seen:
+            self._seen = activity
+            self._seen_at = now
         if (left := self._seen_at + self._timeout.extended_seconds() - now) > 0:
             self._timer = self._loop.call_later(min(left, self._timeout.seconds / 10), self._check)
         else:

@@ -110,21 +110,21 @@ class ContentAnswer(Response):
 
 async def first_slice(
     slices: AsyncGenerator[Slice, None],
-    progress: Callable[[], int],
+    activity: Callable[[], object],
     mirror_timeout: MirrorTimeout | None,
     waited_seconds: float = 0.0,
 ) -> Slice | None:
-    """Wait for the first bytes, for a client that has `waited_seconds` already. Raises Unobtainable without progress.
+    """Wait for the first bytes, for a client that has `waited_seconds` already. Raises Unobtainable without activity.
 
-    Returns None, and ends `slices`, if there are no bytes, or if progress has brought none within HEAD_SECONDS.
+    Returns None, and ends `slices`, if there are no bytes, or if activity has brought none within HEAD_SECONDS.
     """
     if mirror_timeout is None:
         return await anext(slices, None)
     head_seconds = HEAD_SECONDS - waited_seconds if mirror_timeout.seconds < HEAD_SECONDS else None
-    # Without progress, an error precedes the head, unless finding the content has used up the time between the two.
+    # Without activity, an error precedes the head, unless finding the content has used up the time between the two.
     mirror_timeout = replace(mirror_timeout, extended_max=0.9 * HEAD_SECONDS)
     try:
-        async with asyncio.timeout(head_seconds) as head, mirror_timeout.limit(progress):
+        async with asyncio.timeout(head_seconds) as head, mirror_timeout.limit(activity):
             return await anext(slices, None)
     except TimeoutError:
         if not head.expired():
@@ -180,7 +180,7 @@ class FoundContent:
             if wanted:
                 slices = await self._first_slices(readable, wanted[0], scope["headers"])
                 await stack.enter_async_context(aclosing(slices))
-                first = await first_slice(slices, readable.progress, mirror_timeout, waited_seconds)
+                first = await first_slice(slices, readable.activity, mirror_timeout, waited_seconds)
                 if first is None and _is_stalled(readable, mirror_timeout):
                     raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
                 begun = [] if first is None else [slices]

@@ -355,7 +355,7 @@ class PeerListener:
         """Respond without the chunk. `hashed` is the key of a blob of containerd that is being hashed."""
         headers = {protocol.UPLOADS_HEADER: str(self._admission.in_flight)}
         if status == 202 and entry is not None:
-            headers[protocol.RECEIVED_HEADER] = str(self._flights.received(entry))
+            headers[protocol.RECEIVED_HEADER] = str(self._reported_bytes(entry))
         if hashed and self._store is not None:
             headers[protocol.RECEIVED_HEADER] = str(self._store.hashed_bytes(hashed))
         if entry is not None:
@@ -364,6 +364,10 @@ class PeerListener:
         if alternates:
             headers[protocol.ALTERNATES_HEADER] = ",".join(alternates)
         return Response(status_code=status, headers=headers)
+
+    def _reported_bytes(self, entry: Entry) -> int:
+        waited_bytes = round(self._flights.limit_seconds(entry) * protocol.LIMITED_BYTES_PER_S)
+        return self._flights.received_bytes(entry) + waited_bytes
 
     async def send(self, answer: "_ChunkAnswer", send: Any) -> None:
         """Send an admitted chunk."""
