@@ -84,6 +84,10 @@ def _recent_names() -> TTLCache[str, None]:
 class NameDelegate:
     """The asking side.
 
+    A pull asks about the tag, its manifest and their consent in turn, and containerd waits only 30 s for all of that.
+    If it gives up on a layer, it downloads the whole from upstream. So in an overloaded cluster this node sends the
+    HEAD requests to upstream itself. It still asks for manifests, because registries limit those downloads.
+
     `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for
     upstream for too long. `enclosed` has unverified manifests by digest.
     """
@@ -97,7 +101,7 @@ class NameDelegate:
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
         """Return a resolution on which two nodes agree, or None if this node must ask upstream itself."""
         ahead = self.roster().ahead(chunk_hash(name.identity, 0), without=self.silent)
-        if len(ahead) < AGREEING:
+        if len(ahead) < AGREEING or self.client.delays.is_overloaded():
             return None
         resolutions: list[Resolution] = []
         asking = {asyncio.create_task(self._resolution_by(member, location)) for member in ahead[:AGREEING]}
@@ -145,6 +149,8 @@ class NameDelegate:
 
     async def public_size(self, location: Requested) -> int | None:
         """Return the size of content if its home finds it public at upstream; otherwise None."""
+        if self.client.delays.is_overloaded():
+            return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
         document = await self._ask(str(digest), table.PUBLIC_PATH, _write(location))
         return int(document) if document and document.isdigit() and len(document) < 20 else None

@@ -1,9 +1,13 @@
 """Slow is not dead: time-outs for peers follow the usual delay."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from app.swarm.client import peer_client
 from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, Delays
 from app.swarm.policy.watch import ANSWER_SECONDS, CHECK_SECONDS, RequestState, Watch
+from peerd_gossip import Member
 from tests.support.clock import Clock
 
 
@@ -30,6 +34,46 @@ def given_up_after(delays: list[float], *, age: float = 0.0) -> float:
 )
 def test_silent_node_is_given_up(delays: list[float], seconds: float) -> None:
     assert given_up_after(delays) == pytest.approx(seconds, abs=CHECK_SECONDS)
+
+
+@pytest.mark.parametrize(
+    ("delays", "is_overloaded"),
+    [
+        pytest.param([5.0], False, id="one late response"),
+        pytest.param([0.005] * 28 + [5.0] * 4, False, id="one slow node"),
+        pytest.param([0.5] * 32, False, id="distant nodes"),
+        pytest.param([0.1, 2.0] * 4, True, id="many late responses"),
+    ],
+)
+def test_overload_is_observed(delays: list[float], is_overloaded: bool) -> None:
+    clock = Clock()
+    recent = Delays(clock)
+    for delay in delays:
+        recent.add(delay)
+    assert recent.is_overloaded() is is_overloaded
+    clock.now += SAMPLE_SECONDS
+    assert not recent.is_overloaded()
+
+
+@pytest.mark.parametrize(
+    ("took", "timeout"),
+    [pytest.param(1.1, 0.0, id="a machine without power"), pytest.param(4.0, SECONDS_MAX, id="this node has no CPU")],
+)
+def test_a_late_timeout_of_a_connection_shows_overload(
+    monkeypatch: pytest.MonkeyPatch, took: float, timeout: float
+) -> None:
+    clock = Clock()
+
+    def time_out(*_: object) -> None:
+        clock.now += took
+        raise TimeoutError
+
+    monkeypatch.setattr(peer_client, "time", SimpleNamespace(monotonic=clock))
+    monkeypatch.setattr(peer_client, "socket", SimpleNamespace(create_connection=time_out))
+    recent = Delays(clock)
+    with pytest.raises(TimeoutError):
+        peer_client._connect(Member("other", 1, "127.0.0.1:1", "127.0.0.1:2"), None, recent, 1.0)
+    assert recent.timeout() == timeout
 
 
 @pytest.mark.parametrize(("delays", "seconds"), [([], 1.0), ([0.005], 0.3), ([0.06], 0.6), ([0.4], 1.0)])

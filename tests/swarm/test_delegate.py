@@ -137,6 +137,19 @@ async def test_the_manifest_comes_with_the_resolution(
     assert await names.manifest(by_digest(TAG, digest)) == ((data, "type") if is_enclosed else None)
 
 
+@pytest.mark.parametrize(("delay", "asked"), [(0.1, 3), (2.0, 0)])
+async def test_overloaded_nodes_are_asked_only_for_manifests(delay: float, asked: int) -> None:
+    members = Members("a" * 8)
+    for _ in range(8):
+        members.delays.add(delay)
+    names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), cast("PeerClient", members))
+    await names.resolve(NAME, TAG)
+    await names.public_size(TAG)
+    assert members.asked == asked
+    await names.manifest(TAG)
+    assert members.asked == asked + 1
+
+
 async def test_a_silent_node_is_not_asked_again_soon() -> None:
     """It may hang while its Serf agent still answers, and each request would take two seconds."""
     members = Members("-aaa")

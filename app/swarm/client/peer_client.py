@@ -284,7 +284,11 @@ def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays, seconds
     try:
         connection = Connection(socket.create_connection((host.strip("[]"), int(port)), seconds))
     finally:
-        delays.connected(member.name, time.monotonic() - began)
+        took = time.monotonic() - began
+        delays.connected(member.name, took)
+        # A node that is short of CPU may get no response at all, and so would have no other sign of the overload.
+        if (late := took - seconds) > CONNECT_SECONDS_MAX:
+            delays.add(late)
     if tls is not None:
         connection.start_tls(tls, f"{member.name}.peerd")
     return connection

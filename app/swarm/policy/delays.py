@@ -18,6 +18,9 @@ SAMPLES, SAMPLE_SECONDS = 32, 30.0
 TIMES, SECONDS_MAX = 10, 20.0
 """A node may take this many times as long as three quarters of the recent responses, up to this maximum."""
 
+OVERLOAD_SECONDS, OVERLOAD_SAMPLES_MIN = 1.0, 4
+"""The cluster is overloaded if at least this many delays are known, and a quarter of them are this long."""
+
 PACE_SECONDS, PACE_TIMES, PACES_MAX = 10.0, 3, 16
 """How long the pace of a peer counts. A node may be silent for this many times as long as peers need for a MiB."""
 
@@ -64,6 +67,11 @@ class Delays:
         by_pace = PACE_TIMES * median_low(paces) if len(paces) > 1 else 0.0
         return min(max(_limit(self._delays, now), by_pace), SECONDS_MAX)
 
+    def is_overloaded(self) -> bool:
+        """Whether responses from memory are so late that a few requests in turn would use up a client's patience."""
+        recent = _recent(self._delays, self._clock())
+        return len(recent) >= OVERLOAD_SAMPLES_MIN and _upper_quartile(recent) >= OVERLOAD_SECONDS
+
     def next_seconds(self) -> float:
         """How long to wait for a small response before the next node is asked as well."""
         return max(NEXT_SECONDS, NEXT_SHARE * self.timeout())
@@ -79,5 +87,12 @@ class Delays:
 
 
 def _limit(samples: deque[tuple[float, float]], now: float) -> float:
-    recent = sorted(seconds for seconds, at in samples.copy() if at > now - SAMPLE_SECONDS)
-    return TIMES * recent[(len(recent) - 1) * 3 // 4] if recent else 0.0
+    return TIMES * _upper_quartile(_recent(samples, now))
+
+
+def _recent(samples: deque[tuple[float, float]], now: float) -> list[float]:
+    return [seconds for seconds, at in samples.copy() if at > now - SAMPLE_SECONDS]
+
+
+def _upper_quartile(seconds: list[float]) -> float:
+    return sorted(seconds)[(len(seconds) - 1) * 3 // 4] if seconds else 0.0
