@@ -1,20 +1,17 @@
 """The chunk cache: blobs, files and manifests on local disk, within a quota.
 
 It knows all entries and their sizes, and reports what this node can serve. Runs on the event loop; threads hash and
-delete. See also `entry` (the chunks of one entry), `layout` (the files on disk), `room` (how much of the disk may be
-used) and `eviction` (what is evicted first).
+delete. See also `entry` (the chunks of one entry), `layout` (the files on disk), `usage` (the totals), `evictor` (the
+limit) and `disk_watch` (space that other programs need).
 """
 
 import asyncio
 import contextlib
 import errno
 import gc
-import heapq
 import logging
-import math
 import shutil
 import time
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -24,23 +21,15 @@ from weakref import WeakValueDictionary
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, HeldListener
 from app.cache.checks_ahead import ChecksAhead
+from app.cache.disk_watch import DiskWatch
 from app.cache.entry import Entry
-from app.cache.eviction import excess_of_removed, victims
+from app.cache.eviction import excess_of_removed
+from app.cache.evictor import Evictor
 from app.cache.hashing import hash_of
 from app.cache.layout import Layout, Meta
-from app.cache.open_file import OpenFile
 from app.cache.ownership import RECENT_SECONDS, CacheRefused, Ownership, owned
-from app.cache.room import (
-    CHUNKS_MIN,
-    ENTRIES_MAX,
-    ENTRIES_UNCOUNTED,
-    NO_RESERVE,
-    WATCH_SECONDS_MAX,
-    Disk,
-    overhead_of,
-    room_on,
-    surplus_entries,
-)
+from app.cache.room import NO_RESERVE, Room
+from app.cache.usage import Usage
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
@@ -56,29 +45,8 @@ TRUST_SECONDS = 600.0
 UNREADABLE_SECONDS = 60.0
 """How long a kept chunk must have been unreadable before it is dropped. The error may pass."""
 
-WARN_SECONDS = 3600.0
-"""How often a disk with less than `--cache-min-free` is logged."""
-
-UNUSED_SECONDS = 15.0
-"""How long a file may stay open although nothing uses the cache."""
-
 EMPTY_MAX = 4096
 """Limit for entries without cached bytes: empty files, and content of which only the size is known."""
-
-MEASURE_SECONDS = 0.1
-"""How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
-
-IDLE_SECONDS = 1.0
-"""How long a disk that is below the kubelet's threshold anyway keeps the chunks of transfers, for slower nodes."""
-
-STEP_BYTES, STEP_ENTRIES = 64 << 20, 64
-"""The bytes beyond what a fetch needs, and the entries, that are evicted at once, because it blocks the event loop."""
-
-OLDEST_COUNT = 32 * STEP_ENTRIES
-"""How many of the oldest entries are remembered, so that not every step has to sort all of them."""
-
-EVICT_AHEAD = 0.01
-"""Share of the quota that is freed in addition, so that not every new chunk has to search for chunks to evict."""
 
 _ENTRIES_PER_TURN = 500
 
@@ -91,11 +59,7 @@ _LASTING = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENOTEMPTY, errno.EE
 
 
 class ChunkCache:
-    """Entries by key, each with its cached chunks.
-
-    `quota` is the configured limit for `disk_bytes`, and `limit` the current one. `used_bytes` are those of all chunks,
-    and `kept_bytes` the part of them that is never evicted (`keep`, and at first `kept`).
-    """
+    """Entries by key, each with its cached chunks. `kept` is what is never evicted, until `keep` changes it."""
 
     def __init__(
         self,
@@ -112,11 +76,7 @@ class ChunkCache:
         kept: frozenset[str] = frozenset(),
     ) -> None:
         self.layout = Layout(root)
-        self.quota = quota
-        self.room = room_on(Disk(quota, quota), NO_RESERVE, used=0)
-        self._min_free = min_free
         self.chunk_size = chunk_size
-        self.used_bytes = self.kept_bytes = 0
         self.clock = clock
         self._listener = listener
         self._threads = threads
@@ -124,16 +84,9 @@ class ChunkCache:
         self._corrupt = corrupt
         self._entries: dict[ContentKey, Entry] = {}
         self._by_content: dict[str, list[Entry]] = {}
-        self._owned_count = 0
-        self._evictable: dict[Entry, None] = {}
-        self._oldest: dict[Entry, float] = {}
-        self._empty: OrderedDict[Entry, None] = OrderedDict()
-        self._kept = kept
-        self._reserved_bytes = 0
-        self._measured_at = 0.0
-        self._needed_at = self._warned_at = -math.inf
-        self._collected_at = clock()
-        self._deleting: set[asyncio.Task[None]] = set()
+        self.usage = Usage(kept)
+        self.evictor = Evictor(self, self.usage, quota=quota, min_free=min_free)
+        self.watch = DiskWatch(self.layout, self._entries.values(), self.usage, self.evictor, clock)
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
         self._unmoved: WeakValueDictionary[Path, Entry] = WeakValueDictionary()
@@ -159,7 +112,7 @@ class ChunkCache:
             self._listener.held(self.advertised())
             async with self._tasks:
                 self._tasks.create_task(self._wait_for_former_owner(), name="former owner of the cache")
-                self._tasks.create_task(self._watch_disk(), name="free space of the cache's disk")
+                self._tasks.create_task(self.watch.run(), name="free space of the cache's disk")
                 yield self
             for entry in self:
                 entry.close()
@@ -169,7 +122,7 @@ class ChunkCache:
         self.layout.prepare()
         is_shared, dropped = self._ownership.is_shared, []
         for folder in list(self.layout.contents()):
-            may_be_kept = bool(self._kept)
+            may_be_kept = bool(self.usage.kept)
             try:
                 entry = Entry.load(folder)
                 may_be_kept = self.is_kept(entry)
@@ -189,7 +142,7 @@ class ChunkCache:
                 self._add(entry)
         for folder in dropped:  # Not earlier, so that a refused start deletes nothing.
             shutil.rmtree(folder, ignore_errors=True)
-        self._set_room(self.layout.disk(), self.disk_bytes)
+        self.evictor.note_disk(self.layout.disk(), self.usage.disk_bytes)
 
     def _recover(self, entry: Entry, folder: Path) -> None:
         """Complete a change that the end of a process interrupted. Raises ValueError, OSError or CacheRefused."""
@@ -214,74 +167,6 @@ class ChunkCache:
                 raise ValueError("its folder belongs to other content")
             entry.move(self.layout.content(meta.key))  # `promote` was interrupted.
 
-    async def _watch_disk(self) -> None:
-        while True:
-            await asyncio.sleep(self.room.watch_seconds if self.used_bytes else WATCH_SECONDS_MAX)
-            await self.restore_reserve()
-            self.close_unused_files()
-
-    def close_unused_files(self) -> None:
-        """Close files that only garbage refers to. If they were deleted, that frees their space.
-
-        An error and its frames often form a cycle. Python collects these only while it allocates, so never when idle.
-        """
-        if OpenFile.every and self.clock() - self._collected_at >= UNUSED_SECONDS:
-            self._collected_at = self.clock()
-            if not any(entry.is_in_use for entry in self._entries.values()):
-                gc.collect()
-
-    async def restore_reserve(self) -> None:
-        """Measure the disk, and free the bytes and inodes that other programs have taken from its reserve."""
-        used, was_deleting = self.disk_bytes, bool(self._deleting)
-        disk = await asyncio.to_thread(self.layout.disk)
-        if self._is_handed_over:
-            return
-        self._set_room(disk, max(used, self.disk_bytes))  # It may have changed before or after the measurement.
-        if self.room.spare < 0 and self.clock() - self._warned_at >= WARN_SECONDS:
-            self._warned_at = self.clock()
-            log.warning(
-                "other programs leave less than --cache-min-free %s of the disk of %s free: the cache holds only kept "
-                "content and what is being transferred",
-                self._min_free,
-                self.layout.root,
-            )
-        surplus = 0 if was_deleting else surplus_entries(disk, self._min_free, len(self._entries))
-        entries_max = min(ENTRIES_MAX, len(self._evictable) - surplus) if surplus else ENTRIES_MAX
-        while not self._is_handed_over:
-            if len(self._deleting) >= STEP_ENTRIES:
-                await asyncio.wait(self._deleting)
-            elif self._evict(0, self._limit_now(), entries_max):
-                await asyncio.sleep(0)  # Lets requests run.
-            else:
-                return
-
-    @property
-    def disk_bytes(self) -> int:
-        """What the chunks and the files and folders of their entries take on disk."""
-        return self.used_bytes + overhead_of(self._owned_count)
-
-    @property
-    def kept_disk_bytes(self) -> int:
-        """The part of `disk_bytes` that is never evicted."""
-        return self.kept_bytes + overhead_of(self._owned_count - len(self._evictable))
-
-    @property
-    def limit(self) -> int:
-        """The quota, or less if the disk has less `room`. Transfers always have some room on top of kept content."""
-        least = self.kept_disk_bytes + min(self.quota, CHUNKS_MIN * self.chunk_size)
-        return max(least, min(self.quota, self.room.spare))
-
-    def _limit_now(self) -> int:
-        """Return `limit` during transfers, and otherwise no more than the disk can spare."""
-        if self.limit <= self.room.spare:
-            return self.limit
-        if any(entry.is_in_use for entry in self._evictable):
-            self._needed_at = self.clock()
-            return self.limit
-        # containerd needs the most space just after a download, when it unpacks the last layer.
-        may_linger = not self.room.is_above_threshold and self.clock() - self._needed_at < IDLE_SECONDS
-        return self.limit if may_linger else max(0, self.room.spare)
-
     async def _wait_for_former_owner(self) -> None:
         await self._ownership.wait_until_sole()
         for entry in self._entries.values():
@@ -294,8 +179,9 @@ class ChunkCache:
             if entry.owned:
                 before = entry.held_bytes
                 entry.hand_over(is_needed=entry.readers > 0 or self.clock() - entry.last_read < RECENT_SECONDS)
-                self._count(entry, entry.held_bytes - before)
+                self.usage.count(entry, entry.held_bytes - before)
         self._ownership.hand_over()
+        self.watch.stop_evicting()
         self._is_handed_over = True
 
     def get(self, key: ContentKey) -> Entry | None:
@@ -325,44 +211,26 @@ class ChunkCache:
         return sum(entry.present for entry in self._entries.values())
 
     def keep(self, content_ids: frozenset[str]) -> None:
-        """Never evict these, and only these, from now on. The next `restore_reserve` evicts others if they do not fit.
+        """Never evict these, and only these, from now on. `DiskWatch` soon evicts others if they do not fit.
 
         The cache needs its own copy of them, because containerd may delete its.
         """
-        changed = [entry for one in self._kept ^ content_ids for entry in self._by_content.get(one, ())]
-        self._kept = content_ids
+        changed = [entry for one in self.usage.kept ^ content_ids for entry in self._by_content.get(one, ())]
+        self.usage.kept = content_ids
         for entry in changed:
             if entry.owned:
-                self.kept_bytes += entry.held_bytes if self.is_kept(entry) else -entry.held_bytes
-                self._count(entry, 0)
+                self.usage.reclassify(entry)
             else:
                 self.forget(entry)
 
     def is_kept(self, entry: Entry) -> bool:
         """Whether an entry is never evicted."""
-        return bool(self._kept) and entry.meta.content_id in self._kept
+        return self.usage.is_kept(entry)
 
     def _add(self, entry: Entry) -> None:
         self._entries[entry.meta.key] = entry
         self._by_content.setdefault(entry.meta.content_id, []).append(entry)
-        self._owned_count += entry.owned
-        self._count(entry, entry.held_bytes)
-
-    def _count(self, entry: Entry, more: int) -> None:
-        """Note that an entry of the cache has `more` bytes than before."""
-        if not entry.owned:
-            return
-        self.used_bytes += more
-        if is_kept := self.is_kept(entry):
-            self.kept_bytes += more
-            entry.may_grow = True  # It needs no holes (`clear_place`), and would otherwise be deleted if incomplete.
-            self._evictable.pop(entry, None)
-        else:
-            self._evictable[entry] = None
-        if is_kept or entry.present:
-            self._empty.pop(entry, None)
-        else:
-            self._empty[entry] = None
+        self.usage.add(entry)
 
     def advertised(self) -> Iterator[str]:
         """All keys that this node can serve, for example after a start."""
@@ -386,9 +254,9 @@ class ChunkCache:
         self._add(entry)
         if entry.whole:  # An empty file is complete at once.
             self._listener.held(list(advertised.of(entry)))
-        if len(self._empty) > EMPTY_MAX:
-            oldest = next(iter(self._empty))
-            self._empty.move_to_end(oldest)
+        if len(self.usage.empty) > EMPTY_MAX:
+            oldest = next(iter(self.usage.empty))
+            self.usage.empty.move_to_end(oldest)
             if not oldest.readers:
                 self.forget(oldest)
         return entry
@@ -405,7 +273,7 @@ class ChunkCache:
             for group in excess_of_removed(entry, self.limit):
                 entry.drop(group)
             return
-        self._count(entry, entry.held_bytes - before)
+        self.usage.count(entry, entry.held_bytes - before)
         if was_new:
             keys = [advertised.stretch(entry.meta.key, index * entry.meta.chunk_size)]
             if advertised.is_whole(entry):
@@ -426,74 +294,57 @@ class ChunkCache:
         self._add(entry)
         self._listener.held(list(advertised.of(entry)))
 
+    @property
+    def quota(self) -> int:
+        """The configured limit, in bytes on disk."""
+        return self.evictor.quota
+
+    @property
+    def limit(self) -> int:
+        """The current limit: the quota, or less if the disk has less `room`."""
+        return self.evictor.limit
+
+    @property
+    def room(self) -> Room:
+        """What the disk can spare for the cache."""
+        return self.evictor.room
+
+    @property
+    def used_bytes(self) -> int:
+        """The bytes of all chunks."""
+        return self.usage.used_bytes
+
+    @property
+    def kept_bytes(self) -> int:
+        """The part of `used_bytes` that is never evicted."""
+        return self.usage.kept_bytes
+
+    @property
+    def kept_disk_bytes(self) -> int:
+        """`kept_bytes`, with the files and folders of their entries."""
+        return self.usage.kept_disk_bytes
+
     def reserve(self, count: int) -> None:
         """Make room for `count` bytes that will be fetched. They count as used until `release`."""
-        self.make_room(count)
-        self._reserved_bytes += count
+        self.evictor.reserve(count)
 
     def release(self, count: int) -> None:
         """The fetch of reserved bytes has ended, whether or not they were cached."""
-        self._reserved_bytes -= count
-        self.make_room(0)  # Chunks that share folios with the fetched one could not be evicted before.
+        self.evictor.release(count)
+
+    def make_room(self, count: int) -> None:
+        """Evict chunks until `count` more bytes fit, or nothing more can be evicted."""
+        self.evictor.make_room(count)
 
     def chunks_ahead(self, most: int) -> int:
         """How many chunks to fetch ahead of a client: `most`, or a quarter of the room that kept content leaves."""
-        return max(1, min(most, (self.limit - self.kept_disk_bytes) // (4 * self.chunk_size)))
+        return max(1, min(most, (self.evictor.limit - self.usage.kept_disk_bytes) // (4 * self.chunk_size)))
 
-    def make_room(self, count: int) -> None:
-        """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
-
-        If the limit has fallen far, or many small files must go, `restore_reserve` does most of that.
-        """
-        # Reads of cached chunks pass 0, and must not wait for the disk.
-        if count:
-            self._needed_at = self.clock()
-            if self.room.spare < self.quota or self.clock() - self._measured_at >= MEASURE_SECONDS:
-                self._set_room(self.layout.disk(), self.disk_bytes)
-        self._evict(count, self.limit)
-
-    def _evict(self, count: int, limit: int, entries_max: float = math.inf) -> bool:
-        """Evict one step towards room for `count` more bytes within `limit`. Returns whether anything was evicted.
-
-        No step begins while the entries of the last one are being deleted.
-        """
-        used, wanted, entries = self.disk_bytes, count + self._reserved_bytes, len(self._evictable)
-        if (used + wanted <= limit and entries <= entries_max) or len(self._deleting) >= STEP_ENTRIES:
-            return False
-        ahead = int(max(0, limit - self.kept_disk_bytes) * EVICT_AHEAD)
-        goal = max(limit - wanted - ahead, used - wanted - STEP_BYTES) if used + wanted > limit else used
-        for entry, group in victims(self._candidates()):
-            is_surplus = len(self._evictable) > entries_max and not entry.is_in_use
-            if (self.disk_bytes <= goal and not is_surplus) or entries - len(self._evictable) >= STEP_ENTRIES:
-                break
-            before = entry.held_bytes
-            if group:
-                self._drop(entry, group, is_last=len(group) == entry.meta.chunks)
-                self._evicted(before - entry.held_bytes)
-            if entry.present or entry.readers:
-                continue
-            # The latest entries that never had a chunk stay, because their clients are about to read them.
-            if before or is_surplus or (len(self._empty) > ENTRIES_UNCOUNTED and not entry.is_in_use):
-                self.forget(entry)
-        return self.disk_bytes < used or len(self._evictable) < entries
-
-    def _candidates(self) -> Iterable[Entry]:
-        """The entries among which one step finds its victims. Of very many, the oldest are looked up only rarely."""
-        oldest = [
-            entry
-            for entry, last_read in self._oldest.items()
-            if entry.last_read == last_read and entry.present and entry in self._evictable and not entry.is_in_use
-        ]
-        if len(oldest) >= STEP_ENTRIES:
-            return oldest
-        count = OLDEST_COUNT if len(self._evictable) > OLDEST_COUNT else 0
-        oldest = heapq.nsmallest(count, self._evictable, key=lambda entry: entry.last_read)
-        self._oldest = {entry: entry.last_read for entry in oldest}
-        return self._evictable
-
-    def _set_room(self, disk: Disk, used: int) -> None:
-        self._measured_at = self.clock()
-        self.room = room_on(disk, self._min_free, used=used)
+    def evict(self, entry: Entry, chunks: range) -> None:
+        """Remove chunks that the evictor has chosen."""
+        before = entry.held_bytes
+        self._drop(entry, chunks, is_last=len(chunks) == entry.meta.chunks)
+        self._evicted(before - entry.held_bytes)
 
     def clear_place(self, entry: Entry, index: int) -> None:
         """Make chunk `index` writable in the data file if possible.
@@ -519,7 +370,7 @@ class ChunkCache:
             entry.drop(chunks)
         if not known:
             return
-        self._count(entry, entry.held_bytes - before)
+        self.usage.count(entry, entry.held_bytes - before)
         gone = [advertised.whole(entry.meta.key)] if offered_whole else []
         gone += advertised.emptied(entry, starts)
         if gone:
@@ -574,7 +425,7 @@ class ChunkCache:
         if (entry := self._unmoved.pop(folder, None)) is not None and entry.folder == folder:
             before = entry.held_bytes
             entry.detach()
-            self._count(entry, entry.held_bytes - before)
+            self.usage.count(entry, entry.held_bytes - before)
 
     def forget(self, entry: Entry) -> int:
         """Delete an entry; clients that are reading it can finish. Returns the number of freed bytes."""
@@ -586,11 +437,8 @@ class ChunkCache:
         self._by_content[content_id := entry.meta.content_id].remove(entry)
         if not self._by_content[content_id]:
             del self._by_content[content_id]
-        self._owned_count -= entry.owned
-        self._count(entry, -entry.held_bytes)
-        self._evictable.pop(entry, None)
-        self._oldest.pop(entry, None)
-        self._empty.pop(entry, None)
+        self.usage.remove(entry)
+        self.evictor.note_removed(entry)
         entry.scratch_in = self.layout.trash  # For its readers, if its file was deleted.
         folder = entry.detach()
         if folder is not None:
@@ -598,8 +446,8 @@ class ChunkCache:
             with contextlib.suppress(OSError):
                 trash = self.layout.discard(folder)
                 task = self._tasks.create_task(self._threads.disk(shutil.rmtree, trash, True), name=f"delete {trash}")
-                self._deleting.add(task)
-                task.add_done_callback(self._deleting.discard)
+                self.evictor.deleting.add(task)
+                task.add_done_callback(self.evictor.deleting.discard)
         return freed
 
     def is_fresh(self, entry: Entry, index: int) -> bool:
@@ -616,7 +464,7 @@ class ChunkCache:
         if not self._has(entry, index):
             return False
         if entry.owned:
-            self._needed_at = self.clock()
+            self.evictor.note_transfer()
         if self.is_fresh(entry, index):
             return True
         # One check for all callers: a second, slower one could drop the chunk that has replaced a corrupt one.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.chunk_cache import IDLE_SECONDS
+from app.cache.evictor import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
 from app.cache.room import CHUNKS_MIN, WRITE_RATE, Disk, room_on, surplus_entries
 from app.cache.small import store
@@ -84,7 +84,7 @@ async def test_reading_more_than_the_disk_leaves_the_reserve(tmp_path: Path, dis
 
 
 async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.cache.chunk_cache.STEP_BYTES", 10 * CHUNK)
+    monkeypatch.setattr("app.cache.evictor.STEP_BYTES", 10 * CHUNK)
     data = pattern(300 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await disk.core.cached(data, digest=Digest.of(data))
@@ -104,7 +104,7 @@ async def test_cache_gives_way_to_each_step_of_a_pull(tmp_path: Path, disk: Shar
         assert disk.core.cache.used_bytes == len(data)
         for others in range(755, 825, 5):
             disk.others = others * CHUNK
-            await disk.core.cache.restore_reserve()
+            await disk.core.cache.watch.restore_reserve()
             assert disk.measure().free >= 160 * CHUNK
         assert disk.core.cache.used_bytes >= CHUNKS_MIN * CHUNK
 
@@ -119,10 +119,10 @@ async def test_full_disk_has_room_only_for_transfers(
         cache = disk.core.cache
         await disk.core.cached(data, digest=Digest.of(data))
         assert len(upstream.fetched) == 200
-        await cache.restore_reserve()
+        await cache.watch.restore_reserve()
         assert 0 < cache.used_bytes <= CHUNKS_MIN * CHUNK
         disk.core.clock.now += IDLE_SECONDS
-        await cache.restore_reserve()
+        await cache.watch.restore_reserve()
         assert cache.used_bytes == 0
     assert len([record for record in caplog.records if record.levelno >= logging.WARNING]) == 1
 
@@ -132,7 +132,7 @@ async def test_margin_is_free_as_soon_as_a_transfer_ends(tmp_path: Path, disk: S
     data = pattern(40 * CHUNK)
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=DEFAULT) as disk.core:
         await disk.core.cached(data, digest=Digest.of(data))
-        await disk.core.cache.restore_reserve()
+        await disk.core.cache.watch.restore_reserve()
         assert disk.core.cache.used_bytes == 0
 
 
@@ -143,7 +143,7 @@ async def test_restart_keeps_what_the_disk_can_spare(tmp_path: Path, disk: Share
         await disk.core.cached(data, digest=Digest.of(data))
     disk.others = others * CHUNK
     async with running_core(tmp_path, [], quota=GIB, min_free=DEFAULT) as disk.core:
-        await disk.core.cache.restore_reserve()
+        await disk.core.cache.watch.restore_reserve()
         assert (kept - 4) * CHUNK <= disk.core.cache.used_bytes <= kept * CHUNK
 
 
@@ -154,7 +154,7 @@ async def test_oldest_entries_give_their_inodes_back(tmp_path: Path, disk: Share
         for key in keys:
             disk.core.clock.now += 1
             store(cache, Meta(key, 1, CHUNK), b"x")
-        await cache.restore_reserve()
+        await cache.watch.restore_reserve()
         assert [entry.meta.key for entry in cache] == keys[10:]
 
 
@@ -165,7 +165,7 @@ async def test_prefetching_ends_when_its_room_is_taken(tmp_path: Path, disk: Sha
         content, entry = disk.core.content(data)
         await disk.core.read(content, entry, ByteRange(0, 1))
         disk.others = 750 * CHUNK
-        await disk.core.cache.restore_reserve()
+        await disk.core.cache.watch.restore_reserve()
         await disk.core.settled()
         assert len(upstream.fetched) < 300
 

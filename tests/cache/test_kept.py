@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.chunk_cache import IDLE_SECONDS, TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
+from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
 from app.cache.entry import Entry
+from app.cache.evictor import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
 from app.cache.ownership import CacheRefused
 from app.cache.room import CHUNKS_MIN, Disk
@@ -57,10 +58,10 @@ async def test_full_disk_takes_only_released_content(
         await fetch_kept(core)
         monkeypatch.setattr(Layout, "disk", lambda _layout: disk)
         core.clock.now += IDLE_SECONDS
-        await core.cache.restore_reserve()
+        await core.cache.watch.restore_reserve()
         assert core.cache.used_bytes == len(DATA)
         core.cache.keep(frozenset())
-        await core.cache.restore_reserve()
+        await core.cache.watch.restore_reserve()
         assert core.cache.used_bytes == core.cache.kept_bytes == 0
 
 

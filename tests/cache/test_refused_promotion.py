@@ -32,7 +32,7 @@ async def test_it_keeps_no_file_open_and_its_folder_is_deleted_with_it(tmp_path:
     async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         entry = await verified_on_a_full_disk(core)
         core.clock.now += 60
-        core.cache.close_unused_files()
+        core.cache.watch.close_unused_files()
         assert open_files(tmp_path) == []
         core.cache.forget(entry)
         assert list(core.cache.layout.contents()) == []

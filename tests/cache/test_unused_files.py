@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.chunk_cache import UNUSED_SECONDS
+from app.cache.disk_watch import UNUSED_SECONDS
 from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
 from tests.content.core import running_core
 from tests.support.clock import Clock
@@ -28,10 +28,10 @@ async def test_a_file_in_a_reference_cycle_is_closed_on_an_idle_node(
             error = LookupError(opened(tmp_path))
             error.__cause__, file = error, weakref.ref(error.args[0])
             del error
-            core.cache.close_unused_files()
+            core.cache.watch.close_unused_files()
             assert file() is not None
             clock.now += UNUSED_SECONDS
-            core.cache.close_unused_files()
+            core.cache.watch.close_unused_files()
             assert file() is None
         finally:
             gc.enable()

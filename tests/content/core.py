@@ -127,7 +127,7 @@ class RunningCore:
             assert entry.readers == 0
             assert entry.parts is None
             assert not entry._pins, entry
-        assert self.cache._reserved_bytes == 0
+        assert self.cache.evictor._reserved_bytes == 0
         assert self.cache.used_bytes == sum(entry.held_bytes for entry in self.cache)
         assert self.cache.used_bytes <= self.cache.quota
 

@@ -34,7 +34,7 @@ async def test_small_files_count_with_their_folders(tmp_path: Path) -> None:
             keep_files(core.cache, 200)
         held = keep_files(core.cache, 100)
         assert held.excess_bytes == 0
-        core.cache.quota = 100
+        core.cache.evictor.quota = 100
         assert held.excess_bytes == overhead_of(100) > 0
 
 

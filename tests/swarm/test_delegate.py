@@ -222,7 +222,7 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
         )
         question = delegate._Question(registry="reg.test", repository="team/app", reference="v1", hops=0)
         assert await routes._manifest(question) == b"type\n" + data
-        cache.quota = 5000
+        cache.evictor.quota = 5000
         cache.make_room(0)
         assert [entry.present for entry in entries] == [1, 0]
 

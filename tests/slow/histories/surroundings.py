@@ -293,7 +293,7 @@ def replaced_surroundings() -> Iterator[None]:
         "os.pwrite": _unless_full(os.pwrite),
         # These two only take time.
         "app.reading.fingerprints.ITERATIONS": 1,
-        "app.cache.chunk_cache.gc": SimpleNamespace(collect=bool),
+        "app.cache.disk_watch.gc": SimpleNamespace(collect=bool),
     }
     with ExitStack() as stack:
         for target, replacement in replacements.items():

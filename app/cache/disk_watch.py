@@ -1,0 +1,90 @@
+"""Watches the cache's disk, and gives space and inodes back when other programs need them."""
+
+import asyncio
+import gc
+import logging
+import math
+from collections.abc import Callable, Collection
+
+from app.cache.entry import Entry
+from app.cache.evictor import STEP_ENTRIES, Evictor
+from app.cache.layout import Layout
+from app.cache.open_file import OpenFile
+from app.cache.room import ENTRIES_MAX, WATCH_SECONDS_MAX, surplus_entries
+from app.cache.usage import Usage
+
+log = logging.getLogger(__name__)
+
+WARN_SECONDS = 3600.0
+"""How often a disk with less than `--cache-min-free` is logged."""
+
+UNUSED_SECONDS = 15.0
+"""How long a file may stay open although nothing uses the cache."""
+
+
+class DiskWatch:
+    """The background work of one cache. `entries` is a live view of all its entries."""
+
+    def __init__(
+        self, layout: Layout, entries: Collection[Entry], usage: Usage, evictor: Evictor, clock: Callable[[], float]
+    ) -> None:
+        self._layout = layout
+        self._entries = entries
+        self._usage = usage
+        self._evictor = evictor
+        self._clock = clock
+        self._warned_at = -math.inf
+        self._collected_at = clock()
+        self._may_evict = True
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        while True:
+            await asyncio.sleep(self._evictor.room.watch_seconds if self._usage.used_bytes else WATCH_SECONDS_MAX)
+            await self.restore_reserve()
+            self.close_unused_files()
+
+    def stop_evicting(self) -> None:
+        """Another process owns the folder now."""
+        self._may_evict = False
+
+    async def restore_reserve(self) -> None:
+        """Measure the disk, and free the bytes and inodes that other programs have taken from its reserve."""
+        evictor = self._evictor
+        used = self._usage.disk_bytes
+        was_deleting = bool(evictor.deleting)
+        disk = await asyncio.to_thread(self._layout.disk)
+        if not self._may_evict:
+            return
+        # The cache's size may have changed before or after the measurement.
+        evictor.note_disk(disk, max(used, self._usage.disk_bytes))
+        self._warn_if_full()
+        surplus = 0 if was_deleting else surplus_entries(disk, evictor.min_free, len(self._entries))
+        entries_max = min(ENTRIES_MAX, len(self._usage.evictable) - surplus) if surplus else ENTRIES_MAX
+        while self._may_evict:
+            if len(evictor.deleting) >= STEP_ENTRIES:
+                await asyncio.wait(evictor.deleting)
+            elif evictor.step(0, evictor.limit_now(), entries_max):
+                await asyncio.sleep(0)  # Lets requests run.
+            else:
+                return
+
+    def _warn_if_full(self) -> None:
+        if self._evictor.room.spare < 0 and self._clock() - self._warned_at >= WARN_SECONDS:
+            self._warned_at = self._clock()
+            log.warning(
+                "other programs leave less than --cache-min-free %s of the disk of %s free: the cache holds only kept "
+                "content and what is being transferred",
+                self._evictor.min_free,
+                self._layout.root,
+            )
+
+    def close_unused_files(self) -> None:
+        """Close files that only garbage refers to. If they were deleted, that frees their space.
+
+        An error and its frames often form a cycle. Python collects these only while it allocates, so never when idle.
+        """
+        if OpenFile.every and self._clock() - self._collected_at >= UNUSED_SECONDS:
+            self._collected_at = self._clock()
+            if not any(entry.is_in_use for entry in self._entries):
+                gc.collect()

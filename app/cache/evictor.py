@@ -1,0 +1,171 @@
+"""Keeps the cache within its limit, by evicting in small steps on the event loop.
+
+The limit is the quota, or less if the disk has less `room`. `eviction` decides what goes first; this module decides
+when, and how much.
+"""
+
+import asyncio
+import heapq
+import math
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from app.cache.entry import Entry
+from app.cache.eviction import victims
+from app.cache.layout import Layout
+from app.cache.room import CHUNKS_MIN, ENTRIES_UNCOUNTED, NO_RESERVE, Disk, room_on
+from app.cache.usage import Usage
+from app.settings.values import Reserve
+
+MEASURE_SECONDS = 0.1
+"""How often the free disk space is measured at most, as long as the whole quota fits. It blocks the event loop."""
+
+IDLE_SECONDS = 1.0
+"""How long a disk that is below the kubelet's threshold anyway keeps the chunks of transfers, for slower nodes."""
+
+STEP_BYTES = 64 << 20
+"""How many bytes beyond what a fetch needs are evicted at once, because it blocks the event loop."""
+
+STEP_ENTRIES = 64
+"""The same for entries."""
+
+OLDEST_COUNT = 32 * STEP_ENTRIES
+"""How many of the oldest entries are remembered, so that not every step has to sort all of them."""
+
+EVICT_AHEAD = 0.01
+"""Share of the quota that is freed in addition, so that not every new chunk has to search for chunks to evict."""
+
+
+class Cache(Protocol):
+    """What the evictor needs of its cache."""
+
+    layout: Layout
+    chunk_size: int
+    clock: Callable[[], float]
+
+    def evict(self, entry: Entry, chunks: range) -> None:
+        """Remove these chunks of an entry."""
+
+    def forget(self, entry: Entry) -> int:
+        """Delete an entry."""
+
+
+class Evictor:
+    """The limit of a cache, and the steps towards it.
+
+    Attributes:
+        quota: the configured limit for `Usage.disk_bytes`.
+        min_free: what the cache leaves free of its disk.
+        room: by the last measurement of the disk.
+        deleting: the tasks that delete the folders of removed entries.
+    """
+
+    def __init__(self, cache: Cache, usage: Usage, *, quota: int, min_free: Reserve) -> None:
+        self.quota = quota
+        self.min_free = min_free
+        self.room = room_on(Disk(quota, quota), NO_RESERVE, used=0)
+        self.deleting: set[asyncio.Task[None]] = set()
+        self._cache = cache
+        self._usage = usage
+        self._oldest: dict[Entry, float] = {}
+        self._reserved_bytes = 0
+        self._measured_at = 0.0
+        self._needed_at = -math.inf
+
+    @property
+    def limit(self) -> int:
+        """The quota, or less if the disk has less `room`. Transfers always have some room on top of kept content."""
+        least = self._usage.kept_disk_bytes + min(self.quota, CHUNKS_MIN * self._cache.chunk_size)
+        return max(least, min(self.quota, self.room.spare))
+
+    def limit_now(self) -> int:
+        """Return `limit` during transfers, and otherwise no more than the disk can spare."""
+        if self.limit <= self.room.spare:
+            return self.limit
+        if any(entry.is_in_use for entry in self._usage.evictable):
+            self.note_transfer()
+            return self.limit
+        # containerd needs the most space just after a download, when it unpacks the last layer.
+        may_linger = not self.room.is_above_threshold and self._cache.clock() - self._needed_at < IDLE_SECONDS
+        return self.limit if may_linger else max(0, self.room.spare)
+
+    def note_transfer(self) -> None:
+        """A transfer uses the cache now."""
+        self._needed_at = self._cache.clock()
+
+    def note_disk(self, disk: Disk, used: int) -> None:
+        """Take a measurement of the disk, at which the cache had `used` bytes on it."""
+        self._measured_at = self._cache.clock()
+        self.room = room_on(disk, self.min_free, used=used)
+
+    def note_removed(self, entry: Entry) -> None:
+        """An entry has left the cache. A reference to it would keep its file open."""
+        self._oldest.pop(entry, None)
+
+    def reserve(self, count: int) -> None:
+        """Make room for `count` bytes that will be fetched. They count as used until `release`."""
+        self.make_room(count)
+        self._reserved_bytes += count
+
+    def release(self, count: int) -> None:
+        """The fetch of reserved bytes has ended, whether or not they were cached."""
+        self._reserved_bytes -= count
+        self.make_room(0)  # Chunks that share folios with the fetched one could not be evicted before.
+
+    def make_room(self, count: int) -> None:
+        """Evict chunks until `count` more bytes fit, or nothing more can be evicted.
+
+        If the limit has fallen far, or many small files must go, `DiskWatch` does most of that.
+        """
+        # Reads of cached chunks pass 0, and must not wait for the disk.
+        if count:
+            self.note_transfer()
+            if self.room.spare < self.quota or self._cache.clock() - self._measured_at >= MEASURE_SECONDS:
+                self.note_disk(self._cache.layout.disk(), self._usage.disk_bytes)
+        self.step(count, self.limit)
+
+    def step(self, count: int, limit: int, entries_max: float = math.inf) -> bool:
+        """Evict one step towards room for `count` more bytes within `limit`. Returns whether anything was evicted.
+
+        No step begins while the entries of the last one are being deleted.
+        """
+        usage = self._usage
+        used = usage.disk_bytes
+        wanted = count + self._reserved_bytes
+        entries = len(usage.evictable)
+        if (used + wanted <= limit and entries <= entries_max) or len(self.deleting) >= STEP_ENTRIES:
+            return False
+        ahead = int(max(0, limit - usage.kept_disk_bytes) * EVICT_AHEAD)
+        goal = max(limit - wanted - ahead, used - wanted - STEP_BYTES) if used + wanted > limit else used
+        for entry, group in victims(self._candidates()):
+            is_surplus = len(usage.evictable) > entries_max and not entry.is_in_use
+            if (usage.disk_bytes <= goal and not is_surplus) or entries - len(usage.evictable) >= STEP_ENTRIES:
+                break
+            self._evict(entry, group, is_surplus=is_surplus)
+        return usage.disk_bytes < used or len(usage.evictable) < entries
+
+    def _evict(self, entry: Entry, group: range, *, is_surplus: bool) -> None:
+        """Evict a group of chunks, and then their entry if that is empty and idle."""
+        had_chunks = entry.held_bytes > 0
+        if group:
+            self._cache.evict(entry, group)
+        if entry.present or entry.readers:
+            return
+        # The latest entries that never had a chunk stay, because their clients are about to read them.
+        if had_chunks or is_surplus or (len(self._usage.empty) > ENTRIES_UNCOUNTED and not entry.is_in_use):
+            self._cache.forget(entry)
+
+    def _candidates(self) -> Iterable[Entry]:
+        """The entries among which one step finds its victims. Of very many, the oldest are looked up only rarely."""
+        evictable = self._usage.evictable
+        oldest = [
+            entry
+            for entry, last_read in self._oldest.items()
+            if entry.last_read == last_read and entry.present and entry in evictable and not entry.is_in_use
+        ]
+        if len(oldest) >= STEP_ENTRIES:
+            return oldest
+        count = OLDEST_COUNT if len(evictable) > OLDEST_COUNT else 0
+        oldest = heapq.nsmallest(count, evictable, key=lambda entry: entry.last_read)
+        self._oldest = {entry: entry.last_read for entry in oldest}
+        return evictable
