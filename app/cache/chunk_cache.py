@@ -120,7 +120,8 @@ class ChunkCache:
     def _load(self) -> None:
         """Load the entries that earlier runs left, and delete damaged ones. Blocks, so it runs in a thread."""
         self.layout.prepare()
-        is_shared, dropped = self._ownership.is_shared, []
+        is_shared = self._ownership.is_shared
+        dropped = []
         for folder in list(self.layout.contents()):
             may_be_kept = bool(self.usage.kept)
             try:
@@ -267,7 +268,8 @@ class ChunkCache:
 
     def commit(self, entry: Entry, index: int, checksum: bytes) -> None:
         """Record that chunk `index` is in the data file and hashes to `checksum`."""
-        before, was_new = entry.held_bytes, not entry.has(index)
+        before = entry.held_bytes
+        was_new = not entry.has(index)
         entry.commit(index, checksum, self.clock())
         if self._entries.get(entry.meta.key) is not entry:
             for group in excess_of_removed(entry, self.limit):
@@ -364,7 +366,8 @@ class ChunkCache:
     def _drop(self, entry: Entry, chunks: range, *, is_last: bool = False) -> None:
         """`is_last`: these are all chunks, and an idle entry is removed next, so it needs no hole."""
         known = self._entries.get(entry.meta.key) is entry
-        before, offered_whole = entry.held_bytes, advertised.is_whole(entry)
+        before = entry.held_bytes
+        offered_whole = advertised.is_whole(entry)
         starts = [entry.span(index).start for index in chunks if entry.has(index)]
         if not (is_last and entry.abandon()):
             entry.drop(chunks)
@@ -488,7 +491,9 @@ class ChunkCache:
     async def _verify_chunk(self, entry: Entry, index: int) -> bool:
         if not (await self._prepare(entry) and self._has(entry, index)):
             return False
-        now, span, file = self.clock(), entry.span(index), entry.file()
+        now = self.clock()
+        span = entry.span(index)
+        file = entry.file()
         with entry.pinned(index, index + 1):
             try:
                 # The thread refers to the file object, because a bare descriptor could be closed and its number reused.

@@ -95,7 +95,8 @@ class Entry:
         if folder is not None:
             self.states, self.checksums = read_records(folder / "chunks", meta.chunks)
         else:
-            self.states, self.checksums = bytearray(meta.chunks), bytearray(meta.chunks * CHECKSUM_SIZE)
+            self.states = bytearray(meta.chunks)
+            self.checksums = bytearray(meta.chunks * CHECKSUM_SIZE)
         self.used_at = array.array("d", bytes(8 * meta.chunks))
         self.checked_at = array.array("d", b"\0" * (8 * meta.chunks))
         self.sources: dict[int, SourceKind] = {}
@@ -247,7 +248,9 @@ class Entry:
         """
         if self.whole or not os.access(f"{self.folder}/data", os.F_OK):
             return
-        file, size, index = self.file(), self.meta.chunk_size, -1
+        file = self.file()
+        size = self.meta.chunk_size
+        index = -1
         while (written := file.next_data((index + 1) * size)) is not None and written < self.meta.size:
             index = written // size
             if not self.has(index):
@@ -458,7 +461,8 @@ class Entry:
             self.used_at[index] = now
             if self.sources:
                 self.sources.pop(index, None)
-        self.last_read, self.last_read_wall = now, time.time()
+        self.last_read = now
+        self.last_read_wall = time.time()
 
 
 class _Pinned:

@@ -57,7 +57,8 @@ def may_go(entry: Entry, group: range) -> bool:
 
 def _groups(entry: Entry) -> Iterator[range]:
     """Groups with a cached chunk, from the last to the first. Files can have a million chunks, most of them missing."""
-    size, stop = len(entry.group(0)), entry.meta.chunks
+    size = len(entry.group(0))
+    stop = entry.meta.chunks
     while (last := entry.states.rfind(PRESENT, 0, stop)) >= 0:
         first = last // size * size
         yield range(first, min(first + size, stop))

@@ -58,7 +58,8 @@ def hole(chunks: range, chunk_size: int, is_needed: Callable[[int], bool]) -> tu
     `is_needed` is called for adjacent chunks, also beyond the last one.
     """
     start, stop = chunks.start * chunk_size, chunks.stop * chunk_size
-    before, behind = start // FOLIO_BYTES * FOLIO_BYTES, -(-stop // FOLIO_BYTES) * FOLIO_BYTES
+    before = start // FOLIO_BYTES * FOLIO_BYTES
+    behind = -(-stop // FOLIO_BYTES) * FOLIO_BYTES
     if not any(map(is_needed, range(before // chunk_size, chunks.start))):
         start = before
     if not any(map(is_needed, range(chunks.stop, -(-behind // chunk_size)))):

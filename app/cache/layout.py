@@ -124,7 +124,8 @@ class Layout:
 
     def prepare(self) -> None:
         """Create the folders. Delete what interrupted changes have left, and a cache in the former format `v1`."""
-        names, former = {"contents", "names", "trash"}, self.root / "v1"
+        names = {"contents", "names", "trash"}
+        former = self.root / "v1"
         for name in names:
             (self._base / name).mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
@@ -230,10 +231,12 @@ def read_records(path: Path, count: int) -> tuple[bytearray, bytearray]:
         raw = path.read_bytes()
     except FileNotFoundError:
         raw = b""
-    states, checksums = bytearray(count), bytearray(count * CHECKSUM_SIZE)
+    states = bytearray(count)
+    checksums = bytearray(count * CHECKSUM_SIZE)
     for index in range(min(count, len(raw) // RECORD_SIZE)):
         found = raw[index * RECORD_SIZE : (index + 1) * RECORD_SIZE]
-        state, checksum = found[0], found[1 : 1 + CHECKSUM_SIZE]
+        state = found[0]
+        checksum = found[1 : 1 + CHECKSUM_SIZE]
         if state in (PRESENT, GONE) and found == record(state, checksum):
             states[index] = state
             checksums[index * CHECKSUM_SIZE : (index + 1) * CHECKSUM_SIZE] = checksum

@@ -66,7 +66,8 @@ class Followed(Generic[Key, Value]):
         return known.value
 
     def _update(self, known: _Known[Value], reading: asyncio.Future[Value]) -> None:
-        known.reading, known.read_at = None, self._clock()
+        known.reading = None
+        known.read_at = self._clock()
         if reading.cancelled():
             return
         logged = {problem for one in self._known.values() if one.value for problem in one.value.problems}

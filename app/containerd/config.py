@@ -80,7 +80,9 @@ def release_at(socket: Path) -> Release | None:
         return None
 
 
-_OLDEST, _OLDER, _NEWEST = "cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
+_OLDEST = "cri"
+_OLDER = "io.containerd.grpc.v1.cri"
+_NEWEST = "io.containerd.cri.v1.images"
 _PLUGINS = (_OLDEST, _OLDER, _NEWEST)
 _CONTENT_PLUGIN = "io.containerd.content.v1.content"
 _GRPC_PLUGIN = "io.containerd.server.v1.grpc"  # Replaces the section `grpc` in version 4.
@@ -102,7 +104,8 @@ _HAS_TRANSFERS = Release(2, 1)
 _HAS_DEFAULT_FOLDERS = Release(2, 2)
 _HAS_VERSION_4 = Release(2, 3)
 # From these releases on, a relative pattern starts at the folder of the file that contains it.
-_FIXED_IN_1_6, _FIXED_IN_1_7 = Release(1, 6, 30), Release(1, 7, 16)
+_FIXED_IN_1_6 = Release(1, 6, 30)
+_FIXED_IN_1_7 = Release(1, 7, 16)
 
 
 class ConfigUnreadable(PeerdError):
@@ -283,7 +286,8 @@ def _sections(documents: Iterable[dict[str, Any]], *, other_than: str) -> Iterat
 
 def _documents(path: Path, running: Release | None) -> Iterator[dict[str, Any]]:
     """The file and its imports, in containerd's order: later ones take precedence."""
-    pending, seen = [path.absolute()], set[Path]()
+    pending = [path.absolute()]
+    seen = set[Path]()
     while pending:
         file = pending.pop(0)
         if file in seen:

@@ -61,7 +61,8 @@ def examine(
         status = api.status(node)
         about_node = check_node(node.url, status)
     except PeerdError as error:
-        status, about_node = None, failed("node", str(error), None)
+        status = None
+        about_node = failed("node", str(error), None)
     findings = [worded(one, release) for one in _checks(settings, node, status, about_node, overlaybd_config, now)]
     if status is None or status.report is None:
         return Examination(findings, None)
@@ -73,7 +74,8 @@ def _checks(
     settings: Settings, node: Node, status: Status | None, about_node: Finding, overlaybd_config: Path, now: dt.datetime
 ) -> Iterator[Finding]:
     """In the order in which an operator should deal with them."""
-    url, listener = mirror_url(settings), settings.http_addr
+    url = mirror_url(settings)
+    listener = settings.http_addr
     if status:
         # The node may run with other options than these.
         listener = Address.parse(status.node.doors.http)
@@ -252,12 +254,14 @@ def check_certificate(files: TlsFiles, node: str, now: dt.datetime) -> Finding:
     advice = f"issue a new one with `peerd certs issue --name {node}`"
     try:
         certificate = read_certificates(files.cert)[0]
-        authorities, key = read_certificates(files.ca), read_key(files.key)
+        authorities = read_certificates(files.ca)
+        key = read_key(files.key)
     except PemUnreadable as error:
         return failed(subject, str(error), "check --tls-ca, --tls-cert and --tls-key")
     alternatives = [one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
     names = [name for one in alternatives for name in one.get_values_for_type(x509.DNSName)]
-    valid_from, valid_until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    valid_from = certificate.not_valid_before_utc
+    valid_until = certificate.not_valid_after_utc
     if key.public_key() != certificate.public_key():
         return failed(subject, f"--tls-key is not the key of {files.cert}", "use the key that was issued with it")
     if not _signed_by_any(certificate, authorities):

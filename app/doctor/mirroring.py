@@ -147,7 +147,8 @@ def advise_igzip(facts: ContainerdFacts, *, is_installed: bool) -> list[Finding]
 
 def check_config(facts: ConfigFacts, version: str | None) -> Finding:
     """Whether containerd reads the folder of mirror files."""
-    subject, config = "config_path", facts.config
+    subject = "config_path"
+    config = facts.config
     running = Release.parse(version)
     if config is None:
         if not facts.is_missing:
@@ -290,7 +291,8 @@ def observe_containerd(path: Path) -> ContainerdFacts:
 
 def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
     """The settings for mirrors, as a containerd of this version reads them."""
-    path, folder = settings.containerd_config, mirror_folder(settings).path
+    path = settings.containerd_config
+    folder = mirror_folder(settings).path
     try:
         config = read_config(path, Release.parse(version))
     except ConfigUnreadable as error:
@@ -324,7 +326,8 @@ def observe_mirrors(
     settings: Settings, running: Release | None = None, registries: Sequence[str] = ()
 ) -> tuple[MirrorFileFacts, ...]:
     """What containerd, of the release `running`, reads for `registries`, or else for all that should be mirrored."""
-    folder, folders = mirror_folder(settings), search_path(settings)
+    folder = mirror_folder(settings)
+    folders = search_path(settings)
     names = registries or [one.name for one in mirrored_registries(settings, folder)]
     return tuple(_observe_mirror(folders, folder.path, name, running) for name in names)
 

@@ -36,9 +36,11 @@ def check_overlaybd(file: Path, listener: Address, own_hosts: Iterable[str]) -> 
     proxy = config.get("p2pConfig")
     address = proxy.get("address") if isinstance(proxy, dict) else None
     if not isinstance(proxy, dict) or proxy.get("enable") is not True:
-        verdict, seen = Severity.WARNING, "p2pConfig is not enabled, so overlaybd does not use peerd"
+        verdict = Severity.WARNING
+        seen = "p2pConfig is not enabled, so overlaybd does not use peerd"
     elif not isinstance(address, str) or not _is_this_node(address, listener, own_hosts):
-        verdict, seen = Severity.FAILED, f"the address {json.dumps(address)} is not this node's"
+        verdict = Severity.FAILED
+        seen = f"the address {json.dumps(address)} is not this node's"
     elif not address.startswith("http://") and config.get("registryFsVersion", "v2") == "v2":
         # overlaybd appends the blob's URL, and takes the host from behind the first `://`: the registry's.
         verdict = Severity.FAILED

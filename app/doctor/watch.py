@@ -54,7 +54,8 @@ class MirroringFaults:
             if finding.verdict is Severity.FAILED
         }
         confirmed = failed.keys() if self._suspected is None else failed.keys() & self._suspected
-        previous, self.by_reason = self.by_reason, {}
+        previous = self.by_reason
+        self.by_reason = {}
         for reason, results in findings.items():
             if reason in confirmed:
                 self.by_reason[reason] = failed[reason]

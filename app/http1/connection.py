@@ -142,7 +142,9 @@ class Connection:
             except OSError as error:
                 if not (events := self._events_awaited(error)):
                     raise
-            descriptor, ready, needs_room = self._socket.fileno(), asyncio.Event(), events == select.POLLOUT
+            descriptor = self._socket.fileno()
+            ready = asyncio.Event()
+            needs_room = events == select.POLLOUT
             (loop.add_writer if needs_room else loop.add_reader)(descriptor, ready.set)
             try:
                 await ready.wait()

@@ -26,7 +26,8 @@ class Headers(Mapping[str, str]):
     def __init__(self, lines: Iterable[tuple[bytes, bytes]]) -> None:
         self._values: dict[str, str] = {}
         for line_name, line_value in lines:
-            name, value = line_name.lower().rstrip(b" ").decode("latin-1"), line_value.strip(b" \t").decode("latin-1")
+            name = line_name.lower().rstrip(b" ").decode("latin-1")
+            value = line_value.strip(b" \t").decode("latin-1")
             self._values[name] = f"{self._values[name]}, {value}" if name in self._values else value
 
     def __getitem__(self, name: str) -> str:

@@ -84,7 +84,8 @@ class Response:
         except BaseException:
             parsed.end()
             raise
-        self.status, self.headers = parsed.status, parsed.headers
+        self.status = parsed.status
+        self.headers = parsed.headers
         self.length: int | None = None
         if not parsed.is_chunked:
             parsed.end()
@@ -132,9 +133,11 @@ class Response:
 
     def _copy_piece(self, write: Callable[[memoryview], None], size: int, enough: int, seconds_max: float) -> int:
         """Pass on up to `size` bytes, and return their number."""
-        now, enough = time.monotonic(), min(enough, size)
+        now = time.monotonic()
+        enough = min(enough, size)
         self._check_deadline(now)
-        due_at, silent_at = now + min(seconds_max, self.silence_seconds), now + self.silence_seconds
+        due_at = now + min(seconds_max, self.silence_seconds)
+        silent_at = now + self.silence_seconds
         if not self._parsed.is_chunked and (missing := enough - len(self._parsed.body)) > 0:
             self._connection.collect(missing, min(due_at, self._until) - now, is_drained=False)
         with borrowed() as buffer:
@@ -156,7 +159,8 @@ class Response:
 
     def _fill(self, piece: memoryview) -> bool:
         """Add the bytes that have arrived to `piece`. Returns whether it is full or the body has ended."""
-        parsed, size = self._parsed, len(piece)
+        parsed = self._parsed
+        size = len(piece)
         try:
             while self._filled < size and not self.is_over:
                 if parsed.body:
@@ -179,7 +183,8 @@ class Response:
         return True
 
     def _pass_on(self, buffer: memoryview, write: Callable[[memoryview], None]) -> int:
-        count, self._filled = self._filled, 0
+        count = self._filled
+        self._filled = 0
         if self.length is not None:
             self.length -= count
             if not self.length:

@@ -41,7 +41,8 @@ class Core:
         threads: Threads,
         tasks: Tasks,
     ) -> None:
-        self.cache, self.sources = cache, sources
+        self.cache = cache
+        self.sources = sources
         self.resolver = Resolver(
             NameTable(cache.layout),
             sources.catalogues,
@@ -76,12 +77,13 @@ class Core:
             cache, flights, sources.asker, tasks=tasks, enabled=settings.prefetch, pause=pause, on_end=scattered.end
         )
         self.reader = Reader(cache, flights, proofs, prefetcher, scattered, replaced)
-        parts, pull_through = (self.reader, self.resolver, sources), settings.pull_through
-        self.manifests = Manifests(*parts, pull_through=pull_through)
+        self.manifests = Manifests(self.reader, self.resolver, sources, pull_through=settings.pull_through)
         self.library = Library(
-            *parts,
+            self.reader,
+            self.resolver,
+            sources,
             self.manifests.blob_sizes,
-            pull_through=pull_through,
+            pull_through=settings.pull_through,
             checks_signatures=settings.consent != "cluster",
             serves_blobs_as_files=settings.consent != "upstream",
             on_file=on_file,

@@ -23,7 +23,8 @@ class Fingerprints:
     def __init__(self) -> None:
         self._hash = KeyedHash()
         self._known: LRUCache[bytes, str] = LRUCache(REMEMBERED_MAX)
-        self._accepted, self._doubtful = asyncio.Lock(), asyncio.Lock()
+        self._accepted = asyncio.Lock()
+        self._doubtful = asyncio.Lock()
 
     async def of(self, secret: str, host: str, *, is_accepted: bool = True) -> str:
         """The fingerprint, in hexadecimal, of a secret that is presented to `host`.

@@ -193,7 +193,8 @@ class Library:
         `delegate` replaces the usual one, for example if another node asks this node as a delegate. `ttl_seconds`
         replaces `--tag-ttl`.
         """
-        name, replaced = Name.of_url(location.url), self._reader.replaced
+        name = Name.of_url(location.url)
+        replaced = self._reader.replaced
         signature = (location.url if self._checks_signatures else "any") if is_signed(location.url) else None
         is_personal = location.authorization is not None or (signature is not None and self._checks_signatures)
 

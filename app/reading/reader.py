@@ -298,7 +298,8 @@ class Reader:
         if entry.meta.chunks <= CHUNKS_WITHOUT_PARTS:
             return entry.meta.size
         order = entry.read_order
-        was_saved, streak = order.is_saved, order.note(start, stop)
+        was_saved = order.is_saved
+        streak = order.note(start, stop)
         if was_saved and not order.is_saved:
             asyncio.get_running_loop().call_later(SAVE_SECONDS, _save_order, weakref.ref(entry))
         return streak
@@ -329,7 +330,8 @@ class Reader:
         fetched.
         """
         meta = entry.meta
-        first, end = start // meta.chunk_size, (stop - 1) // meta.chunk_size + 1
+        first = start // meta.chunk_size
+        end = (stop - 1) // meta.chunk_size + 1
         if stop == meta.size and meta.digest is not None and not meta.verified:
             return None  # `Reading` holds the end back until the whole is verified.
         if self.slice_stop(entry, first, end) == end:
@@ -357,9 +359,13 @@ class Reader:
 
     def slice_stop(self, entry: Entry, first: int, stop: int) -> int:
         """The end of the chunks from `first` that can be one slice: cached, just checked, from one source."""
-        states, checked_at, sources = entry.states, entry.checked_at, entry.sources
-        index, stop = first, min(stop, first + SLICE_CHUNKS)
-        fresh_since, source = self.cache.clock() - TRUST_SECONDS, sources.get(first)
+        states = entry.states
+        checked_at = entry.checked_at
+        sources = entry.sources
+        index = first
+        stop = min(stop, first + SLICE_CHUNKS)
+        fresh_since = self.cache.clock() - TRUST_SECONDS
+        source = sources.get(first)
         while (
             index < stop
             and states[index] == PRESENT

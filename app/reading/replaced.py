@@ -15,8 +15,9 @@ from app.content.source import Content
 
 REPLACED_MAX = 1000
 
-RESTLESS_CHANGES, RESTLESS_SECONDS = 2, 60.0
-"""If a file was replaced this often within this time while nodes read it, none of its versions is cached."""
+RESTLESS_CHANGES = 2
+RESTLESS_SECONDS = 60.0
+"""After RESTLESS_CHANGES replacements of a file within this time, while nodes read it, no version of it is cached."""
 
 
 class Replaced:

@@ -9,7 +9,8 @@ from app.routes.static import APP, Site
 _POLICY = "default-src 'self'; img-src 'self' data:; object-src 'none'; base-uri 'none'; frame-ancestors 'none'"
 _SITE = Site(APP / "docs_assets" / "docs.html", _POLICY, {})
 
-get_docs, get_docs_asset = _SITE.page, _SITE.file
+get_docs = _SITE.page
+get_docs_asset = _SITE.file
 
 
 async def get_openapi(_request: Request) -> Response:

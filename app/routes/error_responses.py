@@ -215,7 +215,8 @@ async def on_peerd_error(request: Request, error: PeerdError) -> Response:
 
 async def on_http_error(request: Request, error: HTTPException) -> Response:
     """Exception handler for errors of the router: unknown route, wrong method."""
-    headers, detail = dict(error.headers or {}), str(error.detail)
+    headers = dict(error.headers or {})
+    detail = str(error.detail)
     if error.status_code == 405:
         detail = f"{request.method} is not supported here, only {headers['Allow']}"
     if is_mirror(request):

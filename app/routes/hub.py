@@ -80,7 +80,8 @@ async def _answer(request: Request, answering: Awaitable[Response]) -> Response:
 async def _answer_file(
     request: Request, hub: Hub, conditions: Conditions, response: HubResponse, found: Found
 ) -> Response:
-    etag, size = response.headers["etag"], found.content.stat.size
+    etag = response.headers["etag"]
+    size = found.content.stat.size
     named = {"ETag": etag, "X-Linked-Etag": etag, "X-Repo-Commit": response.headers["x-repo-commit"]}
     is_stated = size is not None and size <= _STATED_SIZE_MAX
     if is_stated:
@@ -149,7 +150,8 @@ class _StreamedResponse(Response):
 
 def _asked(request: Request) -> tuple[Hub, str, Target | None]:
     """The hub, the requested target byte for byte, and its parsed form; None if peerd cannot parse it."""
-    path, query = request.scope["raw_path"].decode("latin-1"), request.scope["query_string"].decode("latin-1")
+    path = request.scope["raw_path"].decode("latin-1")
+    query = request.scope["query_string"].decode("latin-1")
     name, _, text = path.removeprefix("/").partition("/")
     if (hub := node_of(request).hubs.get(name)) is None:
         raise HTTPException(404)

@@ -143,7 +143,8 @@ async def get_status(request: Request) -> models.Status:
 async def list_members(request: Request) -> models.MemberList:
     """The members that a node knows, including itself."""
     node = node_of(request)
-    settings, gossip = node.settings, node.gossip
+    settings = node.settings
+    gossip = node.gossip
     own = _member_load_of(_own_load(node))
     if gossip is None:
         alone = models.Member(
@@ -159,7 +160,8 @@ async def list_members(request: Request) -> models.MemberList:
             load=own,
         )
         return models.MemberList(members=[alone])
-    members, round_trips = [], await gossip.round_trips()
+    members = []
+    round_trips = await gossip.round_trips()
     for member, state in gossip.members():
         me = member.name == gossip.me.name
         known = node.operations.loads.of(member.name)

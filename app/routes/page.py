@@ -8,4 +8,5 @@ _POLICY = (
 )
 _SITE = Site(APP / "page" / "page.html", _POLICY, {"Cache-Control": "no-cache"})
 
-get_page, get_page_asset = _SITE.page, _SITE.file
+get_page = _SITE.page
+get_page_asset = _SITE.file

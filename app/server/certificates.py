@@ -59,7 +59,8 @@ class Certificates:
         return tuple((one.st_dev, one.st_ino, one.st_mtime_ns) for one in stats)
 
     def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
-        server, client = self._new_context(ssl.PROTOCOL_TLS_SERVER), self._new_context(ssl.PROTOCOL_TLS_CLIENT)
+        server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
+        client = self._new_context(ssl.PROTOCOL_TLS_CLIENT)
         # A resumed session has no certificate check, so it would admit peers whose CA has been replaced.
         server.num_tickets = 0
         return server, client, _expiry_of(self._files.cert, server)

@@ -17,8 +17,11 @@ from app.server.copying import copy_in_thread
 from app.server.listener import Listener
 from app.server.messages import REASON, SLICE, BodyBrokenOff, Message, Receive, Send, head_of
 
-PIECE_BYTES_MIN, PIECE_BYTES_MAX, ALL_PIECES_BYTES = 16 << 10, 4 << 20, 8 << 20
-"""A slow client keeps one piece of a file in memory. So pieces become smaller if a listener has many responses."""
+ALL_PIECES_BYTES = 8 << 20
+"""A slow client keeps one piece of a file in memory. So a listener's responses divide this size among them."""
+
+PIECE_BYTES_MIN = 16 << 10
+PIECE_BYTES_MAX = 4 << 20
 
 LOOP_BYTES_MAX = 1 << 20
 """A larger piece is read in a thread, because copying it takes the event loop longer than the change of thread."""
@@ -66,11 +69,13 @@ class Wire:
         if isinstance(data, _Copied):
             return
         if self.expects_head:
-            self.expects_head, self._head = False, data
+            self.expects_head = False
+            self._head = data
         elif self.is_closing():
             return
         elif self._head:
-            head, self._head = self._head, b""
+            head = self._head
+            self._head = b""
             self._transport.writelines((head, data))
         elif data:
             self._transport.write(data)

@@ -155,7 +155,8 @@ class _Connection(HttpToolsProtocol):
         self._framing_bytes += len(piece)
         if not self._is_in_request:
             self._expected_since = min(self._expected_since, self._clock.time())
-            self._head_bytes, piece = 0, _acceptable(piece)
+            self._head_bytes = 0
+            piece = _acceptable(piece)
         if self._is_in_head:
             self._head_bytes += len(piece) + piece.count(b"\n") * limits.HEADER_OBJECTS_BYTES
             self._listener.holds(self, self._head_bytes)
@@ -174,7 +175,8 @@ class _Connection(HttpToolsProtocol):
 
     def _check(self) -> None:
         self._next_check = self._clock.call_later(CHECK_SECONDS, self._check)
-        now, before = self._clock.time(), self._acknowledged
+        now = self._clock.time()
+        before = self._acknowledged
         if self._wire.get_write_buffer_size():
             # A full socket takes more only when a third of its buffer is free, so ask what the client has received.
             with suppress(OSError):
@@ -204,7 +206,8 @@ class _Connection(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         super().on_headers_complete()
-        self._is_in_head, self._framing_bytes = False, 0
+        self._is_in_head = False
+        self._framing_bytes = 0
         self._unanswered += 1
 
     def on_body(self, body: bytes) -> None:
@@ -215,7 +218,9 @@ class _Connection(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         super().on_message_complete()
-        self._is_in_request, self._is_in_head, self._framing_bytes = False, True, 0
+        self._is_in_request = False
+        self._is_in_head = True
+        self._framing_bytes = 0
         self._expected_since = math.inf
 
     # Responses

@@ -120,7 +120,8 @@ class _Request:
     """Parses one request. httptools calls the methods that begin with `on`."""
 
     def __init__(self) -> None:
-        self.target, self.body = b"", bytearray()
+        self.target = b""
+        self.body = bytearray()
         self.headers: list[tuple[bytes, bytes]] = []
         self.has_head = self.is_complete = self.keeps_alive = False
         self.method = ""
@@ -138,7 +139,8 @@ class _Request:
             self.headers.append((name.lower(), value))
 
     def on_headers_complete(self) -> None:
-        self.has_head, self.method = True, self.parser.get_method().decode()
+        self.has_head = True
+        self.method = self.parser.get_method().decode()
         self.keeps_alive = self.parser.get_http_version() == "1.1" and self.parser.should_keep_alive()
 
     def on_body(self, part: bytes) -> None:
@@ -266,11 +268,13 @@ class _Connection:
             raw_path, _, query = request.target.partition(b"?")
             scope = self._scope | {"method": request.method, "headers": request.headers, "query_string": query}
             scope |= {"raw_path": raw_path, "path": unquote(raw_path.decode("latin-1"))}
-            self._request, self._idle_from = request, math.inf
+            self._request = request
+            self._idle_from = math.inf
             try:
                 await self._server.app(scope, request.receive, self._send)
             finally:
-                self._request, self._idle_from = None, 0.0
+                self._request = None
+                self._idle_from = 0.0
             self._server.listener.holds(self, 0)
             if request.keeps_alive and not self._server.listener.is_closing:
                 return limits.KEEP_ALIVE_SECONDS
@@ -283,7 +287,8 @@ class _Connection:
 
     async def _read_request(self) -> _Request:
         """Raises Refused, ClientLeft, OSError."""
-        request, received = _Request(), 0
+        request = _Request()
+        received = 0
         self._idle_from = self._loop.time() + limits.FIRST_REQUEST_SECONDS
         try:
             async with asyncio.timeout(limits.REQUEST_SECONDS):
@@ -311,7 +316,8 @@ class _Connection:
             closing = [(b"connection", b"close")] if self._server.listener.is_closing else []
             self._head = head_of(message["status"], [*message.get("headers", ()), *closing])
             return
-        head, self._head = self._head, b""
+        head = self._head
+        self._head = b""
         try:
             if self._request is not None and self._request.method == "HEAD":
                 await self._write(head)
@@ -355,7 +361,9 @@ class _Connection:
             await self._ready(writes=is_full)
 
     async def _ready(self, *, writes: bool) -> None:
-        ready, loop, fd = asyncio.Event(), self._loop, self._wire.fileno()
+        ready = asyncio.Event()
+        loop = self._loop
+        fd = self._wire.fileno()
         (loop.add_writer if writes else loop.add_reader)(fd, ready.set)
         try:
             await ready.wait()
@@ -369,7 +377,8 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
         if not socket.socket.recv(wire, 1, socket.MSG_PEEK):
             raise ConnectionAbortedError("the node has closed it")
     wire.settimeout(TAKE_SECONDS)
-    offset, stop = part.offset, part.offset + part.count
+    offset = part.offset
+    stop = part.offset + part.count
     try:
         with borrowed() as buffer:
             while offset < stop:
@@ -383,6 +392,7 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
                 filled = buffer[: len(head) + count]
                 for start in range(0, len(filled), TAKE_BYTES):
                     wire.sendall(filled[start : start + TAKE_BYTES])
-                head, offset = b"", offset + count
+                head = b""
+                offset = offset + count
     finally:
         wire.setblocking(False)

@@ -64,7 +64,8 @@ class Listener:
     @asynccontextmanager
     async def running(self, accept: Coroutine[Any, Any, None], stop: Callable[[], object]) -> AsyncIterator[None]:
         """Run `accept` within this block, and drain at its end. After `stop`, `accept` must close the socket."""
-        self._stop, accepting = stop, self._loop.create_task(accept)
+        self._stop = stop
+        accepting = self._loop.create_task(accept)
         log.info("%s listens on %s", self._name, self.address)
         try:
             yield
@@ -78,7 +79,8 @@ class Listener:
     def close(self) -> None:
         """Stop accepting connections, and start the time in which responses may finish. Returns immediately."""
         if not self.is_closing:
-            self.is_closing, self._drain_until = True, self._loop.time() + self._drain_seconds
+            self.is_closing = True
+            self._drain_until = self._loop.time() + self._drain_seconds
             self._stop()
 
     async def _drain(self) -> None:

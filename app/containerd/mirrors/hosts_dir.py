@@ -223,7 +223,8 @@ class HostsDir:
 
     def _is_shared(self, folder: Path) -> bool:
         """Whether a symbolic link makes this the folder of several registries. Its file then names none of them."""
-        return sum(entry.exists() and entry.samefile(folder) for entry in self.path.iterdir()) > 1
+        names = [entry for entry in self.path.iterdir() if entry.exists() and entry.samefile(folder)]
+        return len(names) > 1
 
     def _folders(self) -> list[Path]:
         """The folders of all registries.
@@ -300,7 +301,8 @@ class HostsDir:
 
 def _is_made_by_peerd(folder: Path) -> bool:
     """Whether peerd made the folder, and its file was not edited since."""
-    record, file = folder / Before.NO_FOLDER, folder / FILE
+    record = folder / Before.NO_FOLDER
+    file = folder / FILE
     return record.exists() and file.exists() and not _is_edited(file, record)
 
 
@@ -370,7 +372,8 @@ def _replace_record(folder: Path, record: Before, base: str) -> Before:
 
 def _record_original(folder: Path, current: str | None) -> None:
     """Record what is there before the file is changed for the first time."""
-    file, record = folder / FILE, folder / Before.FILE
+    file = folder / FILE
+    record = folder / Before.FILE
     if current is None:
         _write(folder / Before.NO_FILE, "")
     elif hosts_toml.is_installed(current):

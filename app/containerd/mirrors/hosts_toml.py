@@ -83,11 +83,9 @@ def _line_pattern(comment: str) -> re.Pattern[str]:
     return re.compile(rf"^[ \t]*{re.escape(comment.rstrip())}[ \t]*\r?(?:\n|\Z)", re.MULTILINE)
 
 
-_BEGIN_LINE, _NO_LINE_END_LINE, _END_LINE = (
-    _line_pattern(_BEGIN),
-    _line_pattern(_NO_LINE_END),
-    _line_pattern(_END),
-)
+_BEGIN_LINE = _line_pattern(_BEGIN)
+_NO_LINE_END_LINE = _line_pattern(_NO_LINE_END)
+_END_LINE = _line_pattern(_END)
 _LINE_END = re.compile(r"\r?\n\Z")
 _HEADER = re.compile(r"^[ \t]*\[", re.MULTILINE)
 
@@ -278,8 +276,10 @@ def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any]
     """The keys to add outside of all tables, the hosts to add before those of the file, and those to add after them."""
     wanted = {"server": mirror.server, "ca": list(mirror.ca), "client": [list(pair) for pair in mirror.client]}
     root: dict[str, Any] = {key: value for key, value in wanted.items() if value and key not in settings}
-    keys, again = settings | root, f"{mirror.url}/v2"
-    other_root, never = _other_root(mirror, settings, keys), {"Cache-Control": "max-stale=0"}
+    keys = settings | root
+    again = f"{mirror.url}/v2"
+    other_root = _other_root(mirror, settings, keys)
+    never = {"Cache-Control": "max-stale=0"}
     registry = _registry_host(mirror, keys)
     servers = [(str(keys.get("server") or mirror.registry), keys), *settings.get("host", {}).items()]
     own = partial(_own_keys, mirror, shared_tls([*servers, *(registry or {}).items()]))
@@ -305,12 +305,14 @@ def _registry_host(mirror: Mirror, keys: dict[str, Any]) -> dict[str, Any] | Non
 
     None if that is impossible: `_default` is for many registries, and containerd 1.6 cannot read `]` in a host.
     """
-    server, copied = keys.get("server"), {key: keys[key] for key in _SERVER_KEYS if key in keys}
+    server = keys.get("server")
+    copied = {key: keys[key] for key in _SERVER_KEYS if key in keys}
     if server is None and mirror.registry is not None:
         # containerd's defaults for a registry on this machine, the only kind for which peerd names no `server`.
         is_https = ":" not in mirror.registry or mirror.registry.endswith(":443")
         server = f"{'https' if is_https else 'http'}://{mirror.registry}"
-        copied |= {} if mirror.registry.endswith(":80") else {"skip_verify": True}
+        if not mirror.registry.endswith(":80"):
+            copied["skip_verify"] = True
     if not isinstance(server, str) or not server or "]" in server or server == mirror.url:
         return None
     if (existing := keys.get("host", {}).get(server)) is not None:

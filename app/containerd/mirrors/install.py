@@ -95,7 +95,8 @@ def install_mirrors(
     `folder` is the `mirror_folder`, if the caller has it already: finding it requires containerd's version. `only`
     selects registries. It is called while no other process changes the files.
     """
-    folder, url = folder or mirror_folder(settings), mirror_url(settings)
+    folder = folder or mirror_folder(settings)
+    url = mirror_url(settings)
 
     def install(mirrored: MirroredRegistry) -> Outcome:
         """The server is the URL from `--registry`, or the `http://` URL from `--hosts`, or else the default."""

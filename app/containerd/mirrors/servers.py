@@ -58,7 +58,8 @@ def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> Regis
 
 def _trusts_too_much(text: str, registry: str, node: Address) -> bool:
     """Whether a table for this node has more than `shared_tls`, as in files of 0.3.0. Raises as `_hosts`."""
-    document, default = hosts_toml.parse(text), RegistryName(registry).server or registry
+    document = hosts_toml.parse(text)
+    default = RegistryName(registry).server or registry
     server = str(lower_keys(document).get("server") or default)
     tables = [*document.get("host", {}).items(), (server, document)]
     own = [table for url, table in tables if _is_node(_host(url, table), node)]
@@ -101,7 +102,8 @@ def _is_node(host: RegistryHost, node: Address) -> bool:
     """Whether a host is this node: by its address, or by the headers of peerd's tables. Raises ValueError."""
     if host.api is None:
         return False
-    url, headers = urlsplit(host.api), dict(host.headers)
+    url = urlsplit(host.api)
+    headers = dict(host.headers)
     name = url.hostname or ""
     is_here = name == node.host or JoinTarget(name, node.port).at(node.port).is_loopback
     has_headers = "Oci-Namespace" in headers or "max-stale" in headers.get("Cache-Control", "")

@@ -95,7 +95,8 @@ class MirrorKeeper:
         if stamps != self._last_stamps:
             self._last_stamps = stamps
             return []
-        before, self._folder = self._folder, self._current_folder()
+        before = self._folder
+        self._folder = self._current_folder()
         results = install_mirrors(self._settings, self._folder, only=self._is_kept)
         is_lost = self._kept.is_deleted or self._folder.path != before.path
         if is_lost and (remaining := self._kept.registries()):
@@ -106,7 +107,8 @@ class MirrorKeeper:
 
     def close(self) -> None:
         """Stop watching the mirror files. They stay as they are."""
-        kept, self._kept = self._kept, None
+        kept = self._kept
+        self._kept = None
         if kept is not None:
             kept.close()
 

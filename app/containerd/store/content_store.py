@@ -301,7 +301,8 @@ class ContainerdStore:
 
     async def _file_pieces(self, file: OpenFile, digest: Digest, span: ByteRange) -> AsyncGenerator[bytes, None]:
         """Yield the bytes of `span`, or fewer if the file ends before. Raises BlobAbsent."""
-        loop, position = asyncio.get_running_loop(), span.start
+        loop = asyncio.get_running_loop()
+        position = span.start
         while position < span.stop:
             count = min(_PIECE_SIZE_BYTES, span.stop - position)
             try:
@@ -336,7 +337,9 @@ class ContainerdStore:
                     await self._session(api)
             except* ContainerdUnavailable as errors:
                 if self._api is not None:
-                    disconnected_at, retry_seconds, is_logged = loop.time(), self._timing.retry_seconds_min, False
+                    disconnected_at = loop.time()
+                    retry_seconds = self._timing.retry_seconds_min
+                    is_logged = False
                 if not is_logged:
                     # Once for each absence, which may last for as long as the node runs.
                     _log.info("%s; peerd keeps looking for it", errors.exceptions[0])

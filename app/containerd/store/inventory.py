@@ -253,7 +253,8 @@ async def take_inventory(
         if (root := image.target.digest) not in found:
             continue
         if name.reference is not None:
-            tags[name.reference], updated_at[name.reference] = root, image.updated_at
+            tags[name.reference] = root
+            updated_at[name.reference] = image.updated_at
         by_root = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), {})
         if root not in by_root or image.is_preloaded:
             location = ManifestInRegistry(name.registry, name.repository, root)
@@ -273,10 +274,12 @@ async def find_unmirrored(
     Sizes come from the manifests, because containerd may have discarded the layers.
     """
     ignored = {one.target.digest for one in images if one.is_preloaded or one.is_pinned or rule.allows(one.name)}
-    any_registry, platform = replace(rule, registries=frozenset()), Platform.here()
+    any_registry = replace(rule, registries=frozenset())
+    platform = Platform.here()
     roots: dict[str, set[BlobDescriptor]] = {}
     for image in images:
-        name, root = ImageName.parse(image.name), image.target.digest
+        name = ImageName.parse(image.name)
+        root = image.target.digest
         if name and root not in ignored and root in held and held[root].is_pulled and any_registry.allows(image.name):
             roots.setdefault(name.registry, set()).add(image.target)
     found = []

@@ -97,7 +97,8 @@ class StoreEntry(Entry):
         """Take the checksums of the cache's copy. Then the blob need not be read for them."""
         if cached.owned and cached.is_known and cached.meta.size == self.meta.size and not self._is_verified:
             self.checksums[:] = cached.checksums
-            self._has_checksums, self._is_verified = True, cached.verified
+            self._has_checksums = True
+            self._is_verified = cached.verified
 
     async def prepare(self, *, has_mismatch: bool = False) -> None:
         """Read the whole blob once, if necessary. Raises SourceError if it is corrupt."""
@@ -200,7 +201,8 @@ class SharedBlobs:
 
     async def _read(self, blob: SharedBlob, chunks: range, checksums: Sequence[bytes]) -> Entry:
         entry = Entry(_meta(blob, self.chunk_size), None)
-        file, start = entry.file(), entry.span(chunks.start).start
+        file = entry.file()
+        start = entry.span(chunks.start).start
         data = await self._store.read(blob.digest, ByteRange(start, entry.span(chunks.stop - 1).stop))
 
         def write_chunks() -> bool:

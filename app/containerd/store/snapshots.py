@@ -65,7 +65,8 @@ class Snapshots(ContainerdApi):
         super().__init__(socket, namespace)
         self._watching: asyncio.Task[None] | None = None
         self._extractions: dict[str, int] = {}
-        self._listed_at, self._has_changed = -math.inf, False
+        self._listed_at = -math.inf
+        self._has_changed = False
 
     async def __aexit__(self, *_: object) -> None:
         if self._watching is not None:
@@ -88,11 +89,14 @@ class Snapshots(ContainerdApi):
         containerd reads all snapshots for each list, so this asks again only after it has reported a change.
         """
         if self._watching is None or self._watching.done():
-            self._watching, self._has_changed = asyncio.create_task(self._watch(), name="snapshot events"), True
+            self._watching = asyncio.create_task(self._watch(), name="snapshot events")
+            self._has_changed = True
             await asyncio.sleep(0)  # So that it subscribes first.
-        was_pulling, age = self._has_extractions(), time.monotonic() - self._listed_at
+        was_pulling = self._has_extractions()
+        age = time.monotonic() - self._listed_at
         if age > LISTED_SECONDS or (self._has_changed and (not was_pulling or age > BUSY_SECONDS)):
-            self._listed_at, self._has_changed = -math.inf, False  # Also if the call fails.
+            self._listed_at = -math.inf  # Also if the call fails.
+            self._has_changed = False
             self._extractions = await self._list(['kind==active,name~="^extract-"'])
             self._listed_at = time.monotonic()
         return self._has_extractions()
@@ -170,7 +174,8 @@ class Snapshots(ContainerdApi):
             DigestMismatch: the layer is not what the configuration claims. Every image with that `chain_id` would use
                 the snapshot, so it does not get this name.
         """
-        name, key = str(layer.chain_id), f"{lease} {layer.chain_id}"
+        name = str(layer.chain_id)
+        key = f"{lease} {layer.chain_id}"
         common: dict[str, Any] = {
             "snapshotter": SNAPSHOTTER,
             "key": key,

@@ -128,7 +128,8 @@ class Shortcut:
         plan = self._plans.get(target)
         if plan is None or not self._reader.is_current(plan.entry):
             return None
-        range_, client = None, []
+        range_ = None
+        client = []
         for pair in headers:
             name = pair[0]
             if name in _NOT_COVERED or (name == b"range" and range_ is not None):
@@ -187,11 +188,13 @@ class Shortcut:
 
     async def _send_cached(self, plan: _Plan, first: int, last: int, status: int, scope: Any, send: Send) -> int | None:
         """Send these bytes and return `status` if they are cached. Raises ClientLeft, BodyBrokenOff."""
-        entry, count = plan.entry, last + 1 - first
+        entry = plan.entry
+        count = last + 1 - first
         held = self._reader.hold(None if plan.content is None else plan.content.found.content, entry, first, last + 1)
         if held is None:
             return None
-        kind, is_unreadable = held.kind, False
+        kind = held.kind
+        is_unreadable = False
         headers = [*plan.headers, (b"content-length", b"%d" % count), (b"cache-status", _CACHE_STATUS[kind])]
         if status == 206:
             headers.append((b"content-range", b"bytes %d-%d/%d" % (first, last, entry.meta.size)))
