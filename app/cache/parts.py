@@ -165,7 +165,8 @@ class ReadOrder:
             return streak
         for part in range(start // PART_BYTES, (stop - 1) // PART_BYTES + 1):
             if part not in self.parts and len(self.parts) < PARTS_MAX:
-                self.parts[part], self.is_saved = None, False
+                self.parts[part] = None
+                self.is_saved = False
         return 0
 
 

@@ -47,6 +47,8 @@ CACHE_STATUS = {
     SourceKind.UPSTREAM: "peerd; fwd=miss; detail=upstream",
 }
 
+Parts = Iterable[bytes | AsyncGenerator[Slice, None]]
+
 
 class ContentAnswer(Response):
     """A response whose body comes from slices of files.
@@ -62,7 +64,7 @@ class ContentAnswer(Response):
         headers: Mapping[str, str],
         *,
         first: Slice | None,
-        parts: Iterable[bytes | AsyncGenerator[Slice, None]],
+        parts: Parts,
         transfer: Transfer,
         transfers: Transfers,
         life: AsyncExitStack,
@@ -81,28 +83,34 @@ class ContentAnswer(Response):
         async with self._life:
             try:
                 await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
-                if self._first is None:  # The listener would keep the head for the first bytes.
-                    await send({"type": "http.response.body", "body": b"", "more_body": True})
-                for part in self._parts:
-                    if isinstance(part, bytes):
-                        await send({"type": "http.response.body", "body": part, "more_body": True})
-                        continue
-                    async with aclosing(part) as slices:
-                        try:
-                            if self._first is not None:
-                                await self._send(self._first, send)
-                                self._first = None
-                            async for piece in slices:
-                                await self._send(piece, send)
-                        except BodyBrokenOff as error:  # The reader then checks the chunks of the slice again.
-                            await slices.athrow(error)
-                            raise
-                await send({"type": "http.response.body", "body": b"", "more_body": False})
+                await self._send_body(send)
             except (ClientLeft, BodyBrokenOff):
                 raise
             except (PeerdError, OSError) as error:
                 log.warning("response %s broken off after %d bytes: %s", self._transfer.id, self._transfer.done, error)
                 raise BodyBrokenOff(str(error)) from error
+
+    async def _send_body(self, send: Send) -> None:
+        if self._first is None:  # The listener would keep the head for the first bytes.
+            await send({"type": "http.response.body", "body": b"", "more_body": True})
+        for part in self._parts:
+            if isinstance(part, bytes):
+                await send({"type": "http.response.body", "body": part, "more_body": True})
+            else:
+                await self._send_range(part, send)
+        await send({"type": "http.response.body", "body": b"", "more_body": False})
+
+    async def _send_range(self, slices: AsyncGenerator[Slice, None], send: Send) -> None:
+        async with aclosing(slices):
+            try:
+                if self._first is not None:
+                    await self._send(self._first, send)
+                    self._first = None
+                async for piece in slices:
+                    await self._send(piece, send)
+            except BodyBrokenOff as error:  # The reader then checks the chunks of the slice again.
+                await slices.athrow(error)
+                raise
 
     async def _send(self, piece: Slice, send: Send) -> None:
         await send_slice(piece, send, lambda count: self._transfers.sent(self._transfer, piece.kind, count))
@@ -133,6 +141,46 @@ async def first_slice(
 
 
 @dataclass(frozen=True, slots=True)
+class _Selection:
+    """The bytes that a response has. `size` is that of the content, if known; `ranges` is None for all of it."""
+
+    size: int | None
+    ranges: Sequence[ByteRange] | None
+
+    @property
+    def total(self) -> int | None:
+        """Their number, if it is known."""
+        return self.size if self.ranges is None else sum(map(len, self.ranges))
+
+    @property
+    def wanted(self) -> Sequence[ByteRange | None]:
+        """The ranges to read. None stands for all of content of unknown size."""
+        if self.ranges is not None:
+            return self.ranges
+        if self.size == 0:
+            return []
+        return [None if self.size is None else ByteRange(0, self.size)]
+
+    def without_range_of_all(self) -> "_Selection":
+        """The same bytes, but not as a range if they are the whole content."""
+        everything = _Selection(self.size, None)
+        return everything if self.ranges == everything.wanted else self
+
+    def framed(self, parts: Parts, media_type: str) -> tuple[dict[str, str], Parts]:
+        """The headers that describe the body, and the body: `parts`, with the text around them if there are several."""
+        if self.ranges is not None and len(self.ranges) > 1 and self.size is not None:
+            multipart = ByteRanges(self.ranges, media_type, self.size)
+            headers = {"Content-Type": multipart.content_type, "Content-Length": str(multipart.content_length)}
+            return headers, multipart.around(parts)
+        headers = {"Content-Type": media_type}
+        if self.ranges is not None:
+            headers["Content-Range"] = str(ContentRange(self.ranges[0], self.size))
+        if (total := self.total) is not None:
+            headers["Content-Length"] = str(total)
+        return headers, parts
+
+
+@dataclass(frozen=True, slots=True)
 class FoundContent:
     """A blob or file that a route has found, and how to respond with it.
 
@@ -159,63 +207,65 @@ class FoundContent:
         Raises:
             PeerdError: the first byte cannot be obtained, or no range can be satisfied; nothing was sent.
         """
-        content = self.found.content
         async with AsyncExitStack() as stack:
-            size, ranges = content.stat.size, None
-            if requested is not None and size is not None:
-                ranges = resolve(requested, size)
-            readable = await stack.enter_async_context(self.library.reading(self.found, ranges or []))
-            if requested is not None and isinstance(readable, UncachedResponse) and size is None:
-                # Upstream does not send the size. Read to the end to find out which bytes are requested.
-                size = await readable.measured()
-                ranges = resolve(requested, size)
-            total = size if ranges is None else sum(map(len, ranges))
-            recording = self.transfers.transfer(content.key.text, self.kind, total, scope[CORRELATION_ID])
+            readable, selection = await self._open(requested, stack)
+            key = self.found.content.key.text
+            recording = self.transfers.transfer(key, self.kind, selection.total, scope[CORRELATION_ID])
             transfer = stack.enter_context(recording)
             transfer.on_sent = self.on_sent
-            mirror_timeout = self.mirror_timeout if falls_back(scope["headers"]) else None
-            wanted: Sequence[ByteRange | None] = _whole(size) if ranges is None else ranges
-            first: Slice | None = None
-            parts: Iterable[bytes | AsyncGenerator[Slice, None]] = ()
-            if wanted:
-                slices = await self._first_slices(readable, wanted[0], scope["headers"])
-                await stack.enter_async_context(aclosing(slices))
-                first = await first_slice(slices, readable.activity, mirror_timeout, waited_seconds)
-                if first is None and _is_stalled(readable, mirror_timeout):
-                    raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
-                begun = [] if first is None else [slices]
-                parts = itertools.chain(begun, (readable.slices(part) for part in wanted[len(begun) :]))
+            first, parts = await self._begin_body(readable, selection.wanted, scope["headers"], waited_seconds, stack)
 
             headers = dict(self.headers)
             if isinstance(readable, Reading) and readable.is_streamed:
                 # Like upstream. After a 206, containerd would request later parts in parallel, and give up
                 # waiting for them.
                 headers.pop("Accept-Ranges", None)
-                ranges = None if ranges == _whole(size) else ranges
+                selection = selection.without_range_of_all()
             if first is not None:
                 headers["Cache-Status"] = CACHE_STATUS[first.kind]
-            if ranges is not None and len(ranges) > 1 and size is not None:
-                multipart = ByteRanges(ranges, self.media_type, size)
-                headers["Content-Type"] = multipart.content_type
-                headers["Content-Length"] = str(multipart.content_length)
-                parts = multipart.around(parts)
-            else:
-                headers["Content-Type"] = self.media_type
-                if ranges is not None:
-                    headers["Content-Range"] = str(ContentRange(ranges[0], size))
-                    headers["Content-Length"] = str(len(ranges[0]))
-                elif size is not None:
-                    headers["Content-Length"] = str(size)
-            status = 200 if ranges is None else 206
+            framing, parts = selection.framed(parts, self.media_type)
             return ContentAnswer(
-                status,
-                headers,
+                200 if selection.ranges is None else 206,
+                headers | framing,
                 first=first,
                 parts=parts,
                 transfer=transfer,
                 transfers=self.transfers,
                 life=stack.pop_all(),
             )
+
+    async def _open(
+        self, requested: Sequence[RequestedRange] | None, stack: AsyncExitStack
+    ) -> tuple[Readable, _Selection]:
+        """Open the content until `stack` is closed, and find out which of its bytes are requested."""
+        size = self.found.content.stat.size
+        ranges = None if requested is None or size is None else resolve(requested, size)
+        readable = await stack.enter_async_context(self.library.reading(self.found, ranges or []))
+        if requested is not None and isinstance(readable, UncachedResponse) and size is None:
+            size = await readable.measured()  # Upstream does not send the size, so this reads to the end.
+            ranges = resolve(requested, size)
+        return readable, _Selection(size, ranges)
+
+    async def _begin_body(
+        self,
+        readable: Readable,
+        wanted: Sequence[ByteRange | None],
+        headers: Headers,
+        waited_seconds: float,
+        stack: AsyncExitStack,
+    ) -> tuple[Slice | None, Parts]:
+        """Wait for the first bytes. Returns them unless the head must go first, and the slices of each range."""
+        if not wanted:
+            return None, ()
+        mirror_timeout = self.mirror_timeout if falls_back(headers) else None
+        slices = await self._first_slices(readable, wanted[0], headers)
+        await stack.enter_async_context(aclosing(slices))
+        first = await first_slice(slices, readable.activity, mirror_timeout, waited_seconds)
+        if first is not None:
+            return first, itertools.chain([slices], map(readable.slices, wanted[1:]))
+        if _is_stalled(readable, mirror_timeout):
+            raise Unobtainable(f"no source has sent the first bytes within {HEAD_SECONDS:.0f} s")
+        return None, map(readable.slices, wanted)  # `slices` has ended, so the first range begins again.
 
     async def _first_slices(
         self, readable: Readable, wanted: ByteRange | None, headers: Headers
@@ -242,9 +292,3 @@ def _is_stalled(readable: Readable, mirror_timeout: MirrorTimeout | None) -> boo
     if mirror_timeout is None or not isinstance(readable, Reading):
         return False
     return readable.is_stalled(mirror_timeout.extended_seconds())
-
-
-def _whole(size: int | None) -> list[ByteRange | None]:
-    if size == 0:
-        return []
-    return [None if size is None else ByteRange(0, size)]
