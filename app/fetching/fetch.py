@@ -1,11 +1,7 @@
 """The loop that fetches a range of a blob: it tries one source after another, each from the byte that is missing.
 
-A *fetch* gets chunks (`runs`) or a block (`scattered`). A *transfer* is one response of one source.
-
-A fetch waits for its turn as background work and for the node's download limit before it asks anybody, so it has no
-lease meanwhile. It waits for the cluster's limit and for a connection before each request to upstream, and keeps its
-lease, because no other node would be faster. It is ended if nobody needs its bytes any more, if its connection is far
-slower than others, or to give way to a client. A fetch that is still needed then starts anew, at the same byte.
+A fetch gets chunks (`runs`) or a block (`scattered`). It is ended if nobody needs its bytes any more, if its connection
+is far slower than others, or to give way to a client. If its bytes are still needed, a new one resumes at the same byte.
 """
 
 import asyncio
@@ -44,6 +40,7 @@ from app.fetching.background import SMALL_BYTES, Background
 from app.fetching.hosts import WAIT_SECONDS, Hosts
 from app.fetching.limit import Limits
 from app.fetching.paced import paced
+from app.fetching.state import FetchState
 
 log = logging.getLogger(__name__)
 
@@ -133,7 +130,8 @@ class Transfer(Sink, ABC):
         self.offer = offer
         self.span = span
         self.position = self.counted = span.start
-        self.is_corrupt = self.is_replaceable = False
+        self.is_corrupt = False
+        self.is_replaceable = False
 
     @abstractmethod
     def stop(self) -> None:
@@ -141,10 +139,7 @@ class Transfer(Sink, ABC):
 
 
 class Fetch(ABC):
-    """Fetches bytes of chunk `first`, and perhaps of others. Only the event loop uses it.
-
-    `is_held`: whether it is background work that has not begun, because clients need the link.
-    """
+    """Fetches bytes of chunk `first`, and perhaps of others. Only the event loop uses it."""
 
     def __init__(self, supply: Supply, content: Content, entry: Entry, first: int, want: Want) -> None:
         self.content = content
@@ -154,11 +149,12 @@ class Fetch(ABC):
         self.host = supply.hosts.of(content)
         self.transfer: Transfer | None = None
         self.idle_seconds = 0.0
-        self.was_ended = self.is_at_upstream = self._has_no_connection = self.is_held = False
+        self.state = FetchState.STARTING
         self.task: asyncio.Task[None] | None = None
         self._supply = supply
         self._timer: asyncio.TimerHandle | None = None
-        self._checked = 0, 0.0
+        self._checked_position = 0
+        self._checked_at = 0.0
         self._slow_checks = 0
         self._upstream_error: UpstreamError | None = None
         self._asked_at = time.monotonic()
@@ -200,29 +196,10 @@ class Fetch(ABC):
 
     async def run(self) -> None:
         """Try one offer after another, in `task`. Raises the most informative error if none succeeds."""
-        problems: list[PeerdError] = []
         self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._tick)
         try:
-            while self.must_give_way:
-                self.is_held = True
-                await asyncio.sleep(LOOK_SECONDS)
-            self.is_held = False
-            self._hold_background()
-            await self._wait_for_download()
-            for offer in self._offers():
-                try:
-                    await self._attempt(offer)
-                except (SourceError, UpstreamError, ContentError) as error:
-                    level = logging.WARNING if isinstance(error, SourceLied) else logging.DEBUG
-                    log.log(level, "chunk %d of %s from %s: %s", self.first, self.content.key, offer.name, error)
-                    if isinstance(error.__cause__, UpstreamError):
-                        self._upstream_error = error.__cause__
-                    problems.append(without_frames(error))
-                if self._is_done:
-                    return
-                if self._has_no_connection or (problems and isinstance(problems[-1], ContentChanged | FetchDeferred)):
-                    break
-            raise anew(self._most_informative(problems))
+            await self._wait_for_link()
+            await self._try_offers()
         except asyncio.CancelledError as error:
             without_frames(error)  # A TaskGroup leaves it in a reference cycle, which would keep the file open.
             raise
@@ -232,18 +209,50 @@ class Fetch(ABC):
             self._supply.limits.release(self.want)
             self._supply.background.leave(self.want)
 
+    def enter(self, state: FetchState) -> None:
+        """Change the state, unless the fetch was ended."""
+        if self.state is not FetchState.ENDED:
+            self.state = state
+
     def end(self) -> None:
         """End the fetch early. From now on it writes nothing."""
-        self.was_ended = True
+        self.enter(FetchState.ENDED)
         if self.task is not None:
             self.task.cancel()  # First, so that the error of a thread that can no longer write is ignored.
         if self.transfer is not None:
             self.transfer.stop()
 
+    async def _wait_for_link(self) -> None:
+        while self.must_give_way:
+            self.enter(FetchState.GIVING_WAY)
+            await asyncio.sleep(LOOK_SECONDS)
+        self.enter(FetchState.STARTING)
+        self._hold_background()
+        await self._wait_for_download()
+
+    async def _try_offers(self) -> None:
+        problems: list[PeerdError] = []
+        for offer in self._offers():
+            try:
+                await self._attempt(offer)
+            except (SourceError, UpstreamError, ContentError) as error:
+                level = logging.WARNING if isinstance(error, SourceLied) else logging.DEBUG
+                log.log(level, "chunk %d of %s from %s: %s", self.first, self.content.key, offer.name, error)
+                if isinstance(error.__cause__, UpstreamError):
+                    self._upstream_error = error.__cause__
+                problems.append(without_frames(error))
+            if self._is_done:
+                return
+            got_no_connection = self.state is FetchState.QUEUED_FOR_UPSTREAM
+            if got_no_connection or (problems and isinstance(problems[-1], ContentChanged | FetchDeferred)):
+                break
+        raise anew(self._most_informative(problems))
+
     def _offers(self) -> Iterator[Offer]:
         attempts = 0
         for offer in self._supply.asker.offers(self.content, self.first, self.want):
-            attempts += offer.kind is SourceKind.UPSTREAM
+            if offer.kind is SourceKind.UPSTREAM:
+                attempts += 1
             if attempts > UNWATCHED_ATTEMPTS_MAX and not (self.want.awaited and self.entry.readers):
                 raise Unwatched(f"no client waits for chunk {self.first}, and upstream did not complete it")
             if offer.kind is not SourceKind.PEER or self._may_ask_peer(offer):
@@ -269,13 +278,17 @@ class Fetch(ABC):
             await limits.download.hold(min(self.missing_bytes, limits.step()), self.want)
 
     async def _attempt(self, offer: Offer) -> None:
-        self.is_at_upstream = offer.kind is SourceKind.UPSTREAM
         if not self._has_asked_upstream:
             self._asked_at = time.monotonic()
-            self._has_asked_upstream = self.is_at_upstream
-        if not self.is_at_upstream:
+        if offer.kind is SourceKind.UPSTREAM:
+            self._has_asked_upstream = True
+            await self._attempt_upstream(offer)
+        else:
+            self.enter(FetchState.AT_NODE)
             await self._receive(offer)
-            return
+
+    async def _attempt_upstream(self, offer: Offer) -> None:
+        self.enter(FetchState.QUEUED_FOR_UPSTREAM)
         supply, content = self._supply, self.content
         others = partial(supply.asker.others, content)
         await supply.limits.upstream.hold(min(self.missing_bytes, supply.limits.step()), self.want)
@@ -283,13 +296,12 @@ class Fetch(ABC):
             is_due = content.may_expire and self.want.until > self.first + 1
             for refusals in itertools.count(1):
                 try:
-                    self._has_no_connection = True
                     async with self.host.connection(content.key, self.want, others, self.end, is_due=is_due):
-                        self._has_no_connection = False
+                        self.enter(FetchState.AT_UPSTREAM)
                         await self._receive(offer)
                 except TooManyConnections as error:
+                    self.enter(FetchState.QUEUED_FOR_UPSTREAM)
                     if refusals == REFUSALS_MAX:
-                        self._has_no_connection = True
                         raise UpstreamUnavailable(str(error), retry_after_seconds=WAIT_SECONDS) from error
                 else:
                     return
@@ -305,7 +317,10 @@ class Fetch(ABC):
             limits.release(self.want)  # It is longer than what it holds, so it waits for the limits on its way.
             self.want.is_promoted = True
             transfer.is_replaceable = False
-        self.transfer, self._checked, self._slow_checks = transfer, (transfer.position, began), 0
+        self.transfer = transfer
+        self._checked_position = transfer.position
+        self._checked_at = began
+        self._slow_checks = 0
         self._note_sender(offer)
         try:
             with paced(transfer, limits, self.want) if is_long else nullcontext(transfer) as sink:
@@ -340,26 +355,35 @@ class Fetch(ABC):
     def _check(self) -> None:
         self._hold_background()
         self.idle_seconds = 0.0 if self.entry.readers else self.idle_seconds + CHECK_SECONDS
-        is_idle = self.idle_seconds >= (BACKGROUND_IDLE_SECONDS if self.content.is_background else IDLE_SECONDS)
-        if is_idle or (self.is_resumable and not self.is_held and self.must_give_way):
+        idle_seconds_max = BACKGROUND_IDLE_SECONDS if self.content.is_background else IDLE_SECONDS
+        can_give_way = self.is_resumable and self.state is not FetchState.GIVING_WAY
+        if self.idle_seconds >= idle_seconds_max or (can_give_way and self.must_give_way):
             self.end()
-        elif self.transfer is not None and self.transfer.offer.kind is SourceKind.PEER:
-            if time.monotonic() - self._checked[1] > OVERDUE_SECONDS:
+        elif self.transfer is not None:
+            self._check_transfer(self.transfer)
+
+    def _check_transfer(self, transfer: Transfer) -> None:
+        if transfer.offer.kind is SourceKind.PEER:
+            if time.monotonic() - self._checked_at > OVERDUE_SECONDS:
                 self.want.waits.overdue_seconds += CHECK_SECONDS
-        elif self.transfer is not None and self.transfer.is_replaceable and self._is_slow(self.transfer):
+        elif transfer.is_replaceable and self._is_slow(transfer):
             log.debug("chunk %d of %s continues on another connection", self.first, self.content.key)
             self.host.window.replaced()
             self.end()
 
     def _is_slow(self, transfer: Transfer) -> bool:
         """Only a connection that delivers is judged. A silent one times out, which counts as a failure."""
-        (before, checked_at), position, now = self._checked, transfer.position, time.monotonic()
+        before = self._checked_position
+        position = transfer.position
         if position == before:
             return False
-        self._checked = position, now
+        now = time.monotonic()
+        seconds = now - self._checked_at
+        self._checked_position = position
+        self._checked_at = now
         if before == transfer.span.start:  # This time includes the wait for the response.
             return False
-        speed, rest = (position - before) / (now - checked_at), transfer.span.stop - position
+        speed, rest = (position - before) / seconds, transfer.span.stop - position
         self._slow_checks = self._slow_checks + 1 if self.host.is_slow(speed) else 0
         return self._slow_checks >= SLOW_CHECKS and rest > max(REST_BYTES, REST_SECONDS * speed)
 

@@ -32,6 +32,7 @@ from app.fetching.fill import Fill, FillSink
 from app.fetching.hosts import Hosts
 from app.fetching.limit import Limits
 from app.fetching.runs import Run
+from app.fetching.state import FetchState
 
 log = logging.getLogger(__name__)
 
@@ -286,7 +287,7 @@ class Flights:
     def is_coming(self, entry: Entry, index: int) -> bool:
         """Whether this node has requested the chunk, or is about to."""
         run = self._owner(entry, index)
-        if run is None or run.is_held or self.supply.limits.download.is_waiting(run.want):
+        if run is None or run.state is FetchState.GIVING_WAY or self.supply.limits.download.is_waiting(run.want):
             return False
         return index == run.first or run.is_in_progress
 
@@ -371,7 +372,7 @@ class Flights:
         if run.task is None:
             return
         run.task = None
-        if reason is None and not run.was_ended:  # Only a bug or the end of the node leaves its fill open.
+        if reason is None and run.state is not FetchState.ENDED:  # Only a bug or a shutdown leaves its fill open.
             self._fail(run.fill, Unobtainable(f"the fetch of chunk {run.first} of {run.content.key} was aborted"))
         if seconds := run.want.waits.limit_seconds:
             self._ended_limit_seconds[entry] = self._ended_limit_seconds.get(entry, 0.0) + seconds

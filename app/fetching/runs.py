@@ -26,6 +26,7 @@ from app.content.source import Abandoned, Content, Offer, RunSink, SourceKind, W
 from app.errors import FetchDeferred, RangesUnsupported, SourceLied, SourceUnavailable
 from app.fetching.fetch import CHECK_SECONDS, Fetch, Supply, Transfer
 from app.fetching.fill import Fill, FillSink
+from app.fetching.state import FetchState
 
 NEAR_SECONDS, SOON_SECONDS = 5.0, 0.5
 """A client waits for a run that will reach its chunk in the first time, or in the second if it reads no other chunk.
@@ -83,7 +84,8 @@ class Run(Fetch):
         self._began = time.monotonic()
 
     def __repr__(self) -> str:
-        return f"<Run {self.content.key} chunks {self.next} to {self.stop}{' stream' * self.is_stream}>"
+        kind = "Stream" if self.is_stream else "Run"
+        return f"<{kind} {self.content.key} chunks {self.next} to {self.stop} {self.state.name}>"
 
     @property
     def missing_bytes(self) -> int:
@@ -117,7 +119,7 @@ class Run(Fetch):
     @property
     def has_source(self) -> bool:
         """Like `is_in_progress`, but also while it waits for its turn at upstream."""
-        return self.is_writing or self.is_at_upstream
+        return self.is_in_progress or self.state in {FetchState.QUEUED_FOR_UPSTREAM, FetchState.AT_UPSTREAM}
 
     @property
     def is_ahead(self) -> bool:
@@ -258,7 +260,7 @@ class _RunTransfer(Transfer, RunSink):
         self._begun_stop = self._first
         self._began = time.monotonic()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_paused = self._is_stopped = False
+        self._is_stopped = False
         self._due_at = 0.0
         self._lock = threading.Lock()
         self._may_go_on = threading.Event()
@@ -308,7 +310,7 @@ class _RunTransfer(Transfer, RunSink):
         """Let the thread continue with the next chunk, if it waits for that and the chunk is needed."""
         run = self._run
         is_needed, is_upstream = run.next < run.stop, self.offer.kind is SourceKind.UPSTREAM
-        if not self._is_paused or self._is_stopped:
+        if run.state is not FetchState.PAUSED or self._is_stopped:
             return
         if is_needed and run.is_ahead and is_upstream:  # A peer would keep a place for it.
             self.is_replaceable = False
@@ -317,7 +319,7 @@ class _RunTransfer(Transfer, RunSink):
             return
         if is_needed and is_upstream and time.monotonic() < self._due_at and run.must_give_way:
             return
-        self._is_paused = False
+        run.enter(FetchState.AT_UPSTREAM if is_upstream else FetchState.AT_NODE)
         if is_needed and not run.is_ahead:
             with suppress(OSError):  # No file can be opened. A client that needs the chunk gets that error.
                 self.open()
@@ -335,7 +337,9 @@ class _RunTransfer(Transfer, RunSink):
             return
         self._land()
         self._run.passed(self, self._index - 1)
-        self._begun_stop, self._is_paused, self._due_at = self._index, True, time.monotonic() + KEEP_ALIVE_SECONDS
+        self._begun_stop = self._index
+        self._due_at = time.monotonic() + KEEP_ALIVE_SECONDS
+        self._run.enter(FetchState.PAUSED)
         self.resume()
 
     def _land(self) -> None:

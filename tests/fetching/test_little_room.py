@@ -19,6 +19,7 @@ from app.content.location import Location
 from app.content.source import Sink, SourceKind
 from app.fetching import proofs
 from app.fetching.flights import ASIDE_CHUNKS
+from app.fetching.state import FetchState
 from tests.content.core import (
     CHUNK,
     SIGNED,
@@ -46,7 +47,9 @@ async def until_still(core: RunningCore) -> None:
     """Wait until every run has ended, has paused, or waits for a connection."""
     async with asyncio.timeout(20):
         await asyncio.sleep(0)
-        while any(run.transfer and not run.transfer._is_paused for runs in core.flights._runs.values() for run in runs):
+        while any(
+            run.transfer and run.state is not FetchState.PAUSED for runs in core.flights._runs.values() for run in runs
+        ):
             await asyncio.sleep(0.001)
 
 
