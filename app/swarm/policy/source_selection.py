@@ -196,13 +196,39 @@ class _Turn:
 
 
 @dataclass(slots=True)
+class _Round:
+    """One pass through the steps, in which each node is asked at most once.
+
+    Attributes:
+        pause: in seconds, before its first request.
+        stages: has one item for each holder that was asked.
+        alternates: those that the latest busy node has named.
+        has_busy_holder: whether a node has the chunk, but had no place for the upload.
+        is_coming: whether another node is fetching the chunk, or has the lease to do so.
+    """
+
+    pause: float = 0.0
+    asked: dict[str, Role] = field(default_factory=dict)
+    stages: list[_Stage] = field(default_factory=list)
+    alternates: list[str] = field(default_factory=list)
+    has_busy_holder: bool = False
+    is_coming: bool = False
+
+
+@dataclass(slots=True)
 class SourceSelector:
     """Finds the sources for one chunk. `next` returns the next step; `answered` takes the answer to it.
 
-    `awaited` returns whether a client waits for the chunk, which may change. If upstream is not allowed, homes are not
-    asked either. Without `is_thorough`, upstream is asked directly after the homes: for a block, the time counts more
-    than a second copy. `timeout_min` returns `Delays.timeout`.
-    `others` returns how many other nodes fetch the blob. See `Ranking` for `is_occupied`, `Roster` for `by_cells`.
+    It has no clock. It measures time as the sum of its own pauses, and of the times for which nodes held its requests.
+
+    Attributes:
+        awaited: returns whether a client waits for the chunk, which may change.
+        upstream_allowed: if not, homes are not asked either.
+        is_thorough: if not, upstream is asked directly after the homes. For a block, time counts more than a copy.
+        by_cells: whether the homes of this node's cells are asked (`Roster.homes`).
+        timeout_min: returns `Delays.timeout`.
+        others: returns how many other nodes fetch the blob.
+        is_occupied: see `Ranking.is_occupied`.
     """
 
     view: ClusterView
@@ -212,50 +238,66 @@ class SourceSelector:
     upstream_allowed: bool = True
     is_thorough: bool = True
     by_cells: bool = True
-    timeout_min: Callable[[], float] = float
-    others: Callable[[], int] = int
+    timeout_min: Callable[[], float] = lambda: 0.0
+    others: Callable[[], int] = lambda: 0
     is_occupied: Callable[[str], bool] = lambda _member: False
+    # Leases: the homes that have granted one to this node, and the nodes that have one instead, by home.
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
+    # Nodes that failed, and those that were left for being slow, with the seconds for which they had been silent.
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
     _left: dict[str, float] = field(default_factory=dict)
     _silence: float = 0.0
+    # Rounds and time.
+    _round: _Round = field(default_factory=_Round)
     _rounds: int = 0
-    _paused: float = 0.0
-    _progressed_at: float = 0.0
+    _waited: float = 0.0
+    # The bytes that nodes have reported, and when: the most of any node, and each node's latest and first report.
     _most_received: int = 0
+    _progressed_at: float = 0.0
     _progress: dict[str, tuple[int, float]] = field(default_factory=dict)
     _first_progress: dict[str, tuple[int, float]] = field(default_factory=dict)
     _has_left_crawler: bool = False
-    # State of the current round:
-    _asked: dict[str, Role] = field(default_factory=dict)
-    _stages: list[_Stage] = field(default_factory=list)
-    _alternates: list[str] = field(default_factory=list)
-    _is_held: bool = False
-    _is_coming: bool = False
-    _pause: float = 0.0
 
     def next(self) -> Step:
         """Return the next step. AskUpstream is always the last one."""
         while True:
-            step = self._next_member()
-            if (step is None or step.role is Role.HOME) and self._may_wait() and self._depends_on_failing():
+            ask = self._next_member()
+            found_holder = ask is not None and ask.role is Role.HOLDER
+            if not found_holder and self._can_postpone() and self._depends_on_failing():
                 return Postpone()
-            if step is not None:
-                is_first_sign = self._is_coming and not (self.awaited() or self._leases_of)  # Of a crowd.
-                has_choice = self._may_wait() and self.others() >= CHOICE_MIN
-                return Postpone() if self.is_occupied(step.member) and (is_first_sign or has_choice) else step
-            # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
-            own_turn = self.upstream_allowed and self._turn() is None
-            waited = self._paused - self._progressed_at
-            has_hope = self._is_held or (self._is_coming and not own_turn)
-            if not has_hope or waited >= NO_PROGRESS_SECONDS + 2 * self.timeout_min():
+            if ask is not None:
+                return Postpone() if self._should_spare(ask.member) else ask
+            # This round has no node left to ask.
+            if not self._expects_chunk_from_peer():
                 return AskUpstream()
-            if not self.awaited() and (not self._leases_of or self._has_only_leases_of_cells()):
+            if not self._is_waited_for():
                 return Postpone()
             self._begin_round()
+
+    def _can_postpone(self) -> bool:
+        """Whether this is a prefetch without a lease in a crowd, which has other chunks to offer."""
+        return not (self.awaited() or self._leases_of) and self.others() > 0
+
+    def _should_spare(self, member: str) -> bool:
+        """Whether to prefetch another chunk, rather than send a further request to a node that is occupied."""
+        is_first_sign_of_crowd = self._round.is_coming and not (self.awaited() or self._leases_of)
+        has_choice = self._can_postpone() and self.others() >= CHOICE_MIN
+        return self.is_occupied(member) and (is_first_sign_of_crowd or has_choice)
+
+    def _expects_chunk_from_peer(self) -> bool:
+        """Whether a node has the chunk or is fetching it, and some node has made progress lately."""
+        # A node that reports to be fetching may itself be waiting for this node, if it is this node's turn.
+        is_own_turn = self.upstream_allowed and self._turn() is None
+        if not self._round.has_busy_holder and (is_own_turn or not self._round.is_coming):
+            return False
+        return self._waited - self._progressed_at < NO_PROGRESS_SECONDS + 2 * self.timeout_min()
+
+    def _is_waited_for(self) -> bool:
+        """Whether a client waits for the chunk, or other nodes do because this one has the lease."""
+        return self.awaited() or (bool(self._leases_of) and not self._has_only_leases_of_cells())
 
     def instead_of(self, slow: str) -> str | None:
         """Return another node that has the chunk, for which to leave a slow one, or None. Each is left only once."""
@@ -280,7 +322,7 @@ class SourceSelector:
         """Process the reply of a node that did not send the chunk."""
         alternates, received = reply.alternates, reply.received
         if reply.held_seconds >= ROUND_SECONDS:
-            self._paused, self._rounds = self._paused + reply.held_seconds, 0
+            self._waited, self._rounds = self._waited + reply.held_seconds, 0
         self._note_silence(member, reply)
         match reply.answer:
             case ReplyKind.LEASE:
@@ -292,17 +334,17 @@ class SourceSelector:
                     # The home names no other node, although it was sent the names of the failed ones.
                     self.failed(member)
                     return
-                self._is_coming = True
+                self._round.is_coming = True
                 self._lease_holders[member] = lease_holder
-                del self._asked[member]  # The home is asked again as soon as the lease holder fails.
+                del self._round.asked[member]  # The home is asked again as soon as the lease holder fails.
             case ReplyKind.BUSY:
-                self._is_held = True
-                self._alternates = list(alternates)
+                self._round.has_busy_holder = True
+                self._round.alternates = list(alternates)
                 self._note_progress(received)
             case ReplyKind.COMING:
-                self._is_coming = True
+                self._round.is_coming = True
                 self._check_progress(member, received)
-            case ReplyKind.LACKS if self._asked.get(member) is Role.HOLDER and not self._is_lease_holder(member):
+            case ReplyKind.LACKS if self._round.asked.get(member) is Role.HOLDER and not self._is_lease_holder(member):
                 pass  # It may have it by the next round.
             case ReplyKind.LACKS | ReplyKind.FAILED:
                 self.failed(member)
@@ -316,18 +358,18 @@ class SourceSelector:
 
     def _note_progress(self, received: int) -> None:
         if received > self._most_received:
-            self._most_received, self._progressed_at = received, self._paused
+            self._most_received, self._progressed_at = received, self._waited
 
     def _check_progress(self, member: str, received: int) -> None:
         self._note_progress(received)
         before, since = self._progress.get(member, (-1, 0.0))  # Each node has its own time limit.
-        stall_seconds = HOME_STALL_SECONDS if self._asked.get(member) is Role.HOME else LEASE_HOLDER_STALL_SECONDS
+        stall_seconds = HOME_STALL_SECONDS if self._round.asked.get(member) is Role.HOME else LEASE_HOLDER_STALL_SECONDS
         if received > before:
-            self._progress[member] = received, self._paused
-        elif self._paused - since >= stall_seconds * (1 + self.timeout_min() / LEASE_HOLDER_STALL_SECONDS):
+            self._progress[member] = received, self._waited
+        elif self._waited - since >= stall_seconds * (1 + self.timeout_min() / LEASE_HOLDER_STALL_SECONDS):
             self.failed(member)
-        first, since = self._first_progress.setdefault(member, (received, self._paused))
-        if (seconds := self._paused - since) >= CRAWL_SECONDS + 2 * self.timeout_min():
+        first, since = self._first_progress.setdefault(member, (received, self._waited))
+        if (seconds := self._waited - since) >= CRAWL_SECONDS + 2 * self.timeout_min():
             del self._first_progress[member]
             if 0 < received - first < CRAWL_BYTES_PER_S * seconds and not self._has_left_crawler:
                 self._has_left_crawler = True
@@ -335,16 +377,15 @@ class SourceSelector:
 
     def without(self) -> frozenset[str]:
         """Return the nodes that failed, for a home that may have granted one of them the lease."""
-        return self._failed - self.view.failing() if self._may_wait() else self._failed | self.view.failing()
+        if self._can_postpone():  # An unreachable lease holder may just be overloaded.
+            return self._failed - self.view.failing()
+        return self._failed | self.view.failing()
 
     def _has_only_leases_of_cells(self) -> bool:
         """These are so many that waiting with each would stop a node's prefetching. The next asker takes it over."""
         roster = self.view.roster()
         of_cells = {*roster.homes(self.chunk_hash)} - {*roster.homes(self.chunk_hash, by_cells=False)}
         return self._leases_of <= {home.name for home in of_cells}
-
-    def _may_wait(self) -> bool:
-        return not (self.awaited() or self._leases_of) and self.others() > 0
 
     def _depends_on_failing(self) -> bool:
         """Whether a home or the lease holder of the chunk has failed recently."""
@@ -357,36 +398,42 @@ class SourceSelector:
         """The node failed, or as a home cannot provide the chunk."""
         if member not in self._failed:
             self._failed |= {member}
-            self._homes_failed += self._asked.get(member) is Role.HOME
+            if self._round.asked.get(member) is Role.HOME:
+                self._homes_failed += 1
 
     def _begin_round(self) -> None:
-        pause_max = BUSY_ROUND_SECONDS_MAX if self._is_held else COMING_ROUND_SECONDS_MAX
-        self._pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
-        self._paused += self._pause
+        pause_max = BUSY_ROUND_SECONDS_MAX if self._round.has_busy_holder else COMING_ROUND_SECONDS_MAX
+        pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
+        self._round = _Round(pause)
         self._rounds += 1
-        self._asked.clear()
-        self._stages.clear()
-        self._alternates = []
-        self._is_held = self._is_coming = False
+        self._waited += pause
 
     def _next_member(self) -> Ask | None:
-        view = self.view
+        """Return the next node of this round: one with the chunk, the one whose turn it is, or a last resort."""
         turn = self._turn()
-        home = turn.member if turn is not None and turn.role is Role.HOME else None
-        across = turn is None or turn.across
-        if self._alternates and (step := self._ask_best(lambda _: self._alternates, _ALTERNATES, home, across=across)):
-            return step
-        for stage in (_NEAR, _FAR) if across else (_NEAR,):
-            for find in (view.known_holders, self._holders_in_cell if turn and turn.is_in_cell else view.whole_holders):
-                if step := self._ask_best(find, stage, home, across=stage is _FAR):
-                    return step
+        if ask := self._ask_holder(turn):
+            return ask
         if turn is not None:
-            return None if turn.member in self._asked else self._ask(turn.member, turn.role)
+            return None if turn.member in self._round.asked else self._ask(turn.member, turn.role)
         if not self.is_thorough:
             return None
-        return self._ask_best(self._former_homes, _LAST) or self._ask_best(view.near_holders, _LAST)
+        return self._ask_best(self._former_homes, _LAST) or self._ask_best(self.view.near_holders, _LAST)
 
-    def _turn(self) -> "_Turn | None":
+    def _ask_holder(self, turn: _Turn | None) -> Ask | None:
+        """Ask an alternate, a holder in this zone, or one in any zone if this node has its zone's lease."""
+        home = turn.member if turn is not None and turn.role is Role.HOME else None
+        across = turn is None or turn.across
+        alternates = self._round.alternates
+        if alternates and (ask := self._ask_best(lambda _: alternates, _ALTERNATES, home, across=across)):
+            return ask
+        whole_holders = self._holders_in_cell if turn is not None and turn.is_in_cell else self.view.whole_holders
+        for stage in (_NEAR, _FAR) if across else (_NEAR,):
+            for find in (self.view.known_holders, whole_holders):
+                if ask := self._ask_best(find, stage, home, across=stage is _FAR):
+                    return ask
+        return None
+
+    def _turn(self) -> _Turn | None:
         """Return the node that must be asked before upstream, or None if it is this node's turn.
 
         This is each home in turn, until it has granted the lease. If another node has the lease, it is that node until
@@ -430,15 +477,17 @@ class SourceSelector:
         self, find: Callable[[int], Iterable[str]], stage: _Stage, home: str | None = None, *, across: bool = True
     ) -> Ask | None:
         """Ask the home in its role as home even if it reported to have the chunk, because it may have lost it."""
-        if self._stages.count(stage) >= stage.asked_max:
+        if self._round.stages.count(stage) >= stage.asked_max:
             return None
-        members = (member for member in find(self.chunk) if member not in self._asked and member not in self._failed)
+        asked = self._round.asked
+        members = (member for member in find(self.chunk) if member not in asked and member not in self._failed)
         for member in self.view.in_order(members, across=across):
-            self._stages.append(stage)
+            self._round.stages.append(stage)
             return self._ask(member, Role.HOME if member == home else Role.HOLDER)
         return None
 
     def _ask(self, member: str, role: Role) -> Ask:
-        self._asked[member] = role
-        pause, self._pause = self._pause, 0.0
+        self._round.asked[member] = role
+        pause = self._round.pause
+        self._round.pause = 0.0
         return Ask(member, role, pause)
