@@ -113,7 +113,7 @@ class NameDelegate:
                 done, asking = await asyncio.wait(asking, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 resolutions += filter(None, (task.result() for task in done))
                 for one in resolutions:
-                    if sum(one.agrees_with(other) for other in resolutions) >= AGREEING:
+                    if sum(1 for other in resolutions if one.agrees_with(other)) >= AGREEING:
                         return one
                 if resolutions and spare and not (done and asking):
                     asking.add(asyncio.create_task(self._resolution_by(spare.pop(0), location)))

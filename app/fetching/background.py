@@ -38,7 +38,8 @@ class Background:
         """A client's fetch needs the link now. It repeats this call more often than QUIET_SECONDS."""
         now = time.monotonic()
         if now > self._held_until + BREAK_SECONDS:
-            self._held_since, self._exempt = now, None
+            self._held_since = now
+            self._exempt = None
         self._held_until = now + QUIET_SECONDS
 
     def must_wait(self, want: Want) -> bool:

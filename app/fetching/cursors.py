@@ -81,7 +81,8 @@ class Cursors:
 
     def release(self, cursor: Cursor, done: int) -> None:
         """The client needs no chunk before `done` any more."""
-        for index in cursor.pinned.intersection(range(cursor.done, done)) if cursor.pinned else ():
+        passed = cursor.pinned.intersection(range(cursor.done, done)) if cursor.pinned else ()
+        for index in passed:
             cursor.pinned.remove(index)
             cursor.entry.unpin(index, index + 1)
             self._pinned[cursor.entry, index] -= 1
@@ -104,7 +105,9 @@ class Cursors:
 
     def fits(self, entry: Entry, others: list[Entry] | None = None) -> bool:
         """Whether all of an entry may be prefetched; with `others`, also beside them and all that is pinned."""
-        is_kept, room, chunks = self._cache.is_kept, self._room(), entry.meta.chunks
+        is_kept = self._cache.is_kept
+        room = self._room()
+        chunks = entry.meta.chunks
         planned = sum(other.meta.chunks for other in others or () if not is_kept(other))
         taken = 0 if others is None else max(planned, len(self._pinned))
         return is_kept(entry) or chunks <= min(FILE_SHARE_MAX * room, PREFETCH_SHARE_MAX * room - taken)

@@ -1,7 +1,7 @@
 """The loop that fetches a range of a blob: it tries one source after another, each from the byte that is missing.
 
 A fetch gets chunks (`runs`) or a block (`scattered`). It is ended if nobody needs its bytes any more, if its connection
-is far slower than others, or to give way to a client. If its bytes are still needed, a new one resumes at the same byte.
+is far slower than others, or to give way to a client. If its bytes are still needed, another resumes at the same byte.
 """
 
 import asyncio
@@ -266,7 +266,8 @@ class Fetch(ABC):
         return self.entry in self._supply.from_verified.get(self.content.key, [self.entry]) and _is_verified(offer)
 
     def _note_sender(self, offer: Offer) -> None:
-        key, known = self.content.key, self._supply.from_verified
+        key = self.content.key
+        known = self._supply.from_verified
         if self.content.digest is not None and key not in known and _is_verified(offer):
             known[key] = WeakSet([self.entry] if key in self._supply.suspects else [])
 
@@ -289,7 +290,8 @@ class Fetch(ABC):
 
     async def _attempt_upstream(self, offer: Offer) -> None:
         self.enter(FetchState.QUEUED_FOR_UPSTREAM)
-        supply, content = self._supply, self.content
+        supply = self._supply
+        content = self.content
         others = partial(supply.asker.others, content)
         await supply.limits.upstream.hold(min(self.missing_bytes, supply.limits.step()), self.want)
         try:
@@ -310,7 +312,10 @@ class Fetch(ABC):
 
     async def _transfer(self, transfer: Transfer) -> None:
         """Let the offer write to its sink, and count the bytes."""
-        offer, limits, tally, began = transfer.offer, self._supply.limits, self._supply.tally, time.monotonic()
+        offer = transfer.offer
+        limits = self._supply.limits
+        tally = self._supply.tally
+        began = time.monotonic()
         kind = offer.kind
         is_long = kind is SourceKind.UPSTREAM and len(transfer.span) > min(self.entry.meta.chunk_size, limits.step())
         if is_long:
@@ -336,7 +341,8 @@ class Fetch(ABC):
                 tally.was_corrupt(kind)
 
     def _count(self, transfer: Transfer) -> None:
-        start, stop = transfer.counted, transfer.position
+        start = transfer.counted
+        stop = transfer.position
         if start < stop:
             transfer.counted = stop
             self._supply.tally.count_received(transfer.offer.kind, stop - start)
@@ -383,7 +389,8 @@ class Fetch(ABC):
         self._checked_at = now
         if before == transfer.span.start:  # This time includes the wait for the response.
             return False
-        speed, rest = (position - before) / seconds, transfer.span.stop - position
+        speed = (position - before) / seconds
+        rest = transfer.span.stop - position
         self._slow_checks = self._slow_checks + 1 if self.host.is_slow(speed) else 0
         return self._slow_checks >= SLOW_CHECKS and rest > max(REST_BYTES, REST_SECONDS * speed)
 

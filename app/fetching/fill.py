@@ -72,7 +72,8 @@ class Fill:
                 raise OSError("clients may still be reading the bytes that were there before")
             self.where = entry.file(), 0
         except OSError as error:
-            self.where, self.kept = (self._memory(error), self.span.start), False
+            self.where = (self._memory(error), self.span.start)
+            self.kept = False
         else:
             if (begun := entry.begun.get(index)) is not None:
                 self.position = self.released = begun.position
@@ -249,7 +250,9 @@ class Fill:
             raise SourceUnavailable(f"no room for chunk {self.index}: {worse}") from worse
         if got != len(had):
             raise SourceUnavailable(f"chunk {self.index} can neither be written to disk nor read back: {error}")
-        self.where, self.kept, self._moved_at = (memory, self.span.start), False, self.released
+        self.where = (memory, self.span.start)
+        self.kept = False
+        self._moved_at = self.released
 
     def _memory(self, error: OSError) -> OpenFile:
         """A file in memory for a chunk that the disk refuses (full, read-only); it is not cached."""
@@ -284,7 +287,8 @@ class FillSink:
 
     def write(self, data: bytes | memoryview) -> None:
         """Append the next bytes. Raises Abandoned, SourceLied, SourceUnavailable."""
-        now, fill = self._clock(), self._fill
+        now = self._clock()
+        fill = self._fill
         with fill.lock:
             if self._closed:
                 raise Abandoned

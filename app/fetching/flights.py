@@ -30,6 +30,7 @@ from app.fetching.cursors import Cursor, Cursors
 from app.fetching.fetch import FetchCounter, Supply, is_lost
 from app.fetching.fill import Fill, FillSink
 from app.fetching.hosts import Hosts
+from app.fetching.in_order import next_in_order
 from app.fetching.limit import Limits
 from app.fetching.runs import Run
 from app.fetching.state import FetchState
@@ -121,29 +122,34 @@ class Flights:
 
     def look_ahead(self, cursor: Cursor, index: int, *, is_prefetched: bool) -> None:
         """Keep the runs going that a client needs next. It has reached chunk `index`."""
-        content, entry, stop = cursor.content, cursor.entry, cursor.stop
-        has_room, lead = self.has_room(entry), self.cursors.lead(LEAD_CHUNKS)
+        content = cursor.content
+        entry = cursor.entry
+        stop = cursor.stop
+        has_room = self.has_room(entry)
+        lead = self.cursors.lead(LEAD_CHUNKS)
         if self._is_refused(entry):
             lead = min(lead, max(1, (ASIDE_CHUNKS - self._needed_aside()) // 2))
+        # If the prefetcher starts the later runs, only the client's current chunk is needed here.
         is_passive = is_prefetched and has_room
-        count = 1 if is_passive else min(AHEAD_RUNS, lead)
-        most = max(1, self._cache.chunks_ahead(stop * CLIENTS * count) // (CLIENTS * count)) if has_room else 1
+        runs = 1 if is_passive else min(AHEAD_RUNS, lead)
+        length = max(1, self._cache.chunks_ahead(stop * CLIENTS * runs) // (CLIENTS * runs)) if has_room else 1
         cursor.index = index
-        reach = stop if is_prefetched else min(stop, index + max(lead, (count + 1) * most - 1))
+        reach = stop if is_prefetched else min(stop, index + max(lead, (runs + 1) * length - 1))
         cursor.reach = max(cursor.reach, reach)  # Runs still bring what a longer lead has allowed them.
         self._lead_runs(cursor, lead)
         position = index
-        while count and position < min(stop, index + 1 if is_passive else index + count * most):
+        while runs and position < min(stop, index + 1 if is_passive else index + runs * length):
             if entry.has(position) or (entry, position) in self._aside:
                 position += 1
                 continue
             if (run := self._owner(entry, position)) is None:
                 # After a signature has expired, only a response that has begun can bring the rest.
                 is_paced = content.may_expire and not is_passive
-                until = stop if is_passive or is_paced else min(stop, position + most)
+                until = stop if is_passive or is_paced else min(stop, position + length)
                 run = self._start(content, entry, position, Want(awaited=True, until=until, is_paced=is_paced))
                 run.need(index + lead - 1)
-            position, count = run.stop, count - 1
+            position = run.stop
+            runs -= 1
 
     def _lead_runs(self, cursor: Cursor, lead: int) -> None:
         """Let the runs before a client go on, as far as its lead.
@@ -219,7 +225,7 @@ class Flights:
         bits = 0
         for run in self._runs.get(entry, ()):
             stop = min(run.stop, max(run.wanted, run.next) + 1) if run.want.is_paced else run.stop
-            bits |= (1 << max(stop, run.next)) - (1 << run.next)
+            bits |= _bit_set(run.next, stop)
         return bits
 
     def is_fetching(self, entry: Entry) -> bool:
@@ -343,9 +349,12 @@ class Flights:
         elif not is_paced:
             until = min(until, index + lengths.alone(meta.size, meta.chunk_size, may_expire=content.may_expire))
         until = min(until, index + 1 + self.supply.limits.overdraft() // meta.chunk_size, meta.chunks)
-        if taken := (entry.bits | self.pending(entry)) >> index + 1:
-            until = min(until, index + (taken & -taken).bit_length())
-        for other in range(index + 1, until) if entry.parts or entry.verified else ():
+        taken = entry.bits | self.pending(entry)
+        if taken >> (index + 1):
+            until = min(until, next_in_order(taken, index + 1))
+        if not (entry.parts or entry.verified):
+            return until
+        for other in range(index + 1, until):
             if is_lost(entry, other) or (entry.parts is not None and any(entry.parts.within(entry.span(other)))):
                 return other
         return until
@@ -355,7 +364,7 @@ class Flights:
         return any(of is entry for of, _ in self._aside)
 
     def _needed_aside(self) -> int:
-        return sum(self.cursors.is_pinned(*key) for key in self._aside)
+        return sum(1 for entry, index in self._aside if self.cursors.is_pinned(entry, index))
 
     async def _drive(self, run: Run) -> None:
         try:
@@ -385,7 +394,7 @@ class Flights:
         """See `Chunks`."""
         planned = 0
         for run in self._runs.get(entry, ()):
-            planned |= (1 << max(run.stop, run.next)) - (1 << run.next)
+            planned |= _bit_set(run.next, run.stop)
         for index, fill in list(self._fills.get(entry, {}).items()):
             if not planned >> index & 1:
                 self._fail(fill, reason or FetchDeferred(f"the run ended before chunk {index}"))
@@ -435,7 +444,8 @@ class Flights:
 
     def _ended(self, fill: Fill) -> None:
         """Remove an ended fill. Its chunk is now in the cache, which may evict it at once."""
-        entry, index = fill.entry, fill.index
+        entry = fill.entry
+        index = fill.index
         del self._fills[entry][index]
         if not self._fills[entry]:
             del self._fills[entry]
@@ -459,19 +469,25 @@ class Flights:
             if not fill.was_read:
                 fill.entry.came_from(fill.index, fill.kind)
         else:
-            self.supply.tally.was_not_kept()
-            fill.entry.record_checksum(fill.index, checksum)
-            fill.entry.dropped_bytes += len(fill.span)  # So that it is not prefetched again.
-            for run in () if self._is_refused(fill.entry) else self._runs.get(fill.entry, ()):
-                run.give_up_lead()  # Its lead was meant for the disk.
-            self._aside[fill.entry, fill.index] = fill
-            asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
-            unneeded = [key for key in self._aside if not self.cursors.is_pinned(*key)]
-            for key in unneeded[: max(0, len(self._aside) - ASIDE_CHUNKS)]:
-                del self._aside[key]
+            self._keep_in_memory(fill, checksum)
         fill.finish()
         self._ended(fill)
         self._on_committed(content, fill)
+
+    def _keep_in_memory(self, fill: Fill, checksum: bytes) -> None:
+        """Hold a chunk that the disk has refused, and drop the oldest of those that no client needs."""
+        entry = fill.entry
+        self.supply.tally.was_not_kept()
+        entry.record_checksum(fill.index, checksum)
+        entry.dropped_bytes += len(fill.span)  # So that it is not prefetched again.
+        if not self._is_refused(entry):
+            for run in self._runs.get(entry, ()):
+                run.give_up_lead()  # It was meant for the disk.
+        self._aside[entry, fill.index] = fill
+        asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
+        unneeded = [key for key in self._aside if not self.cursors.is_pinned(*key)]
+        for key in unneeded[: max(0, len(self._aside) - ASIDE_CHUNKS)]:
+            del self._aside[key]
 
     def _supersede_parts(self, content: Content, fill: Fill) -> None:
         """The digest of the blob covers only its chunks, so compare these with the parts that clients were sent."""
@@ -492,3 +508,8 @@ class Flights:
             asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, aside)
         else:
             del self._aside[fill.entry, fill.index]
+
+
+def _bit_set(start: int, stop: int) -> int:
+    """The bit set of the chunks from `start` up to `stop`."""
+    return (1 << max(start, stop)) - (1 << start)

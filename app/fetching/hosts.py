@@ -95,7 +95,8 @@ class Host:
     def __init__(self) -> None:
         self.window = Window()
         self._prefetches = 0
-        self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
+        self._cap = TRANSFERS_MAX
+        self._cap_seconds = CAP_SECONDS
         self._uncapping: asyncio.TimerHandle | None = None
         self._refused: set[ContentKey] = set()
         self._running: dict[Want, Callable[[], None]] = {}
@@ -130,7 +131,8 @@ class Host:
             return window.running < cap and (is_due or want.awaited or window.has_room(others()))
 
         async with self._turn(self._for_connection, want, has_room):
-            self._running[want], at_once = give_way, window.running
+            self._running[want] = give_way
+            at_once = window.running
             try:
                 yield
             except TooManyConnections:
@@ -139,13 +141,15 @@ class Host:
             finally:
                 del self._running[want]
             if min(at_once, window.running) > self._cap:
-                self._cap, self._cap_seconds = TRANSFERS_MAX, CAP_SECONDS
+                self._cap = TRANSFERS_MAX
+                self._cap_seconds = CAP_SECONDS
                 self._uncap()
 
     def _limit(self, key: ContentKey) -> None:
         if self._uncapping is None:
             self._uncapping = asyncio.get_running_loop().call_later(self._cap_seconds, self._uncap)
-            self._cap, self._cap_seconds = TRANSFERS_MAX, min(2 * self._cap_seconds, CAP_SECONDS_MAX)
+            self._cap = TRANSFERS_MAX
+            self._cap_seconds = min(2 * self._cap_seconds, CAP_SECONDS_MAX)
         self._cap = max(1, min(self._cap, self.window.running - 1))
         self._refused.add(key)
 
@@ -174,8 +178,14 @@ class Host:
                 self._count(queue, 1)
                 called.set_result(None)
         if self._for_connection.is_awaited:  # Only the cap keeps a client waiting.
-            for give_way in [give_way for want, give_way in self._running.items() if not want.has_client][:1]:
+            self._free_a_connection()
+
+    def _free_a_connection(self) -> None:
+        """End one transfer for which no client waits, if there is one."""
+        for want, give_way in self._running.items():
+            if not want.has_client:
                 give_way()
+                return
 
     @asynccontextmanager
     async def _turn(
@@ -202,8 +212,10 @@ class Host:
     def _count(self, queue: "Queue[asyncio.Future[None]]", change: int) -> None:
         if queue is self._for_prefetch:
             self._prefetches += change
+        elif change > 0:
+            self.window.begin(time.monotonic())
         else:
-            (self.window.begin if change > 0 else self.window.end)(time.monotonic())
+            self.window.end(time.monotonic())
 
 
 class Hosts:

@@ -36,7 +36,9 @@ class RunOffer:
     """An offer of upstream for a whole run. `lease` returns the first of its further chunks that it must not fetch."""
 
     def __init__(self, offer: Offer, lease: Callable[[range], Awaitable[int]] | None = None) -> None:
-        self.kind, self.name, self.trusted = offer.kind, offer.name, offer.trusted
+        self.kind = offer.kind
+        self.name = offer.name
+        self.trusted = offer.trusted
         self.offer = offer
         self.lease = lease
 

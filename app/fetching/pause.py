@@ -20,8 +20,11 @@ class Pause:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._missed_at = self._trickle_at = -math.inf
-        self._misses = self._spare = self._running = 0
+        self._missed_at = -math.inf
+        self._trickle_at = -math.inf
+        self._misses = 0
+        self._spare = 0
+        self._running = 0
 
     @contextmanager
     def miss(self, *, is_far: bool = False) -> Iterator[None]:

@@ -153,7 +153,9 @@ class Prefetcher:
         """
         scanned = streak // entry.meta.chunk_size
         if (plan := self._plans.get(entry)) is not None:
-            plan.first, plan.whole, plan.scanned = first, plan.whole or whole, scanned
+            plan.first = first
+            plan.whole = plan.whole or whole
+            plan.scanned = scanned
             if not content.is_background:
                 plan.latest = content
                 if plan.content.is_background:
@@ -205,8 +207,10 @@ class Prefetcher:
         return nullcontext()
 
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
-        every, plan = (1 << entry.meta.chunks) - 1, self._plans[entry]
-        put_back, dropped = 0, entry.dropped_bytes
+        every = (1 << entry.meta.chunks) - 1
+        plan = self._plans[entry]
+        put_back = 0
+        dropped = entry.dropped_bytes
         while True:
             with await self._turn(entry, worker):
                 plan.link_share = self._asker.link_share(content)  # Also for the workers that already wait.
@@ -243,7 +247,8 @@ class Prefetcher:
         plan.has_failed = True
 
     async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
-        plan, began = self._plans[entry], time.monotonic()
+        plan = self._plans[entry]
+        began = time.monotonic()
         index = self._asker.choose(content, wanted, plan.first)
         until = entry.meta.chunks if plan.whole else index + plan.scanned
         fill = self._flights.join(content, entry, index, Want(awaited=False, until=until, file_order=plan.file_order))
@@ -260,5 +265,6 @@ class Prefetcher:
     def _is_wanted(self, entry: Entry) -> bool:
         if self._cache.get(entry.meta.key) is not entry:
             return False
-        idle, is_background = self._cache.clock() - entry.last_read, self._plans[entry].content.is_background
+        idle = self._cache.clock() - entry.last_read
+        is_background = self._plans[entry].content.is_background
         return bool(entry.readers) or (self._enabled and idle < IDLE_SECONDS and not is_background)

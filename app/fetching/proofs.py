@@ -206,7 +206,8 @@ class Proofs:
                 return False
             hashed = await self._threads.disk(updated, running.hash.copy(), parts)
         # Only after the thread has finished, because the caller may be cancelled while it waits.
-        running.hash, running.next_chunk = hashed, first + len(parts)
+        running.hash = hashed
+        running.next_chunk = first + len(parts)
         return True
 
     async def _part(self, content: Content, entry: Entry, index: int, *, fetch: bool) -> Slice | None:

@@ -129,13 +129,15 @@ class Run(Fetch):
     def is_near(self, index: int, *, is_small_read: bool = False) -> bool:
         """Whether waiting for this run is the quickest way to get chunk `index`."""
         # The next but one is always near: a client can have all of a chunk before the run has moved on.
-        seconds, chunks = time.monotonic() - self._began, self.next - self.first + 1
+        seconds = time.monotonic() - self._began
+        chunks = self.next - self.first + 1
         limit = SOON_SECONDS if is_small_read else NEAR_SECONDS
         return self.is_stream or (index - self.next - 1) * seconds <= limit * chunks
 
     def need(self, index: int) -> None:
         """A client, a peer or the prefetcher needs the chunks up to `index`."""
-        self.wanted, self.idle_seconds = max(self.wanted, index), 0.0
+        self.wanted = max(self.wanted, index)
+        self.idle_seconds = 0.0
         self._resume()
 
     def urge(self, index: int, *, awaited: bool, is_for_peer: bool = False) -> None:
@@ -202,7 +204,9 @@ class Run(Fetch):
         for stream in streams:
             if stream.is_ahead:
                 stream.end()
-        self.is_stream, self.stop, self.want.is_paced = True, self.entry.meta.chunks, True
+        self.is_stream = True
+        self.stop = self.entry.meta.chunks
+        self.want.is_paced = True
 
     async def _receive_ranges(self, offer: Offer, parts: list[Slice]) -> None:
         """Fetch the first chunk except for the `parts` of it that are here, and as many more as the offer sends."""
@@ -226,11 +230,12 @@ class Run(Fetch):
         if parts is None or not self.fill.missing_bytes or self.content.key in self._supply.suspects:
             return []
         held = list(parts.within(self.fill.remaining(), from_peers=self.content.digest is not None))
-        gaps = sum(before.offset + before.count < after.offset for before, after in pairwise(held))
-        return held if gaps <= GAPS_MAX else []
+        gaps = [after for before, after in pairwise(held) if before.offset + before.count < after.offset]
+        return held if len(gaps) <= GAPS_MAX else []
 
     async def _receive_span(self, offer: Offer, span: ByteRange) -> None:
-        transfer, self._began = _RunTransfer(self, offer, span), time.monotonic()
+        transfer = _RunTransfer(self, offer, span)
+        self._began = time.monotonic()
         transfer.is_replaceable = offer.kind is SourceKind.UPSTREAM and self.is_resumable
         try:
             transfer.open()
@@ -267,7 +272,8 @@ class _RunTransfer(Transfer, RunSink):
 
     @property
     def writing(self) -> range:
-        return range(self._run.next, self._begun_stop if self._checksums or self.position > self.span.start else 0)
+        has_answered = self._checksums or self.position > self.span.start
+        return range(self._run.next, self._begun_stop if has_answered else 0)
 
     # On the event loop
 
@@ -275,7 +281,8 @@ class _RunTransfer(Transfer, RunSink):
     def planned(self) -> range:
         """See `RunSink`."""
         run = self._run
-        return range(run.first + 1, run.stop if self.span.stop == run.fill.span.stop and not run.is_stream else 0)
+        can_extend = self.span.stop == run.fill.span.stop and not run.is_stream
+        return range(run.first + 1, run.stop if can_extend else 0)
 
     def extend(self, stop: int) -> ByteRange:
         """See `RunSink`."""
@@ -287,7 +294,9 @@ class _RunTransfer(Transfer, RunSink):
 
     def open(self) -> None:
         """Begin the current chunk, or a batch of those whose checksums a peer has sent. Raises OSError."""
-        run, stop, done = self._run, self._index + 1, self._index - self._first
+        run = self._run
+        stop = self._index + 1
+        done = self._index - self._first
         run.next = self._begun_stop = self._index
         if len(self._checksums) > done and run.may_batch:
             expected = int(done * BATCH_SECONDS / (time.monotonic() - self._began))
@@ -309,12 +318,14 @@ class _RunTransfer(Transfer, RunSink):
     def resume(self) -> None:
         """Let the thread continue with the next chunk, if it waits for that and the chunk is needed."""
         run = self._run
-        is_needed, is_upstream = run.next < run.stop, self.offer.kind is SourceKind.UPSTREAM
+        is_needed = run.next < run.stop
+        is_upstream = self.offer.kind is SourceKind.UPSTREAM
         if run.state is not FetchState.PAUSED or self._is_stopped:
             return
         if is_needed and run.is_ahead and is_upstream:  # A peer would keep a place for it.
             self.is_replaceable = False
-            run.want.awaited &= run.want.is_paced  # It gives its connection to a client that waits for one.
+            if not run.want.is_paced:  # It gives its connection to a client that waits for one.
+                run.want.awaited = False
             run.host.call()
             return
         if is_needed and is_upstream and time.monotonic() < self._due_at and run.must_give_way:
@@ -386,9 +397,11 @@ class _RunTransfer(Transfer, RunSink):
                 if self._is_stopped:
                     raise SourceUnavailable("an earlier chunk was wrong") if self.is_corrupt else Abandoned
                 chunk_stop = self._entry.span(self._index).stop
-                piece, rest = rest[: chunk_stop - self.position], rest[chunk_stop - self.position :]
+                piece = rest[: chunk_stop - self.position]
+                rest = rest[chunk_stop - self.position :]
                 self._put(piece)
-                self._index += self.position == chunk_stop
+                if self.position == chunk_stop:
+                    self._index += 1
                 needs_turn = not self._begun and self.position == chunk_stop < self.span.stop
             if needs_turn:
                 self._wait_for_turn()

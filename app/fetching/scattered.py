@@ -78,11 +78,13 @@ class Distance:
 
     def sent_block(self, seconds: float) -> None:
         """Upstream has sent a block in this time, and no chunk beside it: waiting behind one looks like distance."""
-        self.blocks, self.block_seconds = self.blocks + 1, min(self.block_seconds, seconds)
+        self.blocks = self.blocks + 1
+        self.block_seconds = min(self.block_seconds, seconds)
 
     def sent_chunk(self, seconds: float) -> None:
         """Upstream has sent a chunk in this time."""
-        self.chunks, self.chunk_seconds = self.chunks + 1, min(self.chunk_seconds, seconds)
+        self.chunks = self.chunks + 1
+        self.chunk_seconds = min(self.chunk_seconds, seconds)
 
     @property
     def is_far(self) -> bool:
@@ -186,7 +188,8 @@ class Scattered:
 
         If the chunk's checksum is known, only the whole chunk is accepted.
         """
-        entry, index = blob.entry, blob.chunk_of(position)
+        entry = blob.entry
+        index = blob.chunk_of(position)
         if blob.has_failed or entry.parts is not blob.parts or self._flights.is_suspect(blob.content.key):
             return False
         if entry.verified or entry.checksum(index) is not None or self._flights.pending(entry) >> index & 1:
@@ -225,9 +228,12 @@ class Scattered:
             await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
 
     async def _fetch_batches(self, blob: _Blob, guide: Guide, wanted: Iterator[int]) -> None:
-        supply, want, count = self._flights.supply, Want(awaited=True), BATCH_PARTS_MIN
+        supply = self._flights.supply
+        want = Want(awaited=True)
+        count = BATCH_PARTS_MIN
         while batch := list(itertools.islice(wanted, count)):
-            arrived, began = asyncio.get_running_loop().create_future(), time.monotonic()
+            arrived = asyncio.get_running_loop().create_future()
+            began = time.monotonic()
             blob.parts.expect(batch, arrived)
             try:
                 await supply.limits.download.hold(len(batch) * PART_BYTES, want)
@@ -250,7 +256,8 @@ class _BlockFetch(Fetch):
     """The fetch of one block into the blob's parts."""
 
     def __init__(self, flights: Flights, blob: _Blob, content: Content, block: ByteRange) -> None:
-        super().__init__(flights.supply, content, blob.entry, blob.chunk_of(block.start), Want(True, block=block))
+        want = Want(awaited=True, block=block)
+        super().__init__(flights.supply, content, blob.entry, blob.chunk_of(block.start), want)
         self._flights = flights
         self._blob = blob
         self._block = block
@@ -278,17 +285,22 @@ class _BlockFetch(Fetch):
         for offer in super()._offers():
             if offer.kind is not SourceKind.CONTAINERD:
                 yield offer
-                self._blob.has_failed |= offer.kind is SourceKind.UPSTREAM
+            if offer.kind is SourceKind.UPSTREAM:
+                self._blob.has_failed = True
             if offer.kind is not SourceKind.PEER:
                 return
 
     async def _receive(self, offer: Offer) -> None:
-        blob, block, transfer, began = self._blob, self._block, _BlockTransfer(offer, self._block), time.monotonic()
+        blob = self._blob
+        block = self._block
+        transfer = _BlockTransfer(offer, self._block)
+        began = time.monotonic()
         held = blob.entry.bits
         await self._transfer(transfer)
         if transfer.position < block.stop:
             raise SourceUnavailable("ended early")
-        blob.source, self._has_arrived = offer.kind, True
+        blob.source = offer.kind
+        self._has_arrived = True
         was_alone = blob.entry.bits == held and not self._flights.pending(blob.entry)
         if offer.kind is SourceKind.UPSTREAM and len(block) == BLOCK_BYTES and was_alone:
             blob.distance.sent_block(time.monotonic() - began)

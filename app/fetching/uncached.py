@@ -64,7 +64,9 @@ class Uncached:
     @contextlib.asynccontextmanager
     async def reading(self, content: Content, wanted: Sequence[ByteRange]) -> AsyncIterator["UncachedResponse"]:
         """As `Library.reading`."""
-        location, stat, cache = content.location, content.stat, self._cache
+        location = content.location
+        stat = content.stat
+        cache = self._cache
         if location is None:
             raise ContentUnknown("this request may not use upstream")
         kept_from = min((part.start for part in wanted), default=0)
@@ -217,7 +219,8 @@ class UncachedResponse:
 
     def _was_read(self, position: int) -> None:
         if self._in_order:
-            start, stop = self._given_back, (position - self._start) // SLICE_BYTES * SLICE_BYTES
+            start = self._given_back
+            stop = (position - self._start) // SLICE_BYTES * SLICE_BYTES
             if start < stop:
                 for _, file in self._files:
                     with contextlib.suppress(OSError):  # At the latest, the space is freed with the file.

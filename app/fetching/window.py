@@ -33,7 +33,9 @@ class Window:
         self._best_total = self._best_each = 0.0
         self._slow_share = SLOW_SHARE
         self._changed_at = 0.0
-        self._bytes, self._seconds, self._connection_seconds = 0, 0.0, 0.0
+        self._bytes = 0
+        self._seconds = 0.0
+        self._connection_seconds = 0.0
 
     def has_room(self, others: int) -> bool:
         """Whether a transfer may begin for which no client waits, if `others` other nodes fetch the same blob."""
@@ -61,7 +63,9 @@ class Window:
         self.size = max(LEAST, min(round(2 * self._best_total / self._best_each), MOST))
         if 2 * total >= self._best_total:
             self._slow_share = SLOW_SHARE
-        self._bytes, self._seconds, self._connection_seconds = 0, 0.0, 0.0
+        self._bytes = 0
+        self._seconds = 0.0
+        self._connection_seconds = 0.0
 
     def is_slow(self, bytes_per_s: float, fetches: int = 1) -> bool:
         """Whether a new connection would probably be much faster. `fetches` from any source share the node's link."""

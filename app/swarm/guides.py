@@ -78,7 +78,8 @@ class _PeerGuide:
 
     async def fetch(self, parts: Sequence[int]) -> list[memoryview]:
         def divide(body: bytes) -> list[memoryview]:
-            data, found = memoryview(body)[CHECKSUM_SIZE:], []
+            data = memoryview(body)[CHECKSUM_SIZE:]
+            found = []
             sizes = [len(chunk_range(part, self.size, PART_BYTES)) for part in parts]
             if len(data) != sum(sizes) or checksum_of(data) != body[:CHECKSUM_SIZE]:
                 raise SourceLied("sent parts with a wrong length or checksum")

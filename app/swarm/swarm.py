@@ -116,7 +116,8 @@ class Swarm:
     def others(self, content: Content) -> int:
         """See `Asker`."""
         every = (1 << chunk_count(content.size, self._chunk_size)) - 1
-        name, location = common_name(content.key.text), content.location
+        name = common_name(content.key.text)
+        location = content.location
         group = (location.host, location.repository) if location is not None and location.repository else name
         return self._peers.bitfields.crowd(name, every, group, time.monotonic())
 
@@ -129,7 +130,8 @@ class Swarm:
 
         Without them, a node that starts a moment later would get these leases, and fetch the same chunks from upstream.
         """
-        stop, without = chunks.start, selector.without()
+        stop = chunks.start
+        without = selector.without()
         while stop < chunks.stop:
             pieces: list[range] = []
             while (start := pieces[-1].stop if pieces else stop) < chunks.stop and len(pieces) < LEASES_AT_ONCE:
@@ -147,7 +149,9 @@ class Swarm:
         return stop
 
     async def _lease_piece(self, view: "_ClusterView", chunks: range, without: frozenset[str]) -> int:
-        size, roster, stop = self._chunk_size, self.roster(), chunks.stop
+        size = self._chunk_size
+        roster = self.roster()
+        stop = chunks.stop
         for home in roster.homes(view.hash_of(chunks.start), without=view.failing()):
             if home.name == roster.me.name:
                 taken = (
@@ -203,7 +207,8 @@ class Swarm:
 
     def parent_for_block(self, content: str, chunk_start: int, start: int) -> str | None:
         """Take a place among the nodes that ask this one, their home, for a block. None: this node has the lease."""
-        me, failing = self._peers.gossip.me.name, self._peers.ranking.failing()
+        me = self._peers.gossip.me.name
+        failing = self._peers.ranking.failing()
         answer = self._leases.ask_for_block(content, chunk_start, start, me, without=failing)
         return next(iter(answer.alternates), None)
 
@@ -251,7 +256,8 @@ class _ClusterView:
         return self._holders(advertised.whole, self._peers.bitfields.lacking(self.name, chunk))
 
     def near_holders(self, chunk: int) -> Iterator[str]:
-        offset, lacking = chunk * self._chunk_size, self._peers.bitfields.lacking(self.name, chunk)
+        offset = chunk * self._chunk_size
+        lacking = self._peers.bitfields.lacking(self.name, chunk)
         yield from self._holders(lambda key: advertised.stretch(key, offset), lacking)
         # A report is usually newer than the filter. But it may be from a download that has ended long ago.
         yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
@@ -287,7 +293,8 @@ class _ClusterView:
         It names this node's key, which also finds the verified blob. The key that the other node's filter has matched
         may be a false positive.
         """
-        size, key = self.content.size, self.content.key
+        size = self.content.size
+        key = self.content.key
         span = chunk_range(chunk, size, self._chunk_size)
         wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if self._want.awaited else 0.0
         if self.block is not None:

@@ -91,13 +91,18 @@ class PeerOffer(NodeOffer):
 
     def _must_end(self, lane: Lane, now: float) -> bool:
         """Judge the current chunk of the request."""
-        peers, request, size = self.peers, self.request, len(self.request.chunk)
-        before, self._arrived, chunks = self._arrived, lane.received + lane.pending(), lane.received // size
+        peers = self.peers
+        request = self.request
+        size = len(self.request.chunk)
+        before = self._arrived
+        self._arrived = lane.received + lane.pending()
+        chunks = lane.received // size
         if 0 < before < self._arrived:
             peers.delays.sending(self.name, (now - lane.began) * (1 << 20) / self._arrived)
         if self._watch is None or chunks > self._chunks:
             self._watch = Watch(size, self._usual_seconds(), now if chunks else lane.began, request.answer_seconds)
-        self._chunks, received = chunks, self._arrived - chunks * size if lane.has_answered else None
+        self._chunks = chunks
+        received = self._arrived - chunks * size if lane.has_answered else None
         held = request.wait_seconds if received is None else 0.0
         verdict = self._watch.check(received, now, peers.delays.timeout(), held)
         if verdict is RequestState.STALLED:

@@ -115,7 +115,7 @@ class Lane:
     sink: Sink | None
     began: float = 0.0
     received: int = 0
-    pending: Callable[[], int] = int
+    pending: Callable[[], int] = lambda: 0
     has_answered: bool = False
     is_writing: bool = False
 
@@ -192,7 +192,8 @@ class PeerClient:
             raise
 
     def _chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> Reply:
-        lane.began, chunk = time.perf_counter(), request.chunk
+        lane.began = time.perf_counter()
+        chunk = request.chunk
         optional = {
             protocol.RUN_HEADER: span.stop if span.stop > chunk.stop else None,
             protocol.WAIT_HEADER: int(1000 * request.wait_seconds),
@@ -200,10 +201,12 @@ class PeerClient:
         }
         headers = {name: str(value) for name, value in optional.items() if value}
         headers["Range"] = f"bytes={chunk.start}-{chunk.stop - 1}"
-        path, body = protocol.content_path(request.key), None
+        path = protocol.content_path(request.key)
+        body = None
         if request.without is not None:
             lease = {"without": sorted(request.without), "chunk": request.block_of, "until": request.lease_until}
-            path, body = f"{path}/lease", json.dumps(lease).encode()
+            path = f"{path}/lease"
+            body = json.dumps(lease).encode()
         with self._answer(request.member, path, headers, body, SILENCE_SECONDS, asker=lane) as response:
             sent = ContentRange.parse(response.headers.get("Content-Range"))
             run = sent.span if response.status == 206 and sent is not None else None
@@ -216,7 +219,8 @@ class PeerClient:
             if lane.sink is not None:
                 for checksum in checksums:
                     lane.sink.expect_checksum(checksum)
-            lane.pending, lane.has_answered = response.pending_bytes, True
+            lane.pending = response.pending_bytes
+            lane.has_answered = True
             for size in sizes:  # A piece must not wait for bytes of the next chunk.
                 response.copy_to(partial(lane.write, span.start - chunk.start), size, seconds_max=PROGRESS_SECONDS)
             if lane.received < len(run):
@@ -243,13 +247,15 @@ class PeerClient:
         Raises Declined for other responses of the protocol, SourceLied for unexpected ones, Unreachable if the node
         cannot be reached, and SourceUnavailable if it takes too long or the connection fails, also within the block.
         """
-        pool, certificates = self._connections, self._certificates
+        pool = self._connections
+        certificates = self._certificates
         tls = certificates.client() if certificates is not None else None
         key = member.name, member.peer_addr, certificates and certificates.generation
         method = "GET" if body is None else "POST"
         headers = {"Host": member.peer_addr, **self._headers, **headers}
         failure: type[SourceUnavailable] = Unreachable
-        began, silence_seconds = time.monotonic(), max(silence_seconds, self.delays.timeout())
+        began = time.monotonic()
+        silence_seconds = max(silence_seconds, self.delays.timeout())
         connect_seconds = self.delays.connect_seconds(member.name) if is_optional else CONNECT_SECONDS_MAX
         try:
             idle = pool.take(key)
@@ -304,7 +310,8 @@ def _reply_in(response: Response) -> Reply:
         protocol.parse_count(response.headers.get(name))
         for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER, protocol.RUN_HEADER)
     )
-    answer, names = _ANSWERS.get(response.status, ReplyKind.FAILED), response.headers.get(protocol.ALTERNATES_HEADER)
+    answer = _ANSWERS.get(response.status, ReplyKind.FAILED)
+    names = response.headers.get(protocol.ALTERNATES_HEADER)
     alternates = names.split(",") if names else ()
     return Reply(answer, alternates, received or 0, _held_seconds(response), chunks, uploads, leased or 0)
 

@@ -80,7 +80,8 @@ class Peers:
 
     async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> None:
         """Let a node send a chunk into `lane`, and learn from its response. Raises Declined and SourceError."""
-        member, content = request.member, request.content
+        member = request.member
+        content = request.content
         with self._recording(member, content):
             try:
                 reply = await self._client.get_chunk(request, span, lane)

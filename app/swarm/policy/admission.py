@@ -61,7 +61,8 @@ class Admission:
 
     def admit(self, content: str, chunk: int, size: int, *, is_awaited: bool = False) -> bool:
         """Return whether a chunk of `size` bytes may be uploaded now. If so, it counts until `ended` is called."""
-        key, most = (content, chunk), self.places + is_awaited
+        key = (content, chunk)
+        most = self.places + 1 if is_awaited else self.places
         if is_awaited and size <= SMALL_BYTES:
             most = self._uploads_max
         elif not (key in self._receivers or self._sending[key]):

@@ -69,7 +69,7 @@ class Bitfields:
         if not (known := self._of(content)):
             count, seen_at = self._crowds.get(image, (0, now))
             return count if now - seen_at < CROWD_SECONDS else 0
-        if count := sum(bits & every != every for bits in known.values()):
+        if count := sum(1 for bits in known.values() if bits & every != every):
             self._crowds[image] = count, now
         return count
 

@@ -32,7 +32,7 @@ _MULTIPLIER = 0xBF58476D1CE4E5B9
 FIRST_KEPT = 4
 """How many nodes of a chunk's order are computed at once: its home, and those that replace it if it fails."""
 
-INSTRUCTIONS_KEPT_MAX = 16_384
+ORDERS_KEPT_MAX = 16_384
 
 UNDIVIDED_MAX, CELL_MAX, LEVEL_BITS = 64, 32, 4
 """A zone with more than UNDIVIDED_MAX nodes is halved until a cell has at most CELL_MAX on average. If there are more
@@ -73,7 +73,7 @@ class Rendezvous:
         ]
         order = [members[-place] for _, place in nlargest(first, zip(scores, range(0, -len(scores), -1), strict=True))]
         if first == FIRST_KEPT:
-            if len(self._orders) >= INSTRUCTIONS_KEPT_MAX:
+            if len(self._orders) >= ORDERS_KEPT_MAX:
                 self._orders.clear()
             self._orders[zone, chunk] = order
         return order

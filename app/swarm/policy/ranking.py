@@ -134,9 +134,11 @@ class Ranking:
         """The node sent `size` bytes in `seconds`."""
         if size < SPEED_BYTES_MIN:
             return
-        now, speed = self._clock(), size / max(seconds, 1e-6)
+        now = self._clock()
+        speed = size / max(seconds, 1e-6)
         # A geometric mean, so that neither a few chunks on an idle link nor those of a freezing node dominate it.
-        self._samples, self._sampled_at = min(self._samples + 1, SAMPLES_MAX), now
+        self._samples = min(self._samples + 1, SAMPLES_MAX)
+        self._sampled_at = now
         weight = 1 / self._samples
         self._usual_speed = self._usual_speed ** (1 - weight) * speed**weight
         known = self._speeds.get(member.name)
@@ -179,7 +181,8 @@ class Ranking:
 
     def silent(self, member: Member) -> None:
         """The node did not respond in time. Requests that were in flight together count once."""
-        self._silent_in_a_row += member.name not in self.failing()
+        if member.name not in self.failing():
+            self._silent_in_a_row += 1
         self.failed(member)
 
     def answer_seconds(self, used: float = 0.0) -> float:

@@ -303,7 +303,8 @@ class SourceSelector:
         """Return another node that has the chunk, for which to leave a slow one, or None. Each is left only once."""
         if slow in self._left or len(self._left) >= LEFT_MAX:
             return None
-        turn, unfit = self._turn(), {slow, *self._left, *self._failed}
+        turn = self._turn()
+        unfit = {slow, *self._left, *self._failed}
         for find in (self.view.known_holders, self.view.whole_holders):
             others = (member for member in find(self.chunk) if member not in unfit)
             for member in self.view.in_order(others, across=turn is None or turn.across):
@@ -320,9 +321,11 @@ class SourceSelector:
 
     def answered(self, member: str, reply: Reply) -> None:
         """Process the reply of a node that did not send the chunk."""
-        alternates, received = reply.alternates, reply.received
+        alternates = reply.alternates
+        received = reply.received
         if reply.held_seconds >= ROUND_SECONDS:
-            self._waited, self._rounds = self._waited + reply.held_seconds, 0
+            self._waited = self._waited + reply.held_seconds
+            self._rounds = 0
         self._note_silence(member, reply)
         match reply.answer:
             case ReplyKind.LEASE:
@@ -358,7 +361,8 @@ class SourceSelector:
 
     def _note_progress(self, received: int) -> None:
         if received > self._most_received:
-            self._most_received, self._progressed_at = received, self._waited
+            self._most_received = received
+            self._progressed_at = self._waited
 
     def _check_progress(self, member: str, received: int) -> None:
         self._note_progress(received)
@@ -443,8 +447,10 @@ class SourceSelector:
         if not self.upstream_allowed or self._homes_failed >= HOMES_MAX:
             return None
         view = self.view
-        roster, gone = view.roster(), self._failed | view.failing()
-        me, homes = roster.me, roster.homes(self.chunk_hash, without=gone, by_cells=self.by_cells)
+        roster = view.roster()
+        gone = self._failed | view.failing()
+        me = roster.me
+        homes = roster.homes(self.chunk_hash, without=gone, by_cells=self.by_cells)
         while self._leases_of and any(home.name in self._leases_of for home in homes):
             del homes[0]
         for home in homes:

@@ -100,24 +100,38 @@ class Watch:
         `received` is the total number of bytes, or None before the response begins. `timeout_min`: `Delays.timeout`.
         The node may hold the request for `held` seconds before it responds.
         """
-        elapsed, slow_after = min(now - self.checked_at, self.interval + CHECK_SECONDS), _slow_after(self.usual)
+        slow_after = _slow_after(self.usual)
+        self._advance(received, now)
+        until_late = 0.0 if self._silent else slow_after - self.waited
+        self.interval = max(min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
+        stall_after = max(self._stall_after(slow_after), timeout_min + held)
+        if self._silent >= stall_after - CHECK_SECONDS / 2 or self._trickles(slow_after, timeout_min):
+            return RequestState.STALLED
+        is_half_stalled = self._silent >= stall_after / 2  # Also if no usual duration is known yet.
+        if is_half_stalled or self._is_slow(max(slow_after, timeout_min / SLOW_TIMES)):
+            return RequestState.SLOW
+        return RequestState.ON_TIME
+
+    def _advance(self, received: int | None, now: float) -> None:
+        elapsed = min(now - self.checked_at, self.interval + CHECK_SECONDS)
         self.checked_at = now
         self.waited += elapsed
         self._silent = 0.0 if received != self._received else self._silent + elapsed
         self._received = received
-        self._sending += 0.0 if received is None else elapsed
-        until_late = 0.0 if self._silent else slow_after - self.waited
-        self.interval = max(min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
-        stall_after = (
-            self.answer_seconds if received is None else min(max(STALL_SECONDS, slow_after), STALL_SECONDS_MAX)
-        )
-        least = min(TRICKLE_BYTES_PER_S, self.size / max(slow_after, TRICKLE_SECONDS * timeout_min))
-        trickles = self._sending >= TRICKLE_SECONDS and (received or 0) < least * self._sending
-        stall_after = max(stall_after, timeout_min + held)
-        if self._silent >= stall_after - CHECK_SECONDS / 2 or trickles:
-            return RequestState.STALLED
-        rest = self.waited * (self.size - received) / received if received else math.inf
-        late = max(slow_after, timeout_min / SLOW_TIMES)
-        is_slow = self.waited >= late and max(rest, self._silent) >= REST_SHARE * late
-        is_slow |= self._silent >= stall_after / 2  # Also if no usual duration is known yet.
-        return RequestState.SLOW if is_slow or self.waited >= 2 * late else RequestState.ON_TIME
+        if received is not None:
+            self._sending += elapsed
+
+    def _stall_after(self, slow_after: float) -> float:
+        if self._received is None:
+            return self.answer_seconds
+        return min(max(STALL_SECONDS, slow_after), STALL_SECONDS_MAX)
+
+    def _trickles(self, slow_after: float, timeout_min: float) -> bool:
+        bytes_per_s_min = min(TRICKLE_BYTES_PER_S, self.size / max(slow_after, TRICKLE_SECONDS * timeout_min))
+        return self._sending >= TRICKLE_SECONDS and (self._received or 0) < bytes_per_s_min * self._sending
+
+    def _is_slow(self, late_after: float) -> bool:
+        if self.waited < late_after:
+            return False
+        rest = self.waited * (self.size - self._received) / self._received if self._received else math.inf
+        return max(rest, self._silent) >= REST_SHARE * late_after or self.waited >= 2 * late_after

@@ -149,7 +149,8 @@ class PeerListener:
     async def _get_stat(self, request: Request, _body: bytes) -> bytes | None:
         key = request.path_params["key"]
         if (entry := self._entry(key)) is not None:
-            size, media_type = entry.meta.size, entry.meta.media_type
+            size = entry.meta.size
+            media_type = entry.meta.media_type
         elif self._store is not None and (blob := self._store.find(key)) is not None:
             size, media_type = blob
         else:
@@ -185,7 +186,8 @@ class PeerListener:
 
     async def _answer_if_here(self, asked: _Asked, entry: Entry | None) -> "Response | _ChunkAnswer | None":
         """Answer if this node has the bytes or is fetching them."""
-        span, began = asked.span, time.monotonic()
+        span = asked.span
+        began = time.monotonic()
         if entry is None or span.stop > entry.meta.size:
             return None
         if _has(entry, span):
@@ -198,7 +200,8 @@ class PeerListener:
                 return self._answer_with_block(asked, entry, block)
             if parts.is_coming(span):
                 return self._decline(202, entry, span.start)
-        chunks, is_awaited = span.chunks(entry.meta.chunk_size), bool(asked.wait_seconds)
+        chunks = span.chunks(entry.meta.chunk_size)
+        is_awaited = bool(asked.wait_seconds)
         coming = next((index for index in chunks if self._flights.promise(entry, index, awaited=is_awaited)), None)
         if coming is not None and is_awaited and not asked.held_seconds:
             await self._flights.arrival(entry, coming, asked.wait_seconds)
@@ -208,8 +211,11 @@ class PeerListener:
         return None if coming is None else self._decline(202, entry, span.start)
 
     def _answer_with_block(self, asked: _Asked, entry: Entry, block: Slice) -> "Response | _ChunkAnswer":
-        name, span, asker = common_name(entry.meta.key.text), asked.span, asked.asker
-        chunks, checksum = span.chunks(entry.meta.chunk_size), checksum_of(block.read())
+        name = common_name(entry.meta.key.text)
+        span = asked.span
+        asker = asked.asker
+        chunks = span.chunks(entry.meta.chunk_size)
+        checksum = checksum_of(block.read())
         if not self._admission.admit(name, chunks.start, block.count, is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         entry.pin(chunks.start, chunks.stop)
@@ -231,7 +237,9 @@ class PeerListener:
         self, asked: _Asked, entry: Entry | None, request: protocol.LeaseRequest
     ) -> "Response | _ChunkAnswer":
         """Send the chunk, grant a lease, or name its holder."""
-        name, start, failed = common_name(asked.key), asked.span.start, frozenset(filter(None, request.without))
+        name = common_name(asked.key)
+        start = asked.span.start
+        failed = frozenset(filter(None, request.without))
         if request.chunk is not None:
             return await self._lease_block(name, entry, asked, request.chunk, failed)
         # This node's own fetch may be waiting for the asker: if that has the lease here, or at a home that it gave up.
@@ -241,9 +249,11 @@ class PeerListener:
             return answer
         ask = partial(self._leases.ask, asker=asked.asker, same_zone=self._zone_of(asked.asker) == self._zone)
         lease = ask(name, start, without=failed)
-        answer, size = self._refer(lease, entry, start), self._cache.chunk_size
+        answer = self._refer(lease, entry, start)
+        size = self._cache.chunk_size
         if lease == GRANTED and request.until is not None:
-            position, until = start + size, min(request.until, start + LEASES_MAX * size)
+            position = start + size
+            until = min(request.until, start + LEASES_MAX * size)
             while position < until and not self._is_here(entry, position, self._flights.is_coming):
                 if ask(name, position, without=failed) != GRANTED:
                     break
@@ -263,7 +273,8 @@ class PeerListener:
     ) -> "Response | _ChunkAnswer":
         """Even if this node has the block, it sends it only to its own children in the tree, and to the root."""
         ask = partial(self._leases.ask_for_block, name, chunk_start, asked.span.start, asked.asker)
-        lease, parts = ask(without=failed), None if entry is None else entry.parts
+        lease = ask(without=failed)
+        parts = None if entry is None else entry.parts
         # The root must not wait for this node's fetch of the block, which takes a later place and waits for the root.
         is_fetching = parts is not None and parts.is_coming(asked.span) and parts.slice(asked.span) is None
         if lease == held_by(self._me) or (lease == GRANTED and not is_fetching):
@@ -280,7 +291,8 @@ class PeerListener:
 
         They are protected from eviction from now until they have been sent (`send`).
         """
-        pinned, answer = _run_in(entry, asked.span, asked.until), None
+        pinned = _run_in(entry, asked.span, asked.until)
+        answer = None
         entry.pin(pinned.start, pinned.stop)
         try:
             answer = await self._check_and_admit(asked, entry, pinned)
@@ -290,7 +302,8 @@ class PeerListener:
         return answer
 
     async def _check_and_admit(self, asked: _Asked, entry: Entry, pinned: range) -> "Response | _ChunkAnswer":
-        span, asker = asked.span, asked.asker
+        span = asked.span
+        asker = asked.asker
         chunks = span.chunks(entry.meta.chunk_size)
         name = common_name(entry.meta.key.text)
         check = self._cache.check if span == entry.span(chunks.start) else partial(check_anew, self._cache)
@@ -307,7 +320,8 @@ class PeerListener:
         if not self._admission.admit(name, chunks.start, len(span), is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         try:
-            file, checksum = entry.file(), entry.checksum(chunks.start)
+            file = entry.file()
+            checksum = entry.checksum(chunks.start)
             if span != entry.span(chunks.start):  # A block, or the other node uses another chunk size.
                 checksum = await self._threads.disk(hash_of, file.fileno(), span)
             if checksum is None:
@@ -343,7 +357,8 @@ class PeerListener:
         checksums: list[bytes] = []
         piece = piece_of(chunks.start - 1, entry.meta.size, entry.meta.chunk_size)
         for index in chunks:
-            checksum, size = entry.checksum(index) if entry.has(index) else None, len(entry.span(index))
+            checksum = entry.checksum(index) if entry.has(index) else None
+            size = len(entry.span(index))
             if checksum is None or not self._admission.admit_more(size, is_same_piece=index in piece):
                 break
             checksums.append(checksum)
@@ -371,7 +386,9 @@ class PeerListener:
 
     async def send(self, answer: "_ChunkAnswer", send: Any) -> None:
         """Send an admitted chunk."""
-        entry, chunks, part = answer.entry, answer.chunks, answer.part
+        entry = answer.entry
+        chunks = answer.chunks
+        part = answer.part
         name = common_name(entry.meta.key.text)
         for index in ByteRange(part.offset, part.offset + part.count).chunks(entry.meta.chunk_size):
             if part.count >= len(entry.span(index)):  # Not only a block.
@@ -415,7 +432,8 @@ def _run_in(entry: Entry, span: ByteRange, until: int) -> range:
     chunks = span.chunks(entry.meta.chunk_size)
     if span != entry.span(chunks.start):
         return chunks
-    until, stop = min(until, span.start + PIECE_BYTES_MAX), chunks.stop
+    until = min(until, span.start + PIECE_BYTES_MAX)
+    stop = chunks.stop
     stop_max = min(entry.meta.chunks, chunks.start + RUN_CHUNKS_MAX)
     while stop < stop_max and entry.has(stop) and entry.span(stop).stop <= until:
         stop += 1
@@ -430,5 +448,6 @@ def _one_range(header: str) -> ByteRange | None:
     first, dash, last = header.removeprefix("bytes=").partition("-")
     if not dash or not first.isdecimal() or not last.isdecimal() or max(len(first), len(last)) >= 20:
         return None
-    start, stop = int(first), int(last) + 1
+    start = int(first)
+    stop = int(last) + 1
     return ByteRange(start, stop) if 0 < stop - start <= protocol.CHUNK_SIZE_MAX else None
