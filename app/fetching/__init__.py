@@ -1,1 +1,67 @@
-"""Gets chunks from their sources, each once for all clients that wait for it, and verifies them."""
+"""Gets chunks from their sources, each once for all clients that wait for it, and verifies them.
+
+This package decides when bytes are fetched, and for whom. An `Asker` decides from where: `app.swarm` in a cluster.
+
+Theory of operation
+===================
+
+There are five things:
+
+    cursor    where one client reads. The next chunks, its *read-ahead*, are fetched and pinned for it.
+    fill      one chunk in flight: the bytes so far. Any number of clients read from it while a thread writes to it.
+    run       one fetch of consecutive chunks. It tries one *offer*, a single source, after another. A *transfer* is
+              the response to one offer. The run writes it to the fills of its chunks, one after another.
+    want      who needs a run's first chunk, and how urgently. It can become more urgent while the run waits.
+    Flights   the table of all runs and fills of the node.
+
+and four rules:
+
+1. A missing chunk has at most one fill. A client that needs it *joins* that fill, and starts a run only if none will
+   bring the chunk soon.
+2. A run belongs to the node, not to the client that started it.
+3. A run succeeds with its first chunk. It gives back the later ones that its source did not send.
+4. Bytes that a client has got never change. Those from upstream are released to clients at once, so the next source
+   resumes at the same byte. Those from a peer are released only when the whole chunk has the right checksum.
+
+A run is in one of these states (`state.FetchState`):
+
+    state                 event                                                  next state
+    -------------------   ----------------------------------------------------   ------------------------------
+    STARTING              it is background work, and clients need the link       GIVING_WAY
+                          the download limit allows its bytes                    by the first offer
+    GIVING_WAY            the link is free, or it is this run's turn anyway      STARTING
+    AT_NODE               the peer or containerd declines, fails or stalls       by the next offer
+    QUEUED_FOR_UPSTREAM   the cluster's limit and the host allow a connection    AT_UPSTREAM
+    AT_UPSTREAM           the host refuses a further connection                  QUEUED_FOR_UPSTREAM
+                          the request fails                                      by the next offer
+    AT_NODE, AT_UPSTREAM  a chunk is complete, and the response has more         PAUSED
+    PAUSED                the next chunk may be fetched, usually at once         AT_NODE or AT_UPSTREAM again
+                          it may not, and a peer is sending                      ENDED
+    any                   nobody has read the blob for IDLE_SECONDS, the         ENDED
+                          connection is slow, or a client needs the link
+
+An offer of upstream leads to QUEUED_FOR_UPSTREAM, any other to AT_NODE. A run is removed when its response is complete,
+when no offer is left, or when it was ended. Each of its fills ends in one of three ways:
+
+    done       the chunk has *landed*: it is in the cache, or briefly in memory if the disk refused it.
+    deferred   no run will bring it any more (`FetchDeferred`). Clients that still need it start a new run.
+    failed     no source had it. Its clients get the error, except those with another credential, who try again.
+
+If a client leaves
+------------------
+
+Its cursor is closed, which unpins its chunks. Other clients notice nothing. If it was the last one, the runs in flight
+continue, because it may come back and peers may wait for their chunks. They are ended after IDLE_SECONDS in which no
+client reads the blob and no peer asks for their chunks. A run that is paused for the client ends at its next check.
+With `--prefetch`, new runs are still started for a minute; without it, none are. Complete chunks stay in the cache.
+
+The modules
+-----------
+
+    the things above   `flights`, `runs`, `fetch`, `state`, `fill`, `cursors`; `lengths` says how long a run is
+    other demand       `prefetch` fetches the rest of a file, and `scattered` small blocks for a lazily loaded image
+    who goes first     `hosts` and `window` for connections, `limit` and `paced` for bandwidth, `background` and `pause`
+                       for the link
+    digests            `proofs` verifies a whole blob while its chunks land
+    special cases      `uncached` passes on files without a validator; `in_order` is the `Asker` of a node without peers
+"""

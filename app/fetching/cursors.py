@@ -1,7 +1,7 @@
 """Knows where each client reads, and pins the chunks that were fetched for it until it has them. It does no I/O.
 
 Pinned chunks cannot be evicted, so they must fit into the *room*: the cache's current limit, without kept content.
-Prefetching may fill three quarters of it. Clients share the rest as their *leads*, so that each can always go on.
+Prefetching may fill three quarters of it. Clients share the rest for their *read-ahead*, so each can always go on.
 """
 
 import sys
@@ -94,13 +94,13 @@ class Cursors:
         """Whether a client still needs this chunk."""
         return (entry, index) in self._pinned
 
-    def lead(self, most: int) -> int:
+    def read_ahead(self, most: int) -> int:
         """How many chunks a client may have, from its current one on: `most`, or its share of the free room."""
         room = self._room()
         return self._cache.chunks_ahead(min(most, max(room - len(self._pinned), room // 4) // self._count))
 
     def has_room(self, entry: Entry) -> bool:
-        """Whether chunks beyond the leads may be fetched now."""
+        """Whether chunks beyond the read-ahead may be fetched now."""
         return self._cache.is_kept(entry) or len(self._pinned) < PREFETCH_SHARE_MAX * self._room()
 
     def fits(self, entry: Entry, others: list[Entry] | None = None) -> bool:

@@ -94,7 +94,7 @@ class FetchCounter(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Supply:
+class FetchContext:
     """What all fetches of a node share.
 
     Attributes:
@@ -141,17 +141,17 @@ class Transfer(Sink, ABC):
 class Fetch(ABC):
     """Fetches bytes of chunk `first`, and perhaps of others. Only the event loop uses it."""
 
-    def __init__(self, supply: Supply, content: Content, entry: Entry, first: int, want: Want) -> None:
+    def __init__(self, context: FetchContext, content: Content, entry: Entry, first: int, want: Want) -> None:
         self.content = content
         self.entry = entry
         self.first = first
         self.want = want
-        self.host = supply.hosts.of(content)
+        self.host = context.hosts.of(content)
         self.transfer: Transfer | None = None
         self.idle_seconds = 0.0
         self.state = FetchState.STARTING
         self.task: asyncio.Task[None] | None = None
-        self._supply = supply
+        self._context = context
         self._timer: asyncio.TimerHandle | None = None
         self._checked_position = 0
         self._checked_at = 0.0
@@ -187,7 +187,7 @@ class Fetch(ABC):
     @property
     def must_give_way(self) -> bool:
         """Whether it is background work, and must not use the link now."""
-        return self._supply.background.must_wait(self.want)
+        return self._context.background.must_wait(self.want)
 
     @property
     def source_seconds(self) -> float:
@@ -206,8 +206,8 @@ class Fetch(ABC):
         finally:
             self._timer.cancel()
             self._timer = None
-            self._supply.limits.release(self.want)
-            self._supply.background.leave(self.want)
+            self._context.limits.release(self.want)
+            self._context.background.leave(self.want)
 
     def enter(self, state: FetchState) -> None:
         """Change the state, unless the fetch was ended."""
@@ -250,7 +250,7 @@ class Fetch(ABC):
 
     def _offers(self) -> Iterator[Offer]:
         attempts = 0
-        for offer in self._supply.asker.offers(self.content, self.first, self.want):
+        for offer in self._context.asker.offers(self.content, self.first, self.want):
             if offer.kind is SourceKind.UPSTREAM:
                 attempts += 1
             if attempts > UNWATCHED_ATTEMPTS_MAX and not (self.want.awaited and self.entry.readers):
@@ -261,19 +261,19 @@ class Fetch(ABC):
     def _may_ask_peer(self, offer: Offer) -> bool:
         if is_lost(self.entry, self.first):
             return False
-        if self.content.key not in self._supply.suspects:
+        if self.content.key not in self._context.suspects:
             return True
-        return self.entry in self._supply.from_verified.get(self.content.key, [self.entry]) and _is_verified(offer)
+        return self.entry in self._context.from_verified.get(self.content.key, [self.entry]) and _is_verified(offer)
 
     def _note_sender(self, offer: Offer) -> None:
         key = self.content.key
-        known = self._supply.from_verified
+        known = self._context.from_verified
         if self.content.digest is not None and key not in known and _is_verified(offer):
-            known[key] = WeakSet([self.entry] if key in self._supply.suspects else [])
+            known[key] = WeakSet([self.entry] if key in self._context.suspects else [])
 
     async def _wait_for_download(self) -> None:
         """Wait for the download limit, unless the bytes are on this node. Their best source may change meanwhile."""
-        limits = self._supply.limits
+        limits = self._context.limits
         best = None if limits.download.rate is None else next(self._offers(), None)
         if best is not None and best.kind is not SourceKind.CONTAINERD:
             await limits.download.hold(min(self.missing_bytes, limits.step()), self.want)
@@ -290,10 +290,10 @@ class Fetch(ABC):
 
     async def _attempt_upstream(self, offer: Offer) -> None:
         self.enter(FetchState.QUEUED_FOR_UPSTREAM)
-        supply = self._supply
+        context = self._context
         content = self.content
-        others = partial(supply.asker.others, content)
-        await supply.limits.upstream.hold(min(self.missing_bytes, supply.limits.step()), self.want)
+        others = partial(context.asker.others, content)
+        await context.limits.upstream.hold(min(self.missing_bytes, context.limits.step()), self.want)
         try:
             is_due = content.may_expire and self.want.until > self.first + 1
             for refusals in itertools.count(1):
@@ -308,13 +308,13 @@ class Fetch(ABC):
                 else:
                     return
         finally:
-            supply.limits.upstream.release(self.want)
+            context.limits.upstream.release(self.want)
 
     async def _transfer(self, transfer: Transfer) -> None:
         """Let the offer write to its sink, and count the bytes."""
         offer = transfer.offer
-        limits = self._supply.limits
-        tally = self._supply.tally
+        limits = self._context.limits
+        tally = self._context.tally
         began = time.monotonic()
         kind = offer.kind
         is_long = kind is SourceKind.UPSTREAM and len(transfer.span) > min(self.entry.meta.chunk_size, limits.step())
@@ -345,9 +345,9 @@ class Fetch(ABC):
         stop = transfer.position
         if start < stop:
             transfer.counted = stop
-            self._supply.tally.count_received(transfer.offer.kind, stop - start)
+            self._context.tally.count_received(transfer.offer.kind, stop - start)
             if transfer.offer.kind is SourceKind.UPSTREAM:
-                self._supply.from_upstream(self.content, ByteRange(start, stop))
+                self._context.from_upstream(self.content, ByteRange(start, stop))
                 self.host.received(stop - start)
 
     def _tick(self) -> None:
@@ -356,7 +356,7 @@ class Fetch(ABC):
 
     def _hold_background(self) -> None:
         if self.content.size > SMALL_BYTES and not (self.want.is_background() or self.is_ahead):
-            self._supply.background.hold()
+            self._context.background.hold()
 
     def _check(self) -> None:
         self._hold_background()

@@ -1,8 +1,7 @@
 """Fetches chunks, each only once however many clients wait for it.
 
-`Flights` knows which run will bring each missing chunk, and starts one if there is none. A run belongs to the node, not
-to its first client: clients can disconnect without ending it. A chunk has a fill while a client or a peer waits for it,
-or a run writes it. If no run will bring it any more, its fill fails with FetchDeferred, and its clients start another.
+`Flights` knows which run will bring each missing chunk, and starts one if there is none. The package's docstring
+explains how runs, fills and clients fit together.
 """
 
 import asyncio
@@ -27,7 +26,7 @@ from app.errors import ContentChanged, FetchDeferred, PeerdError, SourceLied, Un
 from app.fetching import lengths
 from app.fetching.background import Background
 from app.fetching.cursors import Cursor, Cursors
-from app.fetching.fetch import FetchCounter, Supply, is_lost
+from app.fetching.fetch import FetchContext, FetchCounter, is_lost
 from app.fetching.fill import Fill, FillSink
 from app.fetching.hosts import Hosts
 from app.fetching.in_order import next_in_order
@@ -37,20 +36,20 @@ from app.fetching.state import FetchState
 
 log = logging.getLogger(__name__)
 
-ASIDE_CHUNKS = 16
+IN_MEMORY_CHUNKS = 16
 """How many chunks that the disk refused are held in memory. Only those that clients need now may exceed this."""
 
-ASIDE_SECONDS = 10.0
+IN_MEMORY_SECONDS = 10.0
 """How long they are held, unless a client still needs them. Then the disk is tried again, which may have room."""
 
 SUSPECT_SECONDS = 60.0
-"""How long a blob is in `Supply.suspects` after its hash did not match its digest."""
+"""How long a blob is in `FetchContext.suspects` after its hash did not match its digest."""
 
 FAILED_SECONDS = 60.0
 """How long a fetch that failed a client is remembered. This covers the client's next request."""
 
-LEAD_CHUNKS = 32
-"""The longest lead of a client: how far a stream, or a run for all of a signed URL, may be ahead of it."""
+READ_AHEAD_CHUNKS = 32
+"""How far a stream, or a run for all of a signed URL, may be ahead of its client."""
 
 AHEAD_RUNS = 4
 """How many runs are fetched at once for a client that reads in order, unless the prefetcher fetches the rest."""
@@ -86,13 +85,13 @@ class Flights:
         limits: Limits,
     ) -> None:
         suspects: TTLCache[ContentKey, None] = TTLCache(math.inf, SUSPECT_SECONDS, cache.clock)
-        self.supply = Supply(asker, limits, Hosts(), Background(), tally, from_upstream, suspects)
+        self.context = FetchContext(asker, limits, Hosts(), Background(), tally, from_upstream, suspects)
         self.cursors = Cursors(cache)
         self._cache = cache
         self._tasks = tasks
         self._runs: dict[Entry, list[Run]] = {}
         self._fills: dict[Entry, dict[int, Fill]] = {}
-        self._aside: dict[tuple[Entry, int], Fill] = {}
+        self._in_memory: dict[tuple[Entry, int], Fill] = {}
         self._ended_limit_seconds: weakref.WeakKeyDictionary[Entry, float] = weakref.WeakKeyDictionary()
         self._failed: TTLCache[ContentKey, PeerdError] = TTLCache(math.inf, FAILED_SECONDS, cache.clock)
         self._on_committed = on_committed
@@ -109,8 +108,8 @@ class Flights:
         Without `want`, a client waits for just this chunk. Raises OSError.
         """
         want = want or Want(awaited=True)
-        if (aside := self.aside(entry, index)) is not None:
-            return aside
+        if (fill := self.in_memory(entry, index)) is not None:
+            return fill
         run = self._owner(entry, index)
         if run is not None and not run.is_near(index, is_small_read=want.until <= index + 1):
             run.shorten(index)
@@ -126,20 +125,20 @@ class Flights:
         entry = cursor.entry
         stop = cursor.stop
         has_room = self.has_room(entry)
-        lead = self.cursors.lead(LEAD_CHUNKS)
+        read_ahead = self.cursors.read_ahead(READ_AHEAD_CHUNKS)
         if self._is_refused(entry):
-            lead = min(lead, max(1, (ASIDE_CHUNKS - self._needed_aside()) // 2))
+            read_ahead = min(read_ahead, max(1, (IN_MEMORY_CHUNKS - self._needed_in_memory()) // 2))
         # If the prefetcher starts the later runs, only the client's current chunk is needed here.
         is_passive = is_prefetched and has_room
-        runs = 1 if is_passive else min(AHEAD_RUNS, lead)
+        runs = 1 if is_passive else min(AHEAD_RUNS, read_ahead)
         length = max(1, self._cache.chunks_ahead(stop * CLIENTS * runs) // (CLIENTS * runs)) if has_room else 1
         cursor.index = index
-        reach = stop if is_prefetched else min(stop, index + max(lead, (runs + 1) * length - 1))
-        cursor.reach = max(cursor.reach, reach)  # Runs still bring what a longer lead has allowed them.
-        self._lead_runs(cursor, lead)
+        reach = stop if is_prefetched else min(stop, index + max(read_ahead, (runs + 1) * length - 1))
+        cursor.reach = max(cursor.reach, reach)  # Runs still bring what was allowed earlier.
+        self._extend_runs(cursor, read_ahead)
         position = index
         while runs and position < min(stop, index + 1 if is_passive else index + runs * length):
-            if entry.has(position) or (entry, position) in self._aside:
+            if entry.has(position) or (entry, position) in self._in_memory:
                 position += 1
                 continue
             if (run := self._owner(entry, position)) is None:
@@ -147,27 +146,27 @@ class Flights:
                 is_paced = content.may_expire and not is_passive
                 until = stop if is_passive or is_paced else min(stop, position + length)
                 run = self._start(content, entry, position, Want(awaited=True, until=until, is_paced=is_paced))
-                run.need(index + lead - 1)
+                run.need(index + read_ahead - 1)
             position = run.stop
             runs -= 1
 
-    def _lead_runs(self, cursor: Cursor, lead: int) -> None:
-        """Let the runs before a client go on, as far as its lead.
+    def _extend_runs(self, cursor: Cursor, read_ahead: int) -> None:
+        """Let the runs that a client has not passed yet continue to the end of its read-ahead.
 
         If the room has shrunk, they are further ahead than that, and upstream would close a connection that stood still
         until the client has caught up. So they take turns to fetch one chunk for every two that the client reads.
         """
         runs = [run for run in self._runs.get(cursor.entry, ()) if cursor.index <= run.next]
-        beyond = [run for run in runs if run.next > cursor.index + lead and run.next - 1 in cursor.pinned]
+        beyond = [run for run in runs if run.next > cursor.index + read_ahead and run.next - 1 in cursor.pinned]
         for run in runs:
-            run.need(cursor.index + lead - 1)
-        if beyond and cursor.index % 2 and self._needed_aside() < ASIDE_CHUNKS:
+            run.need(cursor.index + read_ahead - 1)
+        if beyond and cursor.index % 2 and self._needed_in_memory() < IN_MEMORY_CHUNKS:
             run = beyond[cursor.index // 2 % len(beyond)]
             cursor.reach = max(cursor.reach, run.next + 1)
             run.need(run.next)
 
     def has_room(self, entry: Entry) -> bool:
-        """Whether chunks of this entry may be fetched beyond the leads of its clients."""
+        """Whether chunks of this entry may be fetched beyond the read-ahead of its clients."""
         return self.cursors.has_room(entry) and not self._is_refused(entry)
 
     def again(self, content: Content, fill: Fill, until: int = 0) -> Fill:
@@ -216,9 +215,9 @@ class Flights:
         for fill in list(self._fills.get(entry, {}).values()):
             await fill.ended()
 
-    def aside(self, entry: Entry, index: int) -> Fill | None:
+    def in_memory(self, entry: Entry, index: int) -> Fill | None:
         """A recently received chunk that the disk refused, if there is one."""
-        return self._aside.get((entry, index))
+        return self._in_memory.get((entry, index))
 
     def pending(self, entry: Entry) -> int:
         """A bit set of the chunks that runs will bring without a further request for them: bit i for chunk i."""
@@ -282,18 +281,18 @@ class Flights:
 
     def suspect(self, key: ContentKey) -> None:
         """Distrust peers about this content for a while, because data from peers may have failed verification."""
-        self.supply.suspects[key] = None
+        self.context.suspects[key] = None
 
     def is_suspect(self, key: ContentKey) -> bool:
         """Whether peers are distrusted about this content now."""
-        return key in self.supply.suspects
+        return key in self.context.suspects
 
     # For other nodes
 
     def is_coming(self, entry: Entry, index: int) -> bool:
         """Whether this node has requested the chunk, or is about to."""
         run = self._owner(entry, index)
-        if run is None or run.state is FetchState.GIVING_WAY or self.supply.limits.download.is_waiting(run.want):
+        if run is None or run.state is FetchState.GIVING_WAY or self.context.limits.download.is_waiting(run.want):
             return False
         return index == run.first or run.is_in_progress
 
@@ -333,7 +332,7 @@ class Flights:
         want.until = self._plan(content, entry, index, want.until, is_paced=want.is_paced)
         want.own_chunks = lambda: entry.bits
         want.is_background = partial(self.cursors.is_background, content, entry)
-        run = Run(self.supply, self, content, self._fill(content, entry, index), want)
+        run = Run(self.context, self, content, self._fill(content, entry, index), want)
         self._runs.setdefault(entry, []).append(run)
         run.task = self._tasks.create_task(self._drive(run), name=f"fetch {content.key} {index}")
         run.task.add_done_callback(lambda _: self._remove(run))  # It may be cancelled before it begins.
@@ -344,11 +343,11 @@ class Flights:
         if until <= index + 1:
             return index + 1
         meta = entry.meta
-        if self.supply.asker.others(content):
+        if self.context.asker.others(content):
             until = min(until, lengths.piece_of(index, meta.size, meta.chunk_size).stop)
         elif not is_paced:
             until = min(until, index + lengths.alone(meta.size, meta.chunk_size, may_expire=content.may_expire))
-        until = min(until, index + 1 + self.supply.limits.overdraft() // meta.chunk_size, meta.chunks)
+        until = min(until, index + 1 + self.context.limits.overdraft() // meta.chunk_size, meta.chunks)
         taken = entry.bits | self.pending(entry)
         if taken >> (index + 1):
             until = min(until, next_in_order(taken, index + 1))
@@ -361,10 +360,10 @@ class Flights:
 
     def _is_refused(self, entry: Entry) -> bool:
         """Whether the disk refuses its chunks."""
-        return any(of is entry for of, _ in self._aside)
+        return any(of is entry for of, _ in self._in_memory)
 
-    def _needed_aside(self) -> int:
-        return sum(1 for entry, index in self._aside if self.cursors.is_pinned(entry, index))
+    def _needed_in_memory(self) -> int:
+        return sum(1 for entry, index in self._in_memory if self.cursors.is_pinned(entry, index))
 
     async def _drive(self, run: Run) -> None:
         try:
@@ -415,7 +414,7 @@ class Flights:
     def claim(self, run: Run, index: int) -> Fill | None:
         """See `Chunks`."""
         entry = run.entry
-        if index != run.first and (entry.has(index) or (entry, index) in self._aside):
+        if index != run.first and (entry.has(index) or (entry, index) in self._in_memory):
             return None
         others = [other for other in self._runs[entry] if other is not run and other.next <= index < other.stop]
         if any(index in other.writing for other in others):
@@ -461,7 +460,7 @@ class Flights:
         try:
             checksum = fill.complete(sink)
         except SourceLied:
-            self.supply.tally.was_corrupt(fill.kind)
+            self.context.tally.was_corrupt(fill.kind)
             raise
         self._supersede_parts(content, fill)
         if fill.kept:
@@ -477,17 +476,17 @@ class Flights:
     def _keep_in_memory(self, fill: Fill, checksum: bytes) -> None:
         """Hold a chunk that the disk has refused, and drop the oldest of those that no client needs."""
         entry = fill.entry
-        self.supply.tally.was_not_kept()
+        self.context.tally.was_not_kept()
         entry.record_checksum(fill.index, checksum)
         entry.dropped_bytes += len(fill.span)  # So that it is not prefetched again.
         if not self._is_refused(entry):
             for run in self._runs.get(entry, ()):
-                run.give_up_lead()  # It was meant for the disk.
-        self._aside[entry, fill.index] = fill
-        asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, weakref.ref(fill))
-        unneeded = [key for key in self._aside if not self.cursors.is_pinned(*key)]
-        for key in unneeded[: max(0, len(self._aside) - ASIDE_CHUNKS)]:
-            del self._aside[key]
+                run.give_up_read_ahead()  # It was meant for the disk.
+        self._in_memory[entry, fill.index] = fill
+        asyncio.get_running_loop().call_later(IN_MEMORY_SECONDS, self._expire, weakref.ref(fill))
+        unneeded = [key for key in self._in_memory if not self.cursors.is_pinned(*key)]
+        for key in unneeded[: max(0, len(self._in_memory) - IN_MEMORY_CHUNKS)]:
+            del self._in_memory[key]
 
     def _supersede_parts(self, content: Content, fill: Fill) -> None:
         """The digest of the blob covers only its chunks, so compare these with the parts that clients were sent."""
@@ -496,18 +495,18 @@ class Flights:
             if entry.parts is None or entry.parts.supersede(fill.slice(fill.span.start, fill.span.stop), fill.span):
                 return
             log.warning("two sources sent different bytes of chunk %d of %s", fill.index, content.key)
-            self.supply.tally.was_corrupt(SourceKind.PEER)
+            self.context.tally.was_corrupt(SourceKind.PEER)
             self.suspect(content.key)
             entry.parts = None
 
-    def _expire(self, aside: weakref.ref[Fill]) -> None:
-        fill = aside()  # The timer must not keep the memory of a chunk that was displaced.
-        if fill is None or self.aside(fill.entry, fill.index) is not fill:  # It may have been fetched again since.
+    def _expire(self, reference: weakref.ref[Fill]) -> None:
+        fill = reference()  # The timer must not keep the memory of a chunk that was displaced.
+        if fill is None or self.in_memory(fill.entry, fill.index) is not fill:  # It may have been fetched again since.
             return
         if self.cursors.is_pinned(fill.entry, fill.index):
-            asyncio.get_running_loop().call_later(ASIDE_SECONDS, self._expire, aside)
+            asyncio.get_running_loop().call_later(IN_MEMORY_SECONDS, self._expire, reference)
         else:
-            del self._aside[fill.entry, fill.index]
+            del self._in_memory[fill.entry, fill.index]
 
 
 def _bit_set(start: int, stop: int) -> int:

@@ -52,13 +52,13 @@ BUSY_SHARE, SLOW_BUSY_SECONDS_MAX = 0.25, 1.0
 """Where runs take long, because links or processors are slow, the maximum is this share of their time."""
 
 
-def busy_seconds(put_back: int, run_seconds: float) -> float:
-    """The pause after a chunk was postponed, if `put_back` were postponed directly before it.
+def busy_seconds(postponed: int, run_seconds: float) -> float:
+    """The pause after a chunk was postponed, if `postponed` were postponed directly before it.
 
     `run_seconds` is how long the latest successful run took.
     """
     longest = min(max(BUSY_SHARE * run_seconds, BUSY_SECONDS_MAX), SLOW_BUSY_SECONDS_MAX)
-    return longest * min(BUSY_SECONDS / BUSY_SECONDS_MAX * (1 << min(put_back, 10)), 1.0)
+    return longest * min(BUSY_SECONDS / BUSY_SECONDS_MAX * (1 << min(postponed, 10)), 1.0)
 
 
 def _is_postponed(fill: Fill) -> bool:
@@ -182,7 +182,7 @@ class Prefetcher:
         return refusal
 
     async def _fill(self, content: Content, entry: Entry) -> None:
-        host = self._flights.supply.hosts.of(content)
+        host = self._flights.context.hosts.of(content)
         try:
             async with asyncio.TaskGroup() as group:
                 count = min(MOST - 1, entry.meta.chunks)
@@ -209,7 +209,7 @@ class Prefetcher:
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
         every = (1 << entry.meta.chunks) - 1
         plan = self._plans[entry]
-        put_back = 0
+        postponed = 0
         dropped = entry.dropped_bytes
         while True:
             with await self._turn(entry, worker):
@@ -226,12 +226,12 @@ class Prefetcher:
                     wanted = every & ~(entry.bits | self._flights.pending(entry))
                     fill = await self._fetch_next(plan.content, entry, wanted) if wanted else None
                     if fill is not None and _is_postponed(fill):  # Within the turn, or other workers would ask on.
-                        await asyncio.sleep(busy_seconds(put_back, self._run_seconds))
+                        await asyncio.sleep(busy_seconds(postponed, self._run_seconds))
             fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
             if _is_postponed(fill):
-                put_back += 1
+                postponed += 1
             elif fill.error is None and fill.kept:
-                put_back = 0
+                postponed = 0
             elif _is_refused(fill) and not same_access(fill.location, plan.latest.location):
                 plan.content = plan.latest
             else:
@@ -259,7 +259,7 @@ class Prefetcher:
 
     def _may_fetch(self, entry: Entry) -> bool:
         """Workers wait outside the host's turns, which other files need."""
-        is_held = self._plans[entry].content.is_background and self._flights.supply.background.is_held
+        is_held = self._plans[entry].content.is_background and self._flights.context.background.is_held
         return self._flights.has_room(entry) and not is_held
 
     def _is_wanted(self, entry: Entry) -> bool:

@@ -131,14 +131,14 @@ class Proofs:
         running = self._of(entry, content.digest)
         last = min(running.next_chunk + TOGETHER, entry.meta.chunks) - 1
         # A chunk that the disk refused is held only briefly, and would have to be fetched again.
-        is_due = entry.has(last) or self._flights.aside(entry, running.next_chunk) is not None
+        is_due = entry.has(last) or self._flights.in_memory(entry, running.next_chunk) is not None
         if not running.following and is_due and self._is_at_hand(entry, running):
             running.following = True
             self._tasks.create_task(self._follow(content, entry, running), name=f"prove {content.key}")
 
     def _is_at_hand(self, entry: Entry, running: _Running) -> bool:
         index = running.next_chunk
-        return index < entry.meta.chunks and (entry.has(index) or self._flights.aside(entry, index) is not None)
+        return index < entry.meta.chunks and (entry.has(index) or self._flights.in_memory(entry, index) is not None)
 
     async def _follow(self, content: Content, entry: Entry, running: _Running) -> None:
         try:
@@ -213,7 +213,7 @@ class Proofs:
     async def _part(self, content: Content, entry: Entry, index: int, *, fetch: bool) -> Slice | None:
         """The location of a chunk; None if it is missing and `fetch` is not set."""
         if not await self._cache.check(entry, index):
-            if not fetch and self._flights.aside(entry, index) is None:
+            if not fetch and self._flights.in_memory(entry, index) is None:
                 return None
             fill = await self._flights.landed(content, entry, index)
             if not entry.has(index):

@@ -7,8 +7,8 @@ did not send. From a fast peer, it begins a *batch* of fills at once, and the ev
 An upstream that ignores `Range` would send the whole file again for each run. A run that meets one becomes a *stream*:
 it receives the file from its beginning, for all clients, and skips the chunks that are cached.
 
-A stream, or a run for all of a signed URL, is *paced*: it pauses between two chunks when it has used up the lead of its
-clients (`cursors`). Other runs do so while the cache has no room. TCP holds the sender back meanwhile.
+A stream, or a run for all of a signed URL, is *paced*: it pauses between two chunks at the end of its clients'
+read-ahead (`cursors`). Other runs do so while the cache has no room. TCP holds the sender back meanwhile.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
 from app.content.source import Abandoned, Content, Offer, RunSink, SourceKind, Want
 from app.errors import FetchDeferred, RangesUnsupported, SourceLied, SourceUnavailable
-from app.fetching.fetch import CHECK_SECONDS, Fetch, Supply, Transfer
+from app.fetching.fetch import CHECK_SECONDS, Fetch, FetchContext, Transfer
 from app.fetching.fill import Fill, FillSink
 from app.fetching.state import FetchState
 
@@ -54,7 +54,7 @@ class Chunks(Protocol):
         """Cache a chunk after its last byte. Raises SourceLied or SourceUnavailable if it is wrong or incomplete."""
 
     def has_room(self, entry: Entry) -> bool:
-        """Whether chunks of this entry may be fetched beyond the leads of its clients."""
+        """Whether chunks of this entry may be fetched beyond the read-ahead of its clients."""
 
     def streams(self, entry: Entry) -> list["Run"]:
         """The entry's runs that are streams."""
@@ -71,11 +71,11 @@ class Run(Fetch):
 
     Attributes:
         next: the chunk that it is receiving or about to receive. It has planned those from there up to `stop`.
-        wanted: the furthest chunk that was asked for, or that is within the lead of a client.
+        wanted: the furthest chunk that was asked for, or that is within the read-ahead of a client.
     """
 
-    def __init__(self, supply: Supply, chunks: Chunks, content: Content, fill: Fill, want: Want) -> None:
-        super().__init__(supply, content, fill.entry, fill.index, want)
+    def __init__(self, context: FetchContext, chunks: Chunks, content: Content, fill: Fill, want: Want) -> None:
+        super().__init__(context, content, fill.entry, fill.index, want)
         self.fill = fill
         self.next = self.wanted = fill.index
         self.stop = want.until
@@ -109,7 +109,7 @@ class Run(Fetch):
     @property
     def may_batch(self) -> bool:
         """Not if it may have to pause between chunks, or if a crowd waits for each of them."""
-        return self.chunks.has_room(self.entry) and not (self.want.is_paced or self._supply.asker.others(self.content))
+        return self.chunks.has_room(self.entry) and not (self.want.is_paced or self._context.asker.others(self.content))
 
     @property
     def is_in_progress(self) -> bool:
@@ -149,7 +149,7 @@ class Run(Fetch):
             self.want.awaited = True
             self.host.call()
 
-    def give_up_lead(self) -> None:
+    def give_up_read_ahead(self) -> None:
         """Fetch no further chunk until it is needed again, unless the cache has room."""
         self.wanted = min(self.wanted, self.next)
 
@@ -227,7 +227,7 @@ class Run(Fetch):
         A peer's part is only as good as that peer's disk. It becomes part of a chunk only if a digest will check that.
         """
         parts = self.entry.parts
-        if parts is None or not self.fill.missing_bytes or self.content.key in self._supply.suspects:
+        if parts is None or not self.fill.missing_bytes or self.content.key in self._context.suspects:
             return []
         held = list(parts.within(self.fill.remaining(), from_peers=self.content.digest is not None))
         gaps = [after for before, after in pairwise(held) if before.offset + before.count < after.offset]

@@ -228,7 +228,7 @@ class Scattered:
             await asyncio.gather(*(self._fetch_batches(blob, guide, wanted) for _ in range(BATCHES_AT_ONCE)))
 
     async def _fetch_batches(self, blob: _Blob, guide: Guide, wanted: Iterator[int]) -> None:
-        supply = self._flights.supply
+        context = self._flights.context
         want = Want(awaited=True)
         count = BATCH_PARTS_MIN
         while batch := list(itertools.islice(wanted, count)):
@@ -236,17 +236,17 @@ class Scattered:
             began = time.monotonic()
             blob.parts.expect(batch, arrived)
             try:
-                await supply.limits.download.hold(len(batch) * PART_BYTES, want)
+                await context.limits.download.hold(len(batch) * PART_BYTES, want)
                 async with asyncio.timeout(BATCH_SECONDS):
                     fetched = await guide.fetch(batch)
                 for part, data in zip(batch, fetched, strict=True):
-                    supply.tally.count_received(SourceKind.PEER, len(data))
+                    context.tally.count_received(SourceKind.PEER, len(data))
                     blob.parts.add(part, data, SourceKind.PEER)
             except (SourceError, OSError) as error:
                 log.debug("stopped following another node's order of %s: %s", blob.content.key, error)
                 return
             finally:
-                supply.limits.release(want)
+                context.limits.release(want)
                 arrived.set_result(None)
             if time.monotonic() - began < QUICK_BATCH_SECONDS:
                 count = min(2 * count, BATCH_PARTS_MAX)
@@ -257,7 +257,7 @@ class _BlockFetch(Fetch):
 
     def __init__(self, flights: Flights, blob: _Blob, content: Content, block: ByteRange) -> None:
         want = Want(awaited=True, block=block)
-        super().__init__(flights.supply, content, blob.entry, blob.chunk_of(block.start), want)
+        super().__init__(flights.context, content, blob.entry, blob.chunk_of(block.start), want)
         self._flights = flights
         self._blob = blob
         self._block = block

@@ -29,7 +29,7 @@ from app.errors import (
     anew,
     without_frames,
 )
-from app.fetching.fetch import Supply
+from app.fetching.fetch import FetchContext
 from app.fetching.paced import paced
 
 log = logging.getLogger(__name__)
@@ -55,10 +55,10 @@ if that lasts too long."""
 class Uncached:
     """The files that are being passed on."""
 
-    def __init__(self, cache: ChunkCache, upstream: Upstream, supply: Supply) -> None:
+    def __init__(self, cache: ChunkCache, upstream: Upstream, context: FetchContext) -> None:
         self._cache = cache
         self._upstream = upstream
-        self._supply = supply
+        self._context = context
         self._slots = asyncio.Semaphore(UNCACHED_MAX)
 
     @contextlib.asynccontextmanager
@@ -92,12 +92,12 @@ class Uncached:
                 yield passing
             finally:
                 passing.close()
-                self._supply.tally.count_received(SourceKind.UPSTREAM, passing.progress())
+                self._context.tally.count_received(SourceKind.UPSTREAM, passing.progress())
 
     async def _fetch(
         self, content: Content, location: Location, span: ByteRange | None, passing: "UncachedResponse"
     ) -> None:
-        with paced(passing, self._supply.limits, Want(awaited=True)) as sink:
+        with paced(passing, self._context.limits, Want(awaited=True)) as sink:
             if span is None:
                 await self._upstream.fetch_all(location, sink, encoding=content.stat.encoding)
                 return

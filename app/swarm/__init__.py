@@ -1,1 +1,59 @@
-"""Downloading chunks from peers: whom to ask and in what order, and the requests between nodes."""
+"""Lets the nodes of a cluster share a download: whom to ask for a chunk, and the requests between nodes.
+
+`app.fetching` asks for the sources of one chunk, and tries them in turn. This package names them, so that upstream
+sends each chunk about once, and yet no failure in the cluster fails a pull.
+
+Theory of operation
+===================
+
+No node is in charge, and nodes need not agree. Each has its own view:
+
+    roster      the nodes that are alive, from gossip.
+    holders     the nodes that probably have a chunk: by the Bloom filters of gossip, and by the *bit fields* of their
+                chunks that nodes attach to requests and responses.
+    home        the node of the roster with the highest hash for a chunk. There is one in each cell, in each zone, and
+                over all zones. It does not download for others.
+    lease       a home's permission to take the next step: to ask the next home, or after the last one, upstream. The
+                first node that asks gets it. It is only in the home's memory, and never expires.
+    ranking     how fast, busy and reliable each peer has been lately.
+    delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
+
+For each chunk, a `SourceSelector` asks holders, then the home, and with all leases upstream. The replies move it:
+
+    reply      meaning                               the asker then
+    --------   -----------------------------------   ----------------------------------------------------------------
+    the chunk                                        checks its checksum, and is a holder itself
+    BUSY       I have it, but no place to upload     asks the *alternates* named in it, which have just received it
+    COMING     I am fetching it; so many bytes yet   asks again, as long as that number grows
+    LACKS      I do not have it                      asks the next holder; a lease holder that says so has failed
+    LEASE      from a home: it is your turn          asks the next home, or upstream
+    TAKEN      from a home: this node has the lease  asks that node
+    none       refused, silent, or wrong bytes       counts the node as failed, and avoids it for 2 to 60 s
+
+A *round* ends when no node is left to ask. If one was BUSY or the chunk is COMING, another round follows after a pause.
+A prefetch for which nobody waits is postponed instead, and another chunk is tried. Otherwise the node asks upstream.
+
+If a node dies
+--------------
+
+A *holder*: the asker drops the incomplete chunk, and asks the next source.
+
+A *lease holder*: the home does not watch it, but the nodes that wait for it do. They notice a refused connection at
+once, silence after 2 s, and a fetch without progress after 3 s. Each then asks the home again, and names the failed
+node. The first gets the lease, and the home refers the others to it. Upstream sends that chunk a second time. A home
+also ignores the lease of a node that gossip reports as dead, when it needs the chunk itself.
+
+A *home*: its leases are lost. Askers turn to the node with the next highest hash, which grants them anew. If three
+homes fail, or no node makes progress for 15 s, a node asks upstream without a lease.
+
+So a failure or a disagreement costs time and extra copies of some chunks, and nothing else.
+
+The modules
+-----------
+
+    `policy`                 all decisions, without I/O; the simulation in `bench` runs them too
+    `swarm`                  turns the selector's steps into offers for `app.fetching`
+    `client`, `server`       the two sides of the requests, which `protocol` specifies
+    `guides`                 lets a node follow the order in which a program has read a blob on a peer, its *guide*
+    `joining`, `advertiser`  the connection to gossip
+"""

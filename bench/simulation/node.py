@@ -120,13 +120,13 @@ class Node:
         first = (lack & -lack).bit_length() - 1
         self._join(holding, first, awaited=True).readers.append(partial(self._read, holding))
 
-    def _work(self, holding: Holding, put_back: int = 0) -> None:
-        """Fetch the next chunk. `put_back` is the number of consecutive chunks that were postponed."""
+    def _work(self, holding: Holding, postponed: int = 0) -> None:
+        """Fetch the next chunk. `postponed` is the number of consecutive chunks that were postponed."""
         if self.alive:
             share = (self.ranking.link_share() or FIRST_SHARE) if self._others(holding) else 1.0
             self._prefetches_max = prefetches(PREFETCHES, share)
             want = Want(awaited=False, file_order=holding.begun if self._choices.eldest else 0)
-            self._queue.put((holding, put_back), want, lambda: self._prefetches < self._prefetches_max)
+            self._queue.put((holding, postponed), want, lambda: self._prefetches < self._prefetches_max)
             self._call_workers()
 
     def _call_workers(self) -> None:
@@ -134,7 +134,7 @@ class Node:
             self._prefetches += 1
             self._take(*waiting)
 
-    def _take(self, holding: Holding, put_back: int) -> None:
+    def _take(self, holding: Holding, postponed: int) -> None:
         wanted = holding.content.every & ~(holding.bits | holding.pending)
         if not wanted:
             self._release()
@@ -147,17 +147,17 @@ class Node:
                 holding, self.bitfields.choose(holding.content.name, wanted, self.ranking.is_occupied)
             ).start
         flight = self._join(holding, next_in_order(wanted, chunk), awaited=False)
-        flight.waiters.append(partial(self._worked, holding, put_back, self._events.now))
+        flight.waiters.append(partial(self._worked, holding, postponed, self._events.now))
 
-    def _worked(self, holding: Holding, put_back: int, began: float, landed: bool) -> None:
+    def _worked(self, holding: Holding, postponed: int, began: float, landed: bool) -> None:
         if landed:
             self._run_seconds = self._events.now - began
             self._release()
             self._work(holding)
         else:
-            pause = busy_seconds(put_back, self._run_seconds)
+            pause = busy_seconds(postponed, self._run_seconds)
             self._events.after(pause, self._release)
-            self._events.after(pause, self._work, holding, put_back + 1)
+            self._events.after(pause, self._work, holding, postponed + 1)
 
     def _release(self) -> None:
         self._prefetches -= 1

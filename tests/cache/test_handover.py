@@ -141,7 +141,7 @@ async def test_chunk_fetched_by_both_owners_is_not_overwritten(tmp_path: Path) -
             async with asyncio.timeout(20):
                 while new_entry.is_shared:
                     await asyncio.sleep(0.005)
-            new.flights._aside.clear()
+            new.flights._in_memory.clear()
             assert await new.read(content, new_entry) == data
             await new.settled()
             assert new_entry.whole

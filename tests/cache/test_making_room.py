@@ -58,7 +58,7 @@ async def test_caching_resumes_after_the_disk_was_full(tmp_path: Path, monkeypat
             raise OSError(errno.ENOSPC, "No space left on device")
         reserve(file, offset, count)
 
-    monkeypatch.setattr(flight, "ASIDE_SECONDS", 0.05)
+    monkeypatch.setattr(flight, "IN_MEMORY_SECONDS", 0.05)
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         content, entry = core.content(data)
         with monkeypatch.context() as patch:

@@ -192,7 +192,7 @@ async def running_core(
         prefetcher = Prefetcher(cache, flights, asker, tasks=tasks, enabled=prefetch, pause=pause, on_end=scattered.end)
         reader = Reader(cache, flights, proofs, prefetcher, scattered, Replaced(clock, ignore))
         yield RunningCore(cache, flights, proofs, prefetcher, reader, tasks, threads, clock, counts, chunk_size)
-    flights._aside.clear()  # The event loop ends before the timers that would do this.
+    flights._in_memory.clear()  # The event loop ends before the timers that would do this.
 
 
 def no_limits(tasks: Tasks) -> Limits:

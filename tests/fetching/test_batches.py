@@ -51,7 +51,7 @@ async def paused_run(
     async with running_core(root, [InRuns(peer), upstream or FakeSource(DATA)]) as core, asyncio.timeout(15):
         content, entry = core.content(DATA)
         first = core.flights.join(content, entry, 0, Want(awaited=True, until=100))
-        core.flights.supply.asker.others = lambda _content: others
+        core.flights.context.asker.others = lambda _content: others
         try:
             await core.flights.landed(content, entry, 2)
             yield core, content, entry
@@ -107,4 +107,4 @@ async def test_batch_ends_when_the_disk_is_full(tmp_path: Path, monkeypatch: pyt
         monkeypatch.setattr(DataFile, "write", refuse)
         peer.may_go_on.set()
         await core.flights.any_run_ended(entry)
-        assert [index for index in range(LENGTH) if core.flights.aside(entry, index)] == [3]
+        assert [index for index in range(LENGTH) if core.flights.in_memory(entry, index)] == [3]

@@ -29,7 +29,7 @@ from app.errors import (
 from app.fetching import fetch, flights
 from app.fetching.fetch import UNWATCHED_ATTEMPTS_MAX
 from app.fetching.fill import Fill
-from app.fetching.flights import ASIDE_CHUNKS
+from app.fetching.flights import IN_MEMORY_CHUNKS
 from app.fetching.hosts import PREFETCHES
 from tests.content.core import CHUNK, Behaviour, FakeSource, dies, good, ignores_ranges, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest, says_no_checksum
@@ -362,7 +362,7 @@ async def test_full_disk_stops_only_caching(tmp_path: Path, behaviour) -> None:
 
 @pytest.mark.usefixtures("full_disk")
 async def test_full_disk_causes_no_second_fetch_for_verification(tmp_path: Path) -> None:
-    data = pattern(4 * ASIDE_CHUNKS * CHUNK)
+    data = pattern(4 * IN_MEMORY_CHUNKS * CHUNK)
     upstream = FakeSource(data)
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(data, digest=Digest.of(data))
@@ -376,26 +376,26 @@ async def test_full_disk_keeps_only_the_latest_chunks_in_memory(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("ERROR")  # Captured warnings refer to errors, and these to the chunks.
-    data, in_memory = pattern(4 * ASIDE_CHUNKS * CHUNK), WeakSet[Fill]()
+    data, in_memory = pattern(4 * IN_MEMORY_CHUNKS * CHUNK), WeakSet[Fill]()
     async with running_core(
         tmp_path, [FakeSource(data)], on_committed=lambda _content, fill: in_memory.add(fill)
     ) as core:
         content, entry = core.content(data)
         assert await core.read(content, entry) == data
         await core.settled()
-        assert len(in_memory) == ASIDE_CHUNKS
+        assert len(in_memory) == IN_MEMORY_CHUNKS
 
 
 @pytest.mark.usefixtures("full_disk")
 async def test_chunk_fetched_again_is_held_for_its_full_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(flights, "ASIDE_CHUNKS", 1)
+    monkeypatch.setattr(flights, "IN_MEMORY_CHUNKS", 1)
     async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, entry = core.content(DATA)
         for index, seconds in ((0, 0.05), (1, 60), (0, 60)):
-            monkeypatch.setattr(flights, "ASIDE_SECONDS", seconds)
+            monkeypatch.setattr(flights, "IN_MEMORY_SECONDS", seconds)
             await core.flights.landed(content, entry, index)
         await asyncio.sleep(0.1)
-        assert core.flights.aside(entry, 0) is not None
+        assert core.flights.in_memory(entry, 0) is not None
 
 
 # Sources without range support

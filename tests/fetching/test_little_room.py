@@ -18,7 +18,7 @@ from app.content.digest import Digest
 from app.content.location import Location
 from app.content.source import Sink, SourceKind
 from app.fetching import proofs
-from app.fetching.flights import ASIDE_CHUNKS
+from app.fetching.flights import IN_MEMORY_CHUNKS
 from app.fetching.state import FetchState
 from tests.content.core import (
     CHUNK,
@@ -84,7 +84,7 @@ def refuse_writes(_core: RunningCore, monkeypatch: pytest.MonkeyPatch) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(DataFile, "write", refuse)
-    monkeypatch.setattr("app.fetching.flights.ASIDE_SECONDS", 0.05)
+    monkeypatch.setattr("app.fetching.flights.IN_MEMORY_SECONDS", 0.05)
 
 
 async def test_refused_chunk_is_not_prefetched_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +156,7 @@ async def test_single_response_moves_as_its_client_reads(
             while (before := received(core)) < len(DATA):
                 await take(4)
                 assert min(before + CHUNK, len(DATA)) <= received(core) <= before + 8 * CHUNK
-                assert len(core.flights._aside) <= ASIDE_CHUNKS + 1
+                assert len(core.flights._in_memory) <= IN_MEMORY_CHUNKS + 1
             await take(160)
         await core.assert_nothing_is_left_behind()
     assert received(core) == len(DATA)

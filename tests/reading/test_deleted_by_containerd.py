@@ -54,12 +54,12 @@ async def test_deleted_blob_is_not_replaced_by_unverified_chunks_of_peers(tmp_pa
     data = pattern(5 * CHUNK)
     async with shared(tmp_path, data, verified=False) as (core, _, entry, file):
         liar = FakeSource(data, [Behaviour(consistent_liar)], kind=SourceKind.PEER)
-        core.flights.supply = replace(core.flights.supply, asker=Sources([liar]))
+        core.flights.context = replace(core.flights.context, asker=Sources([liar]))
         content = Content(entry.meta.key, Digest.of(data), len(data), Stat(len(data), None), UPSTREAM)
         file.unlink()
         with pytest.raises(Unobtainable):
             await core.read(content, entry)
-        core.flights.supply = replace(core.flights.supply, asker=Sources([liar, FakeSource(data)]))
+        core.flights.context = replace(core.flights.context, asker=Sources([liar, FakeSource(data)]))
         assert await core.read(content, entry) == data
 
 

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 
-from app.fetching.flights import LEAD_CHUNKS
+from app.fetching.flights import READ_AHEAD_CHUNKS
 from app.fetching.uncached import UNCACHED_MAX
 from tests.support import made
 from tests.support.nodes import Node, running_alone
@@ -293,7 +293,7 @@ def test_upstream_that_ignores_range(node: Node, origin: Origin, version: dict[s
 
 def test_no_parallel_ranges_are_offered_while_upstream_sends_the_whole_file(node: Node, origin: Origin) -> None:
     """containerd asks for `bytes=0-`, and after a 206 for later parts, which would have to wait for the stream."""
-    data = made.content("streamed", (LEAD_CHUNKS + 8) * MIB)
+    data = made.content("streamed", (READ_AHEAD_CHUNKS + 8) * MIB)
     url = origin.at("/streamed", always(response(200, data, ETag='"1"')))
     first, again = (node.ask(f"/blobs/{url}", headers={"Range": "bytes=0-"}) for _ in range(2))
     assert (first.status, "accept-ranges" in first.headers, first.body == data) == (200, False, True)
