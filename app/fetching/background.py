@@ -4,7 +4,7 @@ If clients need it without a break, one background fetch at a time runs beside t
 """
 
 import math
-import time
+from collections.abc import Callable
 
 from app.content.source import Want
 
@@ -25,18 +25,20 @@ BREAK_SECONDS = 5.0
 class Background:
     """The turns of a node's background fetches."""
 
-    def __init__(self) -> None:
-        self._held_since = self._held_until = -math.inf
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._held_since = -math.inf
+        self._held_until = -math.inf
         self._exempt: Want | None = None
 
     @property
     def is_held(self) -> bool:
         """Whether clients need the link."""
-        return time.monotonic() < self._held_until
+        return self._clock() < self._held_until
 
     def hold(self) -> None:
         """A client's fetch needs the link now. It repeats this call more often than QUIET_SECONDS."""
-        now = time.monotonic()
+        now = self._clock()
         if now > self._held_until + BREAK_SECONDS:
             self._held_since = now
             self._exempt = None
@@ -46,7 +48,7 @@ class Background:
         """Whether a fetch is background work that must not use the link now. `leave` must follow."""
         if not (self.is_held and want.is_background()):
             return False
-        if self._exempt is None and time.monotonic() >= self._held_since + EXCLUSIVE_SECONDS:
+        if self._exempt is None and self._clock() >= self._held_since + EXCLUSIVE_SECONDS:
             self._exempt = want
         return want is not self._exempt
 

@@ -7,6 +7,7 @@ explains how runs, fills and clients fit together.
 import asyncio
 import logging
 import math
+import time
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -85,7 +86,8 @@ class Flights:
         limits: Limits,
     ) -> None:
         suspects: TTLCache[ContentKey, None] = TTLCache(math.inf, SUSPECT_SECONDS, cache.clock)
-        self.context = FetchContext(asker, limits, Hosts(), Background(), tally, from_upstream, suspects)
+        background = Background(time.monotonic)
+        self.context = FetchContext(asker, limits, Hosts(), background, tally, from_upstream, suspects)
         self.cursors = Cursors(cache)
         self._cache = cache
         self._tasks = tasks
