@@ -1,4 +1,4 @@
-"""Simulates flash crowds and rolling starts on virtual time, with the same scheduling code as a real node.
+"""Simulates flash crowds and rolling starts on virtual time, with a real node's policies and a model of its I/O.
 
     python -m bench.swarm                              everything with a goal (half an hour)
     python -m bench.swarm --up-to 1000                 the same without 3,000 nodes

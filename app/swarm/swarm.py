@@ -296,7 +296,7 @@ class _ClusterView:
         size = self.content.size
         key = self.content.key
         span = chunk_range(chunk, size, self._chunk_size)
-        wait = min(seconds / 2, protocol.WAIT_SECONDS_MAX) if self._want.awaited else 0.0
+        wait = protocol.hold_seconds(seconds) if self._want.awaited else 0.0
         if self.block is not None:
             return ChunkRequest(member, key, self.name, self.block, without, seconds, span.start, wait, index=chunk)
         held = protocol.write_bits(self._want.own_chunks(), chunk_count(size, self._chunk_size), chunk)

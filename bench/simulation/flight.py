@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from app.content.source import Want
 from app.swarm.policy.source_selection import Role, SourceSelector
 from app.swarm.policy.watch import Watch
+from app.swarm.protocol import hold_seconds
 from bench.simulation.network import SimulatedContent, Transfer
 
 if TYPE_CHECKING:
@@ -73,6 +74,11 @@ class Request:
     done: bool = False
     is_awaited: bool = False
     held_seconds: float = 0.0
+
+    @property
+    def wait_seconds(self) -> float:
+        """How long the other node may hold this request."""
+        return hold_seconds(self.watch.answer_seconds) if self.is_awaited else 0.0
 
     def received(self, now: float) -> int:
         """Return the number of bytes received so far."""

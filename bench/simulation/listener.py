@@ -8,7 +8,6 @@ from app.server.for_peers import TAKE_SECONDS
 from app.swarm.policy.admission import SENDING_AT_ONCE, Admission
 from app.swarm.policy.leases import GRANTED, Leases
 from app.swarm.policy.source_selection import ReplyKind, Role
-from app.swarm.protocol import WAIT_SECONDS_MAX
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
@@ -78,7 +77,7 @@ class Listener:
                 self.receive(request)
 
         flight.readers.append(release)
-        self._events.after(WAIT_SECONDS_MAX, release)
+        self._events.after(request.wait_seconds, release)
 
     def grants(self, content: str, chunk: int, asker: Member) -> bool:
         """Return whether this node, as its home, grants the lease for a further chunk of a run."""

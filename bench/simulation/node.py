@@ -21,13 +21,13 @@ from app.fetching.in_order import next_in_order
 from app.fetching.lengths import alone, piece_of
 from app.fetching.prefetch import busy_seconds
 from app.fetching.window import Window
+from app.swarm.client.peers import SILENT_SECONDS
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
 from app.swarm.policy.home import Rendezvous, Roster
 from app.swarm.policy.ranking import FIRST_SHARE, Ranking
 from app.swarm.policy.source_selection import Ask, Postpone, Reply, ReplyKind, Role, SourceSelector
 from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, RequestState, Watch
-from app.swarm.protocol import WAIT_SECONDS_MAX
 from app.swarm.swarm import LEASES_AT_ONCE, LEASES_SECONDS
 from bench.simulation.choices import Choices
 from bench.simulation.flight import Flight, Holding, NodeStatus, Request
@@ -384,7 +384,9 @@ class Node:
             self._process.after_request(self._process.after_handshake, travel)
 
     def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
-        watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now)
+        used_seconds = 0.0 if flight.selector is None else flight.selector.silent_seconds(server.member.name)
+        answer_seconds = self.ranking.answer_seconds(used_seconds)
+        watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now, answer_seconds)
         request = Request(self, server, flight, role, self._events.now, without, watch)
         flight.request, request.is_awaited = request, flight.want.awaited
         self.ranking.begin(server.member)
@@ -405,13 +407,14 @@ class Node:
     def _judge(self, request: Request) -> None:
         flight = request.flight
         received = request.received(self._events.now) or None  # The headers of a response arrive with its first piece.
-        held = WAIT_SECONDS_MAX if request.is_awaited and received is None else 0.0
+        held = request.wait_seconds if received is None else 0.0
         if received == CHUNK_SIZE_BYTES and request.server.alive:  # It waits for this node's processors.
             return
         if received and request.watch.waited >= CHECK_SECONDS_MAX:
             self._delays.sending(request.server.member.name, request.watch.waited * CHUNK_SIZE_BYTES / received)
         match request.watch.check(received, self._events.now, self._delays.timeout(), held):
             case RequestState.STALLED:
+                self.ranking.silent(request.server.member)
                 self.hear(request, ReplyKind.FAILED)
             case RequestState.SLOW:
                 self.ranking.lags(request.server.member, request.received(self._events.now), request.watch.waited)
@@ -419,7 +422,8 @@ class Node:
                 if selector is not None and (other := selector.instead_of(request.server.member.name)) is not None:
                     self._cluster.left()
                     self._is_over(request)
-                    self._go_on(request, Reply(ReplyKind.BUSY, [other]))
+                    silent_seconds = request.watch.waited if received is None else 0.0
+                    self._go_on(request, Reply(ReplyKind.BUSY, [other], silent_seconds=silent_seconds))
             case RequestState.ON_TIME:
                 pass
 
@@ -438,7 +442,10 @@ class Node:
         member, flight = request.server.member, request.flight
         name = flight.holding.content.name
         if status is None:
-            self.ranking.failed(member)
+            if self._events.now - request.sent_at >= SILENT_SECONDS:
+                self.ranking.silent(member)
+            else:
+                self.ranking.failed(member)
             self.bitfields.forget(name, member.name)
         else:
             bits, uploads = status
