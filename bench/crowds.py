@@ -105,9 +105,9 @@ def measure(case: Case, program: Path | None, half: Path | None) -> Crowd:
         world = stack.enter_context(running_world(folder, case.nodes, case.link, case.upstream))
         small, image = published(world, "former", 1), published(world, "image", case.size, case.layers)
         pids = stack.enter_context(running_cluster(folder / "nodes", world, program or launcher(folder, case, half)))
+        crowd(world, pull(world, small), pids, world.hosts)
         if case.has_one_core:  # Only now, because so many nodes would need minutes to start.
             stack.enter_context(on_one_core())
-        crowd(world, pull(world, small), pids, world.hosts)
         return crowd(world, pull(world, image), pids, world.hosts)
 
 
