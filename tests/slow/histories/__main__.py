@@ -68,7 +68,7 @@ def print_logs() -> None:
 
 def is_found(name: str) -> bool:
     """Whether a history violates a rule if a fault is put back, and only then."""
-    command = [word for word in sys.orig_argv if word != "--each-fault"]
+    command = [word for word in sys.orig_argv if word != "--each-fault"] + ["--no-shrinking"]
     report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
     print(f"{name}, against rule {FAULTS[name].rule}:\n{report}", flush=True)
     seed = re.search(r"^  seed (\d+):", report, re.MULTILINE)
@@ -87,6 +87,7 @@ def main() -> int:
     replace_clocks()
     if arguments.fault:
         put_back(FAULTS[arguments.fault].changes)
+    from tests.slow.histories.steps import seeds_with
     from tests.slow.histories.surroundings import replaced_surroundings
 
     logging.basicConfig(level=logging.ERROR, handlers=[logging.NullHandler()])
@@ -99,7 +100,8 @@ def main() -> int:
         tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as folder,
         multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
     ):
-        seeds = arguments.example or range(arguments.seed, arguments.seed + arguments.count)
+        needs = FAULTS[arguments.fault].needs if arguments.fault else set()
+        seeds = arguments.example or seeds_with(needs, range(arguments.seed, arguments.seed + arguments.count))
         play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
         for report, tried in pool.imap(play, seeds):
             count += 1

@@ -19,7 +19,7 @@ def replace_clocks() -> None:
     """Let the module `time` follow a running loop. Call it before importing code that stores its functions."""
 
     def following(real: Callable[[], float], start: float) -> Callable[[], float]:
-        return lambda: real() if (loop := asyncio._get_running_loop()) is None else start + loop.time()
+        return lambda: real() if Loop.running is None else start + Loop.running.time()
 
     time.time = following(time.time, 4e9)
     time.monotonic = following(time.monotonic, 1000.0)
@@ -55,9 +55,26 @@ class _Task(asyncio.Task[Any]):
 class Loop(VirtualLoop):
     """Runs the functions of threads itself, and tells each process about its tasks, so that they can be killed."""
 
+    running: "Loop | None" = None
+    """`asyncio.get_running_loop` costs a system call."""
+
     def __init__(self) -> None:
         super().__init__()
         self._task_numbers = itertools.count()
+        self._jumping.select = self._jump
+
+    def _jump(self, seconds: float | None) -> list[Any]:
+        """In place of the selector's system call. No socket or thread can wake this loop."""
+        assert seconds is not None, "no task can continue, and none sleeps"
+        self.skip(seconds)
+        return []
+
+    def run_forever(self) -> None:
+        Loop.running = self
+        try:
+            super().run_forever()
+        finally:
+            Loop.running = None
 
     def create_task(self, coro, *, name=None, context=None) -> asyncio.Task[Any]:
         task = _Task(next(self._task_numbers), coro, loop=self, name=name, context=context)

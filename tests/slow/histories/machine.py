@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import nullcontext, suppress
 from contextvars import Context
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Self
@@ -49,7 +49,7 @@ _APPLICATIONS: dict[str, Any] = {}
 
 
 class Containerd:
-    """Stands in for `ContainerdApi`. The blobs of its images are files, as in containerd's content folder."""
+    """Stands in for `ContainerdApi` and `Snapshots`. The blobs of its images are files, as in containerd's content folder."""
 
     def __init__(self, folder: Path, architecture: str) -> None:
         self._architecture = architecture
@@ -102,6 +102,9 @@ class Containerd:
 
     async def snapshot(self, _name: object) -> None:
         """It unpacks nothing."""
+
+    async def leases(self, _owner: str) -> list[str]:
+        return []
 
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncIterator[bytes]:
         with suppress(FileNotFoundError):
@@ -246,11 +249,16 @@ class Machine:
     def kept_versions(self) -> set[str]:
         """Those that a restart would find, unless the node has given them up and a full disk has not taken that."""
         try:
-            saved = {held["version"] for held in json.loads(read_whole(self.layout.kept)).values()}
+            saved = _versions_in(read_whole(self.layout.kept))
         except (OSError, ValueError):
             return set()
         cache = self.process.node.cache if self.process and self.process.node else ()
         return saved - {entry.meta.content_id for entry in cache if not cache.is_kept(entry)}
+
+
+@lru_cache(64)
+def _versions_in(kept: str) -> set[str]:
+    return {held["version"] for held in json.loads(kept).values()}
 
 
 @cache

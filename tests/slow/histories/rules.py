@@ -28,8 +28,12 @@ Read = tuple[Machine, str | None, Version]
 
 class Violation(Exception):
     def __init__(self, rule: int, message: str) -> None:
-        super().__init__(f"rule {rule}: {message}")
+        super().__init__(rule, message)
         self.rule = rule
+        self.message = message
+
+    def __str__(self) -> str:
+        return f"rule {self.rule}: {self.message}"
 
 
 class Visit:
@@ -81,6 +85,18 @@ class Consent:
         self._served = {key: value for key, value in self._served.items() if key[0] != node}
         if with_refusals:
             self._refusals = {key: value for key, value in self._refusals.items() if key[0] != node}
+
+    def lose_grants(self, node: str, *, except_for: str) -> None:
+        """Many newer credentials have pushed out those of users that were not in use."""
+        self._served = {key: value for key, value in self._served.items() if key[0] != node or key[1] == except_for}
+
+    def lose_refusals_of_strangers(self, node: str) -> None:
+        """Many newer refusals have pushed out those of users that a node has no record of having accepted."""
+        self._refusals = {key: one for key, one in self._refusals.items() if key[0] != node or self._is_known(*key)}
+
+    def _is_known(self, node: str, user: str, repository: str) -> bool:
+        served = self._served.get((node, user), set())
+        return any(served & image.parts.keys() for image in self._images(repository))
 
     def has_records(self, node: str | None = None) -> bool:
         """Whether a node, or all, could store all that they have learned."""
@@ -289,6 +305,11 @@ class Keeping:
         reports = machine.process.node.goals.own().goals if machine.process else ()
         versions = {report.version for report in reports if report.state == "ready"}
         return [one for some in self._upstream.pushed.values() for one in some if one.id in versions]
+
+    def may_promise(self) -> bool:
+        """False if there are no `promises`. Unlike that, it sends no request."""
+        ready = {image for one in self._machines for image in self._ready(one)}
+        return any(self._is_promised(one, image) for one in self._machines if one.process for image in ready)
 
     def check(self) -> None:
         now, listed = time.monotonic(), {(one.name, tag) for one in self._machines for tag in one.listed}

@@ -1,16 +1,19 @@
 """Generates histories from seeds, and shrinks them. `World` has a method for each kind of step."""
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import accumulate
 
 from tests.slow.histories.machine import EACH_POOL
-from tests.slow.histories.upstream import LOGINS_FAIL, ROBOT
+from tests.slow.histories.upstream import LOGINS_FAIL, ROBOT, TOKEN
 from tests.slow.histories.versions import FILE, IMAGES, INDEXES, MODEL, PRIVATE, PUBLIC, TAGS, repository_of
 
 ALL, HOLDER = "all", "holder"
 """In place of a node: the step is taken at all nodes, or at the first one that keeps something then."""
+
+FORMER = "former "
+"""In front of a person's name: a client that still has the secret from before the last change."""
 
 
 @dataclass(frozen=True)
@@ -44,11 +47,19 @@ class History:
     def architecture(self, node: str) -> str:
         return "arm64" if self.has_two_platforms and self.pools[node] == "y" else "amd64"
 
+    @property
+    def words(self) -> set[object]:
+        """The kinds and arguments of its steps, and its `variations`."""
+        return {word for step in self.steps for word in (step.kind, *step.arguments)}.union(self.variations)
+
+    @property
+    def variations(self) -> list[str]:
+        has = {"two platforms": self.has_two_platforms, "small tables": self.has_small_tables, "tokens": self.has_tokens}
+        return [name for name in has if has[name]]
+
     def __str__(self) -> str:
         setup = f"pools {self.pools}, a credential on {list(self.with_credential)}, refusals with {self.refusal}"
-        setup += ", two platforms" if self.has_two_platforms else ""
-        setup += ", small tables" if self.has_small_tables else ""
-        setup += ", tokens" if self.has_tokens else ""
+        setup = ", ".join([setup, *self.variations])
         return "\n    ".join([f"seed {self.seed}: {setup}", *map(str, self.steps)])
 
 
@@ -75,7 +86,7 @@ class _Choices:
         return ALL if self.rng.random() < 0.8 else self.rng.choice(self.nodes)
 
     def client(self) -> Step:
-        user = self.user() if self.rng.random() < 0.8 else self.rng.choice((None, "eve"))
+        user = self.user() if self.rng.random() < 0.8 else self.rng.choice((None, "eve", FORMER + self.user()))
         return Step(self.rng.choice(("pull", "read")), (self.client_node(), user, self.tag()), 0.5)
 
     def entry(self, where: str) -> Step:
@@ -101,6 +112,7 @@ class _Choices:
             (1, 1, [Step("make_private", (public,), 2), self.client(), Step("make_public", (public,))]),
             (6, 1, [Step("revoke", (one((user, user, user, ROBOT)),), 3), self.client()]),
             (3, 0, [again := self.client(), Step("revoke", (again.arguments[1] or user,), 3), again]),
+            (3, 1, [Step("renew_secret", (user, one(("password", TOKEN))), 2), self.client()]),
             (1, 0, [Step("grant", (one((user, ROBOT)),))]),
             (2, 1, [outage, self.client(), Step("outage", (None,))]),
             (1, 1, [Step("pull_past", (self.client_node(), user, tag))]),
@@ -121,6 +133,7 @@ class _Choices:
             (1, 2, [Step("damage", (node, one(("bytes", "length", "description", "kept")), tag))]),
             (0, 1, [Step("purge", (node, tag))]),
             (1, 1, [Step("suspend")]),
+            (1, 3, [Step("try_ready")]),  # Unlike the tries in copies of the world, its outage has consequences.
             (0, 3, [Step("push_and_fail", (tag,)), Step("try_ready"), back_up]),
             (0, 2, [Step("push", (tag,), 1.5), Step("look_up", (node, tag), 0.05), outage, Step("try_ready"), back_up]),
             (1, 3, [Step("lose", (tag, one(("manifests", "blobs")))), fill, Step("free", (ALL,))]),
@@ -131,6 +144,9 @@ class _Choices:
             (0, 3, [delete, fill, Step("pin", (tag,), 6), Step("free", (ALL,))]),
             (0, 2, [Step("empty_list", (self.where(),), 4), Step("restore_list", (ALL,), 4)]),
             (1, 3, [Step("read_others", (ALL,))]),
+            (1, 1, [Step("pull_with_many_tokens", (node, user, tag))]),
+            (1, 0, [Step("revoke", (user,), 3), self.client(), Step("guess_tokens", (node, tag))]),
+            (0, 1, self._move_to_another_pool()),
             (0, 2, self._edit_after_deletion()),
             (2, 0, self._refusal_of_a_token()),
             (2, 0, self._closing_of_the_file()),
@@ -141,6 +157,11 @@ class _Choices:
         edit = self.rng.choice((Step("pin", (tag,), 8), Step("list", (ALL, tag, "y", 1), 9)))
         pressure = Step("fill", (ALL, "below the reserve"), 3)
         return [Step("list", (ALL, tag, "x", 1), 9), Step("delete", (tag,), 5), edit, pressure, Step("free", (ALL,))]
+
+    def _move_to_another_pool(self) -> list[Step]:
+        tag = self.rng.choice(INDEXES)
+        pool = self.rng.choice("xy")
+        return [Step("list", (ALL, tag, EACH_POOL, 1), 9), Step("delete", (tag,), 5), Step("list", (ALL, tag, pool, 1), 9)]
 
     def _refusal_of_a_token(self) -> list[Step]:
         client = self.client_node(), self.user(), MODEL
@@ -178,11 +199,14 @@ def generated(seed: int) -> History:
     pools = {name: rng.choice("xy") for name in nodes}
     with_credential = rng.choice(("a", "ab", nodes) if is_about_keeping else ("", "a", "ab"))
     has_two_platforms, has_small_tables = rng.random() < 0.4, rng.random() < 0.4
-    # Trying lets time pass, so in other histories the steps must meet without it.
-    tries = [Step("try_ready")] if rng.random() < 0.5 else []
-    steps = [one for step in timed if not (has_two_platforms and step.kind == "relabel") for one in (step, *tries)]
+    steps = [step for step in timed if not (has_two_platforms and step.kind == "relabel")]
     refusal, has_tokens = rng.choice((401, 404)), rng.random() < 0.3
     return History(seed, refusal, pools, with_credential, tuple(steps), has_two_platforms, has_small_tables, has_tokens)
+
+
+def seeds_with(words: set[str], seeds: Iterable[int]) -> Iterator[int]:
+    """The seeds whose histories have all of these `History.words`."""
+    return (seed for seed in seeds if words <= generated(seed).words)
 
 
 def shrunk(history: History, fails: Callable[[History], bool]) -> History:

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 from app import assembly
 from app.cache.table import NameTable
-from app.consent.records import Records
+from app.consent.records import Records, Refusals
 from app.content.manifest_document import Platform
 from app.errors import SourceUnavailable, UpstreamDown
 from app.http1 import Headers
@@ -35,6 +35,9 @@ from tests.slow.histories.upstream import Reply
 
 PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
 GOSSIP_SECONDS, DETECTION_SECONDS = 0.7, 4.0
+
+SMALL_GRANTS_MAX = 8
+SMALL_REFUSALS_MAX = 16
 
 
 async def serve(
@@ -267,6 +270,9 @@ def small_tables() -> Iterator[None]:
     with (
         patch.dict(NameTable.__init__.__kwdefaults__, limit=6),  # One model has five.
         patch.dict(Records.__init__.__kwdefaults__, limit=3),
+        patch.object(Refusals.__init__, "__defaults__", (SMALL_REFUSALS_MAX,)),
+        patch("app.consent.rule.GRANTS_MAX", SMALL_GRANTS_MAX),
+        patch("app.consent.ledger.GRANTS_MAX", SMALL_GRANTS_MAX),
     ):
         yield
 
@@ -287,6 +293,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.upstream.source.ControlClient": _RegistryClient,
         "app.upstream.source.ByteConnections": _RegistryClient,
         "app.containerd.store.content_store.ContainerdApi": lambda *_: PROCESS.get().machine.containerd,
+        "app.keeping.unpacking.Snapshots": lambda *_: PROCESS.get().machine.containerd,
         "app.cache.layout.Layout.disk": lambda _layout: PROCESS.get().machine.measured_disk(),
         "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
         "pathlib.Path.write_text": _unless_full(Path.write_text),

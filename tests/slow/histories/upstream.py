@@ -27,11 +27,18 @@ ROBOT = "robot"
 LOGINS_FAIL = "401"
 """In place of an outage: every credential gets this status, as while a directory of users restarts."""
 
+TOKEN = "token"
+
 _NO_USER = "anonymous"
 
 
 def basic(user: str, password: int = 0) -> str:
     return "Basic " + base64.b64encode(f"{user}:{user}-{password}".encode()).decode()
+
+
+def login(user: str) -> str:
+    """A client's `Authorization` for the registry. Each secret of a person is a user, and some are tokens."""
+    return bearer(user) if user.endswith(TOKEN) else basic(user)
 
 
 def bearer(user: str) -> str:
@@ -66,6 +73,7 @@ class Upstream:
 
     Attributes:
         has_tokens: whether nodes must exchange a password for a token of the registry.
+        expired: the users whose password or token is no longer valid.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
         fails_in_download: whether an outage begins with the next download of a blob or file.
@@ -80,6 +88,7 @@ class Upstream:
         self.lost: set[str] = set()
         self.private = {PRIVATE}
         self.users = {"alice", "bob", ROBOT}
+        self.expired: set[str] = set()
         self.password = 0
         self.outage: str | None = None
         self.fails_in_download = False
@@ -144,7 +153,7 @@ class Upstream:
         if (password := _password(authorization)) in (None, _NO_USER):
             return None, True
         user, number = password.split("-")
-        has_expired = user == ROBOT and int(number) < self.password - 1
+        has_expired = user in self.expired or (user == ROBOT and int(number) < self.password - 1)
         return user, not (has_expired or self.outage == LOGINS_FAIL)
 
     def _of_registry(self, path: str) -> tuple[str, str, Reply]:

@@ -3,7 +3,7 @@
 import hashlib
 import json
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, cached_property
 
 from app.content.key import ContentKey
 from app.content.validator import Validator
@@ -63,7 +63,7 @@ class Version:
     media_types: dict[str, str] = field(default_factory=dict)
     files: dict[str, bytes] = field(default_factory=dict)
 
-    @property
+    @cached_property
     def parts(self) -> dict[str, bytes]:
         return {key: data for some in self.by_platform.values() for key, data in some.items()}
 

@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import Any
 
 from app import assembly
+from tests.slow.histories.copies import in_copy
 from tests.slow.histories.loop import Loop
 from tests.slow.histories.machine import TTL_SECONDS, Machine
 from tests.slow.histories.rules import Consent, Downloads, Keeping, Violation, Visit
-from tests.slow.histories.steps import ALL, HOLDER, History, Step
-from tests.slow.histories.surroundings import Gossip, serve, small_tables, spread
-from tests.slow.histories.upstream import Reply, Upstream, basic, bearer
+from tests.slow.histories.steps import ALL, FORMER, HOLDER, History, Step
+from tests.slow.histories.surroundings import SMALL_GRANTS_MAX, SMALL_REFUSALS_MAX, Gossip, serve, small_tables, spread
+from tests.slow.histories.upstream import TOKEN, Reply, Upstream, bearer, login
 from tests.slow.histories.versions import (
     FILE,
     FILES_URL,
@@ -43,11 +44,16 @@ Statuses = list[int]
 
 
 class World:
-    """`tried` counts the clients that have tried ready content without upstream, by its kind."""
+    """`tried` counts the clients that have tried ready content without upstream, by its kind.
 
-    def __init__(self, history: History, folder: Path, tried: Counter[str]) -> None:
+    `defects` gets the exceptions that nodes log.
+    """
+
+    def __init__(self, history: History, folder: Path, tried: Counter[str], defects: list[str]) -> None:
         self.upstream = Upstream(history.refusal, has_tokens=history.has_tokens)
+        self._folder = folder
         self._tried = tried
+        self._defects = defects
         self.gossips: list[Gossip] = []
         self.machines = {
             name: Machine(
@@ -65,6 +71,8 @@ class World:
         self.consent, self.keeping = Consent(self), Keeping(self)
         self.downloads = Downloads(self)
         self._history = history
+        self._users: dict[str | None, str | None] = {}
+        """The users that stand for the newest secrets of persons, and for their former ones."""
         self._clients: list[asyncio.Task[None]] = []
 
     async def play(self) -> None:
@@ -82,6 +90,8 @@ class World:
                 self._check()
                 await asyncio.sleep(step.seconds)
                 self._check()
+                if step.kind != "try_ready" and self.keeping.may_promise():
+                    self._tried.update(await in_copy(self._folder, self._count_tries))
             await self._end()
         finally:
             for task in (gossip, *self._clients):
@@ -104,7 +114,15 @@ class World:
         for client in self._clients:
             if client.done():
                 client.result()
+        if self._defects:
+            raise Violation(0, f"a node has logged {self._defects[0]}")
         self.keeping.check()
+
+    async def _count_tries(self) -> Counter[str]:
+        before = self._tried.copy()
+        await self.try_ready()
+        self._check()
+        return self._tried - before
 
     async def _end(self) -> None:
         """Mend all but the lists, and let the cluster settle. Then let the registry fail."""
@@ -205,12 +223,24 @@ class World:
     async def make_public(self, repository: str) -> None:
         self.upstream.private.discard(repository)
 
-    async def grant(self, user: str) -> None:
-        self.upstream.users.add(user)
+    async def grant(self, person: str) -> None:
+        self.upstream.users.add(self._user(person))
 
-    async def revoke(self, user: str) -> None:
-        self.upstream.users.discard(user)
-        self.consent.revoked_at[user] = time.monotonic()
+    async def revoke(self, person: str) -> None:
+        self.upstream.users.discard(self._user(person))
+        self.consent.revoked_at[self._user(person)] = time.monotonic()
+
+    async def renew_secret(self, person: str, kind: str) -> None:
+        """A person gets a new "password" or "token", and the former secret expires."""
+        former, had_access = self._user(person), self._user(person) in self.upstream.users
+        await self.revoke(person)
+        self.upstream.expired.add(former)
+        self._users[f"{FORMER}{person}"] = former
+        self._users[person] = f"{person}{self.steps_begun}{kind}"
+        await (self.grant if had_access else self.revoke)(person)
+
+    def _user(self, person: str | None) -> str | None:
+        return self._users.get(person, person and person.removeprefix(FORMER))
 
     async def outage(self, kind: str | None) -> None:
         if kind is not None or self.upstream.outage is not None:
@@ -343,16 +373,18 @@ class World:
 
     # Clients
 
-    async def pull(self, name: str, user: str | None, tag: str) -> None:
+    async def pull(self, name: str, person: str | None, tag: str) -> None:
         """As containerd does: the node, the registry, and the node again, with the pod's secret after a challenge."""
-        self._begin((self._pull if is_image(tag) else self._download)(self.machines[name], user, tag))
+        self._begin((self._pull if is_image(tag) else self._download)(self.machines[name], self._user(person), tag))
 
-    async def pull_past(self, name: str, user: str, tag: str) -> None:
-        if is_image(tag) and self.upstream.current(tag) and self.upstream.answer(_path(tag), basic(user)).status == 200:
+    async def pull_past(self, name: str, person: str, tag: str) -> None:
+        user = self._user(person)
+        if is_image(tag) and self.upstream.current(tag) and self.upstream.answer(_path(tag), login(user)).status == 200:
             self.machines[name].containerd.store(self.upstream.tags[tag])
 
-    async def read(self, name: str, user: str | None, tag: str) -> None:
+    async def read(self, name: str, person: str | None, tag: str) -> None:
         """As a client that knows all digests, and asks only the node. It asks for a model's files through `/blobs`."""
+        user = self._user(person)
         if is_image(tag):
             self._begin(self._read(self.machines[name], user, self.upstream.pushed[tag][-1]))
         else:
@@ -367,6 +399,31 @@ class World:
         """As clients of other content, whose names and records fill the tables."""
         for number in range(7):
             await self._ask(self.machines[name], "GET", f"/blobs/{FILES_URL}/{self.steps_begun}-{number}", {})
+
+    async def pull_with_many_tokens(self, name: str, person: str, tag: str) -> None:
+        """More than a small table of grants takes. A person's own secret stays in use meanwhile."""
+        if not is_image(tag):
+            return
+        machine, user = self.machines[name], self._user(person)
+        image = self.upstream.pushed[tag][-1]
+        self.consent.lose_grants(name, except_for=user)
+        for number in range(SMALL_GRANTS_MAX + 1):
+            if number % (SMALL_GRANTS_MAX // 2 - 1) == 0:
+                await self._get(Visit(self, machine, user), image.path(image.id), user, {})
+            token = f"pod{self.steps_begun}{name}{number}{TOKEN}"
+            self.upstream.users.add(token)
+            await self._ask(machine, "HEAD", f"{image.path(image.id)}?ns={HOST}", {"Authorization": login(token)})
+
+    async def guess_tokens(self, name: str, tag: str) -> None:
+        """More than a small table of refusals takes."""
+        if not is_image(tag):
+            return
+        self.consent.lose_refusals_of_strangers(name)
+        for number in range(SMALL_REFUSALS_MAX + 1):
+            token = f"guess{self.steps_begun}{number}{TOKEN}"
+            self.upstream.expired.add(token)
+            await self._ask(self.machines[name], "HEAD", f"{_path(tag)}?ns={HOST}", {"Authorization": login(token)})
+        self.consent.lose_refusals_of_strangers(name)
 
     async def wait(self, name: str, tag: str) -> None:
         """As `peerd wait` with no time to wait."""
@@ -387,12 +444,12 @@ class World:
             return reply
 
         reply = await from_node(_path(tag), **{"Cache-Control": "max-stale=0"})
-        if reply.status != 200 and (reply := self.upstream.answer(_path(tag), user and basic(user))).status != 200:
+        if reply.status != 200 and (reply := self.upstream.answer(_path(tag), user and login(user))).status != 200:
             reply = await from_node(_path(tag), **{"Cache-Control": "max-stale"})
         if reply.status == 200:
             image = self._image_in(reply, tag)
             for path in map(image.path, machine.parts_of(image)):
-                if 200 not in ((await from_node(path)).status, self.upstream.answer(path, user and basic(user)).status):
+                if 200 not in ((await from_node(path)).status, self.upstream.answer(path, user and login(user)).status):
                     return
             if not visit.process or not visit.process.is_killed:
                 machine.containerd.store(image)
@@ -419,7 +476,7 @@ class World:
 
     async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:
         request = self.consent.begin(visit, user, path)
-        headers = headers | ({"Authorization": basic(user)} if user else {})
+        headers = headers | ({"Authorization": login(user)} if user else {})
         reply = await self._ask(visit.machine, "GET", f"{path}?ns={HOST}", headers)
         self.consent.check(request, reply)
         return reply
@@ -466,7 +523,7 @@ def played(history: History, folder: Path, tried: Counter[str]) -> Violation | N
     assembly._RANDOM.seed(history.seed)
 
     async def play() -> None:
-        await World(history, folder, tried).play()
+        await World(history, folder, tried, defects.found).play()
 
     try:
         with small_tables() if history.has_small_tables else nullcontext(), asyncio.Runner(loop_factory=Loop) as runner:
