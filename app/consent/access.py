@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from app.consent.authorities import BlobAuthority, FileAuthority, Lookups, ManifestAuthority, ResolvedFile
 from app.consent.gate import Gate
-from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
+from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback, NoAnswer, Outages
 from app.consent.repositories import Repositories, full_name
 from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, copied_in, reach_of
 from app.consent.subject import Subject, Version
@@ -77,8 +77,12 @@ class Access:
         self._manifests = manifests
         self._upstream = upstream
         self.registry_hosts = upstream.registry_hosts
-        self.reading, self.at_rest = library.reading, library.at_rest  # For content that `find` has admitted.
-        self.last_seen, self.dated = manifests.last_seen, library.resolver.dated  # They give no consent.
+        # For content that `find` has admitted.
+        self.reading = library.reading
+        self.at_rest = library.at_rest
+        # They give no consent.
+        self.last_seen = manifests.last_seen
+        self.dated = library.resolver.dated
         self._hash = KeyedHash()
         self._sources = Lookups(gate, library, manifests, upstream)
 
@@ -175,7 +179,8 @@ class Access:
         could bring another repository's private layer to containerd.
         """
         if isinstance(digest, Digest):
-            key, is_trusted = ContentKey.of_digest(digest), self._upstream.is_trusted(location.registry)
+            key = ContentKey.of_digest(digest)
+            is_trusted = self._upstream.is_trusted(location.registry)
             if self.gate.mode is Mode.CLUSTER or await self.gate.ledger.admit_copy(
                 key, scope_of(location), location.host, is_trusted=is_trusted
             ):
@@ -266,7 +271,7 @@ class Access:
             except (UpstreamUnavailable, SourceLied) as error:
                 raise NoAnswer(error, is_outage=isinstance(error, UpstreamDown)) from None
 
-        async def last_known() -> Substitute[tuple[Resolution, PeerdError | None]] | None:
+        async def last_known() -> Fallback[tuple[Resolution, PeerdError | None]] | None:
             known = None if staleness is Staleness.NEVER else await self._last_known(location, tag)
             if known is None:
                 return None
@@ -274,7 +279,7 @@ class Access:
             async def serve(reason: PeerdError) -> tuple[Resolution, PeerdError | None]:
                 return known, reason
 
-            return Substitute(serve, staleness is Staleness.IN_OUTAGE, SILENT_IMAGE_SECONDS, is_reusable=False)
+            return Fallback(serve, staleness is Staleness.IN_OUTAGE, SILENT_IMAGE_SECONDS, is_reusable=False)
 
         request = self._hash.of(repr((str(location), location.authorization)))
         return await self.outages.answer(request, location, ask, last_known)
@@ -296,7 +301,8 @@ class Access:
 
     async def _take_back(self, tag: ManifestInRegistry, answer: PeerdError) -> None:
         """Upstream got the client's credential, and this node's if there was none or it was refused."""
-        client, node = Identity(tag.authorization), await self._sources.node_identity(tag)
+        client = Identity(tag.authorization)
+        node = await self._sources.node_identity(tag)
         if reach_of(answer) is Reach.SCOPE:
             for identity in filter(None, {client, node} - {ANONYMOUS}):
                 await self._refuse(tag, identity)
@@ -348,7 +354,8 @@ class Access:
             self._check_registry(location.registry)
             client = Identity(location.authorization)
             identities = [ANONYMOUS, client]
-            scope, is_trusted = scope_of(location), self._upstream.is_trusted(location.registry)
+            scope = scope_of(location)
+            is_trusted = self._upstream.is_trusted(location.registry)
         return Subject(
             location=replace(location, authorization=None),
             scope=scope,

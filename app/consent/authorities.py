@@ -163,7 +163,8 @@ class FileAuthority(Authority[ResolvedFile]):
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
         """See `Authority`."""
-        url, keys = self._location.url, self._library.keys
+        url = self._location.url
+        keys = self._library.keys
         known = await self._library.resolver.last_known(Name.of_url(url), is_here=partial(keys.has_whole, url))
         if known is None:
             return None

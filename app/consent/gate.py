@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from app.concurrency.single_flight import SingleFlight
 from app.consent.ledger import Ledger, grantee_in
 from app.consent.memory import ConsentMemory, Granted
-from app.consent.outages import SILENT_IMAGE_SECONDS, NoAnswer, Outages, Substitute
+from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback, NoAnswer, Outages
 from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Reach, Record, Report, Verdict, reach_of
 from app.consent.subject import Authority, Inconclusive, Kept, StaleKind, Subject, Version
 from app.content.key import ContentKey
@@ -96,7 +96,7 @@ class Gate:
             self._memory.request(subject, subject.client),
             subject.location,
             partial(self._ask_all, subject, authority),
-            partial(self._substitute, subject, authority),
+            partial(self._fallback, subject, authority),
         )
 
     async def public_size(self, subject: Subject[T], authority: Authority[T], delegate: Delegate) -> int | None:
@@ -291,7 +291,7 @@ class Gate:
     async def _take_back(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, answer: PeerdError
     ) -> None:
-        """End what a credential was granted on any node, as far as an answer reaches that is no consent."""
+        """Record that upstream has not accepted a credential. `reach_of` its answer says which grants stop counting."""
         reach = reach_of(answer)
         if identity == ANONYMOUS:
             return
@@ -307,7 +307,8 @@ class Gate:
             return
         await self.refuse(subject, identity, reach, version.key)
         # Clients can make up any number of requests, so only those that had consent cost a holder's check.
-        location, is_missing = subject.location, reach is Reach.CONTENT_UNLESS_DELETED
+        location = subject.location
+        is_missing = reach is Reach.CONTENT_UNLESS_DELETED
         if (
             is_missing
             and isinstance(location, BlobInRegistry | ManifestInRegistry)
@@ -339,39 +340,38 @@ class Gate:
 
     # Without an answer
 
-    async def _substitute(self, subject: Subject[T], authority: Authority[T]) -> Substitute[Version[T]] | None:
+    async def _fallback(self, subject: Subject[T], authority: Authority[T]) -> Fallback[Version[T]] | None:
         """What the client gets if upstream does not answer: the version that needs the least evidence of an outage."""
-        found: list[Substitute[Version[T]]] = []
+        found: list[Fallback[Version[T]]] = []
         reports: dict[ContentKey, Report] = {}
         silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
-            answer = self._memory.get(subject, identity) if subject.fixed is None else None
-            was_missing = identity == ANONYMOUS and isinstance(answer, ContentUnknown)
-            if isinstance(answer, PeerdError) and not was_missing:
-                continue
-            version = subject.fixed or await authority.last_known(identity)
+            version = subject.fixed or await self._last_known(subject, authority, identity)
             if version is None or (key := version.key) is None:
                 continue
-            if was_missing and self._memory.get(subject, identity, version.age_seconds) is not None:
-                continue  # No node has seen it since the 404.
             reports[key] = reports.get(key) or await self._report(subject, key)
             is_deleted = self.kept.is_deleted(key, subject.scope)
             if verdict := await self._verdict(subject, identity, version, reports[key], is_deleted=is_deleted):
                 serve = partial(self._serve, subject, authority, identity, version, verdict)
-                found.append(Substitute(serve, verdict.needs_outage, silent_seconds))
+                found.append(Fallback(serve, verdict.needs_outage, silent_seconds))
                 if not verdict.needs_outage:
                     return found[-1]
         if subject.is_open_in_outage and subject.fixed is not None:
             serve = partial(self._serve, subject, authority, ANONYMOUS, subject.fixed, Verdict())
-            found.append(Substitute(serve, needs_outage=True))
+            found.append(Fallback(serve, needs_outage=True))
         scopes = [self.ledger.record(subject.scope), *(report.scope for report in reports.values())]
-        if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
-            found.append(
-                Substitute(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
-            )
-        if (seconds := subject.timeout_seconds) is not None:
-            found.append(Substitute(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False))
-        return found[0] if found else None
+        return found[0] if found else _error_as_fallback(subject, scopes, silent_seconds)
+
+    async def _last_known(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T] | None:
+        """The last version of a name that nodes know for an identity, unless upstream has denied it since."""
+        answer = self._memory.get(subject, identity)
+        was_missing = identity == ANONYMOUS and isinstance(answer, ContentUnknown)
+        if isinstance(answer, PeerdError) and not was_missing:
+            return None
+        version = await authority.last_known(identity)
+        if version is not None and was_missing and self._memory.get(subject, identity, version.age_seconds) is not None:
+            return None  # No node has seen it since the 404.
+        return version
 
     async def _report(self, subject: Subject[Any], key: ContentKey) -> Report:
         return await self.ledger.report(key, subject.scope, subject.location.host)
@@ -430,6 +430,17 @@ def _public(subject: Subject[T], fixed: Version[T], record: Record) -> Version[T
     """Content with a digest, if the record has consent for anonymous requests in the subject's scope."""
     grantee = next((one for one in (PUBLIC, grantee_in(subject.scope)) if one in record.grants), None)
     return None if grantee is None else replace(fixed, size=record.grants[grantee])
+
+
+def _error_as_fallback(
+    subject: Subject[T], scopes: Iterable[Record], silent_seconds: float
+) -> Fallback[Version[T]] | None:
+    """For a client that gets no version: upstream's challenge, or a failure once the subject's time is up."""
+    if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
+        return Fallback(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
+    if (seconds := subject.timeout_seconds) is not None:
+        return Fallback(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False)
+    return None
 
 
 async def _fail(reason: PeerdError) -> T:

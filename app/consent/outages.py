@@ -20,15 +20,19 @@ from app.errors import PeerdError, UpstreamUnavailable, anew, without_frames
 
 T = TypeVar("T")
 
-SUSPICION_SECONDS, PROBE_SECONDS = 1.0, 2.0
-"""How long to wait for an answer before the host is probed, and then for the probe. Together they are less than
-`--mirror-timeout`, so that pulls work if packets to the registry are dropped."""
+SUSPICION_SECONDS = 1.0
+"""How long to wait for an answer before the host is probed."""
+
+PROBE_SECONDS = 2.0
+"""How long to wait for the probe. Both times together are less than `--mirror-timeout`, so that pulls work if packets
+to the registry are dropped."""
 
 LATE_SUSPICION_SECONDS = 7.0
 """The first of these grows up to this while peers respond late. The answer then waits for them, and not for upstream.
-The search for a substitute would connect to several more, from all nodes of a crowd at once."""
+The search for a fallback would connect to several more, from all nodes of a crowd at once."""
 
-KNOWN_SUSPICION_SECONDS, KNOWN_PROBE_SECONDS = 0.05, 0.5
+KNOWN_SUSPICION_SECONDS = 0.05
+KNOWN_PROBE_SECONDS = 0.5
 """Both times for a host that has just been found down."""
 
 KNOWN_SECONDS = 60.0
@@ -41,12 +45,15 @@ SILENT_IMAGE_SECONDS = 4.0
 """The same for tags and digests: less than `--mirror-timeout`."""
 
 REUSE_SECONDS = 5.0
-"""How long at most a substitute is served without asking upstream again."""
+"""How long at most a fallback is served without asking upstream again."""
 
 REMEMBERED_MAX = 4096
 
-BACKGROUND_MAX, BACKGROUND_SECONDS = 256, 40.0
-"""How many requests continue without a client, and for how long. Only those to model hubs have a longer time-out."""
+BACKGROUND_MAX = 256
+"""How many requests continue without a client."""
+
+BACKGROUND_SECONDS = 40.0
+"""How long a request continues without a client. Only those to model hubs have a longer time-out."""
 
 
 class NoAnswer(Exception):
@@ -59,7 +66,7 @@ class NoAnswer(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Substitute(Generic[T]):
+class Fallback(Generic[T]):
     """What can be served without upstream's answer.
 
     Attributes:
@@ -76,12 +83,12 @@ class Substitute(Generic[T]):
 
 
 class Outages:
-    """Races requests to upstream against their substitutes.
+    """Races requests to upstream against their fallbacks.
 
     Args:
         is_down: whether the upstream of a location has an outage, found out within the given seconds.
         tasks: owns the requests.
-        ttl_seconds: limits the reuse of a substitute.
+        ttl_seconds: limits the reuse of a fallback.
         clock: in seconds.
         peer_delay: how many seconds a live peer may currently need to respond.
     """
@@ -93,7 +100,7 @@ class Outages:
         tasks: Tasks,
         ttl_seconds: float,
         clock: Callable[[], float],
-        peer_delay: Callable[[], float] = float,
+        peer_delay: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._peer_delay = peer_delay
         self._is_down = is_down
@@ -102,7 +109,7 @@ class Outages:
         self._down_hosts: TTLCache[str, bool] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
         # Requests that recently timed out, and whether that was an outage.
         self._hung: TTLCache[Hashable, bool] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
-        self._served: TTLCache[Hashable, tuple[Substitute[Any], PeerdError]] = TTLCache(
+        self._served: TTLCache[Hashable, tuple[Fallback[Any], PeerdError]] = TTLCache(
             REMEMBERED_MAX, min(REUSE_SECONDS, ttl_seconds), clock
         )
         self._without_client = 0
@@ -112,37 +119,37 @@ class Outages:
         request: Hashable,
         location: Requested,
         ask: Callable[[], Awaitable[T]],
-        find_substitute: Callable[[], Coroutine[Any, Any, Substitute[T] | None]],
+        find_fallback: Callable[[], Coroutine[Any, Any, Fallback[T] | None]],
     ) -> T:
-        """The result of `ask`, or else of its substitute.
+        """The result of `ask`, or else of its fallback.
 
-        `request` identifies what is asked, with the credential. `ask` raises NoAnswer if a substitute may be served;
+        `request` identifies what is asked, with the credential. `ask` raises NoAnswer if a fallback may be served;
         without one, the error within it is raised.
         """
-        substitute: Substitute[T] | None
+        fallback: Fallback[T] | None
         if (served := self._served.get(request)) is not None:
-            substitute, reason = served
+            fallback, reason = served
         else:
             asking = asyncio.get_running_loop().create_task(self._ask(request, location, ask), name=f"ask {location}")
             asking.add_done_callback(mark_retrieved)
             try:
-                if (given_up := await self._give_up(asking, request, location, find_substitute)) is None:
+                if (given_up := await self._give_up(asking, request, location, find_fallback)) is None:
                     return await asyncio.shield(asking)
-                substitute, reason = given_up
+                fallback, reason = given_up
             except NoAnswer as failure:
                 reason = without_frames(without_frames(failure).error)
-                substitute = await find_substitute()
-                if substitute is None or (
-                    substitute.needs_outage and not (failure.is_outage or await self._probe(location))
+                fallback = await find_fallback()
+                if fallback is None or (
+                    fallback.needs_outage and not (failure.is_outage or await self._probe(location))
                 ):
                     raise anew(reason) from None
             finally:
                 self._continue(asking)
-            if substitute.is_reusable:
-                self._served[request] = (substitute, reason)
+            if fallback.is_reusable:
+                self._served[request] = (fallback, reason)
                 # It refers to the client's credential, and cachetools deletes expired entries only at the next write.
                 asyncio.get_running_loop().call_later(self._served.ttl + 0.1, self._served.expire)
-        return await substitute.serve(reason)
+        return await fallback.serve(reason)
 
     async def _ask(self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]]) -> T:
         began = self._clock()
@@ -172,22 +179,23 @@ class Outages:
         asking: asyncio.Task[T],
         request: Hashable,
         location: Requested,
-        find_substitute: Callable[[], Coroutine[Any, Any, Substitute[T] | None]],
-    ) -> tuple[Substitute[T], PeerdError] | None:
-        """The substitute and the reason for it, if it is to be served before `asking` ends."""
-        began, is_known = self._clock(), self._down_hosts.get(location.host)
+        find_fallback: Callable[[], Coroutine[Any, Any, Fallback[T] | None]],
+    ) -> tuple[Fallback[T], PeerdError] | None:
+        """The fallback and the reason for it, if it is to be served before `asking` ends."""
+        began = self._clock()
+        is_known = self._down_hosts.get(location.host)
         seconds = min(SUSPICION_SECONDS + self._peer_delay(), LATE_SUSPICION_SECONDS)
         await asyncio.wait({asking}, timeout=KNOWN_SUSPICION_SECONDS if is_known else seconds)
-        if asking.done() or (substitute := await _unless_done(asking, find_substitute())) is None:
+        if asking.done() or (fallback := await _unless_done(asking, find_fallback())) is None:
             return None
         # A server that accepts connections and hangs is only known to be down after a request has timed out.
         was_outage = None if is_known else self._hung.get(request)
-        if substitute.needs_outage:
+        if fallback.needs_outage:
             if not (was_outage or await self._probe(location)):
                 return None
         elif was_outage is None and not await self._probe(location):
-            await asyncio.wait({asking}, timeout=began + substitute.silent_seconds - self._clock())
-        return None if asking.done() else (substitute, UpstreamUnavailable(f"{location.host} does not answer"))
+            await asyncio.wait({asking}, timeout=began + fallback.silent_seconds - self._clock())
+        return None if asking.done() else (fallback, UpstreamUnavailable(f"{location.host} does not answer"))
 
     async def _probe(self, location: Requested) -> bool:
         seconds = KNOWN_PROBE_SECONDS if self._down_hosts.get(location.host) else PROBE_SECONDS
@@ -216,7 +224,7 @@ class Outages:
 
 async def _unless_done(asking: asyncio.Task[Any], search: Coroutine[Any, Any, T]) -> T | None:
     """The result of `search`, or None as soon as `asking` has ended. A search may wait long for overloaded nodes."""
-    searching = asyncio.get_running_loop().create_task(search, name="find a substitute")
+    searching = asyncio.get_running_loop().create_task(search, name="find a fallback")
     searching.add_done_callback(mark_retrieved)
     try:
         await asyncio.wait({asking, searching}, return_when=asyncio.FIRST_COMPLETED)

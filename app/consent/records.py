@@ -51,7 +51,8 @@ class Records:
         self._cache = cache
         self._images = images
         self._table = Table(cache.layout.consents(), cache.layout.consent)
-        self._limit = self._next_trim = limit
+        self._limit = limit
+        self._next_trim = limit
         self._latest: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
         self._unsaved: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
         self.refusals = Refusals(cache.layout.refusals)
@@ -86,7 +87,8 @@ class Records:
         """Replace a record. This also saves those that the disk has refused before."""
         old = self._stored(_identity(subject))
         if is_new := record != old or list(record.grants) != list(old.grants):
-            self._latest[_identity(subject)] = self._unsaved[_identity(subject)] = record
+            self._latest[_identity(subject)] = record
+            self._unsaved[_identity(subject)] = record
         try:
             while (identity := next(iter(self._unsaved), None)) is not None:
                 self._table.write(identity, self._unsaved[identity].model_dump_json(exclude_defaults=True))
@@ -107,7 +109,8 @@ class Records:
             for image in images
             if digest in image.blobs
         ]
-        record, is_from_host = self.get(key), any(self._is_from(one, host) for one in keys)
+        record = self.get(key)
+        is_from_host = any(self._is_from(one, host) for one in keys)
         # Nodes before 0.4.0 take a cached copy for open unless it is reported as private.
         is_unknown = (is_from_host and not record.grants) or not all(is_open for _, is_open in holding)
         return Report(
@@ -150,7 +153,8 @@ class Refusals:
 
     def __init__(self, folder: Path, limit: int = REFUSALS_MAX) -> None:
         self._limit = limit
-        self._others, self._accepted = folder / "others", folder / "accepted"
+        self._others = folder / "others"
+        self._accepted = folder / "accepted"
         self._oldest_first: dict[Path, dict[str, None]] = {self._others: {}, self._accepted: {}}
         for place, marks in self._oldest_first.items():
             with suppress(OSError):

@@ -12,8 +12,11 @@ from app.errors import PeerdError, UpstreamRefused
 
 T = TypeVar("T")
 
-REFUSED_SECONDS, PUBLIC_SECONDS = 30.0, 3600.0
-"""How long a refusal is repeated, and how long public content is served in an outage."""
+REFUSED_SECONDS = 30.0
+"""How long a refusal is repeated."""
+
+PUBLIC_SECONDS = 3600.0
+"""How long public content is served in an outage."""
 
 
 class StrictGate(Gate):

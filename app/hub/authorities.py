@@ -50,7 +50,8 @@ class RepositoryAuthority(Authority[Listed]):
 
     async def ask(self, identity: Identity) -> Version[Listed]:
         """See `Authority`. Raises Unlisted if only the single request can tell."""
-        credential, is_private = identity.authorization, identity != ANONYMOUS
+        credential = identity.authorization
+        is_private = identity != ANONYMOUS
         try:
             pinned = await self._memory.at_commit(self._target, credential)
             listing, found = await self._memory.listing(pinned, credential)

@@ -65,7 +65,8 @@ class HubFiles:
         """Find a file, and label it with its model. A private model has no name with any value of `--consent`."""
         found = await self._find(file)
         if found.entry is not None and not file.is_private:
-            model, meta = f"{self._name}://{file.target.repository}@{file.target.revision}", found.entry.meta
+            model = f"{self._name}://{file.target.repository}@{file.target.revision}"
+            meta = found.entry.meta
             self._labels.add(Label("model", model, meta.content_id, meta.size), is_anonymous=True)
         return found
 
@@ -99,13 +100,15 @@ class HubFiles:
             return False
         if (known := self._git_hashes.get(digest)) is None:
             try:
-                known = self._git_hashes[digest] = await self._git_hash(await self._find(file), listed)
+                known = await self._git_hash(await self._find(file), listed)
             except (PeerdError, OSError, EOFError):
                 return False
+            self._git_hashes[digest] = known
         return known == listed.etag
 
     async def _git_hash(self, found: Found, listed: ListedFile) -> str:
-        hashed, at_nodes = listed.git_hash(), replace(found, content=replace(found.content, location=None))
+        hashed = listed.git_hash()
+        at_nodes = replace(found, content=replace(found.content, location=None))
 
         def add(part: Slice) -> None:
             for piece in pieces_of(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):

@@ -126,7 +126,8 @@ class Hub:
             return (await self._admit(target, authorization)).file
 
         await self._admit(tree.description, authorization)
-        page, files = tree, []
+        page = tree
+        files = []
         for _ in range(PAGES_MAX):
             admitted = await self._admit(page, authorization)
             async with self.memory.streamed(admitted.stored) as listed:

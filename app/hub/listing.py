@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 LISTING_TYPE = "application/vnd.peerd.hub-listing"
 
-ENTRIES_MAX, LISTING_BYTES_MAX = 5000, 4 << 20
+ENTRIES_MAX = 5000
+LISTING_BYTES_MAX = 4 << 20
 """Larger repositories get no listing, because a client's first request waits for it. The hub sends 1000 entries a
 page."""
 
@@ -103,14 +104,16 @@ class Listing:
 
     def tree(self, target: Target) -> HubResponse:
         """A page of the entries in a directory. `target` names the commit."""
-        options, directory = target.options, target.path.strip("/")
+        options = target.options
+        directory = target.path.strip("/")
         prefix = f"{directory}/" if directory else ""
         entries = [entry for path, entry in self._entries.items() if path.startswith(prefix)]
         if directory and not entries:
             return HubResponse.of_missing(target.revision)
         if not is_set(options, "recursive"):
             entries = [entry for entry in entries if "/" not in entry["path"].removeprefix(prefix)]
-        cursor, limit = _CURSOR.fullmatch(options.get("cursor", "")), _LIMIT.fullmatch(options.get("limit", ""))
+        cursor = _CURSOR.fullmatch(options.get("cursor", ""))
+        limit = _LIMIT.fullmatch(options.get("limit", ""))
         start = int(cursor[1]) if cursor else 0
         stop = start + min(int(limit[0]) if limit else _PAGE_ENTRIES, _PAGE_ENTRIES)
         following = f"{str(target).partition('?')[0]}?{urlencode({**options, 'cursor': f'peerd-{stop}'})}"

@@ -108,7 +108,8 @@ class HubMemory:
             if commit is not None:
                 if self._resolver.remembered(self._name("listing", commit.tree, is_private=is_private)):
                     return False
-                has_response |= bool(self._resolver.remembered(self._name("response", commit, is_private=is_private)))
+                if self._resolver.remembered(self._name("response", commit, is_private=is_private)):
+                    has_response = True
         return has_response
 
     # Commits
@@ -177,13 +178,15 @@ class HubMemory:
         if (listing := self._listings.get(found.digest)) is not None or entry is None:
             return listing
         try:
-            listing = self._listings[found.digest] = Listing(parsed(bytes_of(entry)))
+            listing = Listing(parsed(bytes_of(entry)))
         except ValueError:
             return None
+        self._listings[found.digest] = listing
         return listing
 
     async def _listing(self, target: Target, credential: str | None, delegate: Delegate) -> Resolution:
-        tree, is_private = target.tree, credential is not None
+        tree = target.tree
+        is_private = credential is not None
         request_hash = self._hash.of(repr((str(tree), credential)))
         if (kind := self._unlisted.get(request_hash)) is not None:
             raise kind("the hub has recently given this credential no list of files")
@@ -310,10 +313,8 @@ class HubMemory:
             found = self._resolver.remembered(name) or self._resolver.remembered(Name.of_kept(name))
             if found is None or (digest := found.digest) is None:
                 continue
-            key, remembered = (
-                self._key(digest, is_private=is_private),
-                self._files.get(digest, self._listings.get(digest)),
-            )
+            key = self._key(digest, is_private=is_private)
+            remembered = self._files.get(digest, self._listings.get(digest))
             if self._cache.get(key) is None and remembered is not None:  # Other nodes cannot get it from memory.
                 self._keep(remembered.to_bytes(), found.media_type or MEDIA_TYPE, is_private=is_private)
             if (entry := self._cache.get(key)) is not None and entry.whole:

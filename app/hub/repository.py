@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from app.consent.access import Access
-from app.consent.outages import NoAnswer, Substitute
+from app.consent.outages import Fallback, NoAnswer
 from app.content.location import FileAtUrl
 from app.content.names import Resolution
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamUnavailable
@@ -89,7 +89,7 @@ class Repository:
             # The branches may be older than the commit.
             return known[0] if known and not target.is_refs else Stored(await self._derived(target))
 
-        async def substitute() -> Substitute[Stored]:
+        async def fallback() -> Fallback[Stored]:
             known = await self.memory.last_response(target, is_private=self.version.is_private)
 
             async def serve(reason: PeerdError) -> Stored:
@@ -97,10 +97,10 @@ class Repository:
                 self.access.gate.served_stale("model", location, age_seconds, reason)
                 return await without_hub(known)
 
-            return Substitute(serve, needs_outage=known is None, is_reusable=False)
+            return Fallback(serve, needs_outage=known is None, is_reusable=False)
 
         if self.version.is_current:
-            return await self.access.outages.answer((location.url, self.version.is_private), location, ask, substitute)
+            return await self.access.outages.answer((location.url, self.version.is_private), location, ask, fallback)
         return await without_hub(await self.memory.last_response(target, is_private=self.version.is_private))
 
     async def _derived(self, target: Target) -> HubResponse:

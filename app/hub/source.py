@@ -86,11 +86,16 @@ class HubSource:
             Unlisted: the hub has no usable list, it is too long, or no file shows who has access.
             NeedsNoToken: see there.
         """
-        listing, size, is_checked, page = Listing([]), 0, False, tree
+        listing = Listing([])
+        size = 0
+        is_checked = False
+        page = tree
         while True:
             response = await self._list(page, authorization)
             try:
-                count, listing, size = len(listing), listing + Listing(parsed(response.body)), size + len(response.body)
+                count = len(listing)
+                listing = listing + Listing(parsed(response.body))
+                size = size + len(response.body)
             except ValueError as error:
                 raise Unlisted(f"{tree} is not a list of files") from error
             if not is_checked and listing.sample is not None:
@@ -141,7 +146,8 @@ class HubSource:
             if response.status == 404 and response.headers.get("x-error-code") in (None, "EntryNotFound"):
                 return response, None
             raise HubRefused(response)
-        etag, size = _etag(answer.headers), _size(answer.headers)
+        etag = _etag(answer.headers)
+        size = _size(answer.headers)
         # A mirror may pass on the ETag of the hub's storage, which looks like a SHA-256 but is another hash.
         if "X-Linked-Etag" in answer.headers and _SHA256.fullmatch(etag):
             return HubResponse.of_file(target.revision, etag, size, Digest("sha256", etag)), None

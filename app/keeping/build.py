@@ -46,7 +46,9 @@ class Keeping:
         *,
         tasks: Tasks,
     ) -> None:
-        self._settings, self._others, self._upstream = settings, others, upstream
+        self._settings = settings
+        self._others = others
+        self._upstream = upstream
         kept = KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace)
         self.versions = KeptVersions(kept, others, upstream, core.manifests)
         holdings.follow_names(core.resolver.set_kept)
@@ -67,7 +69,9 @@ class Keeping:
         rng: random.Random,
     ) -> Overview:
         """Pursue this node's goals until `tasks` end."""
-        settings, kept, access = self._settings, self.versions.list, consent.own_access
+        settings = self._settings
+        kept = self.versions.list
+        access = consent.own_access
         sources: list[GoalSource] = [self._next] if settings.prepare else []
         fetcher = Fetcher(settings, puller, self.versions, access, self._upstream)
         if settings.keep_file is None:

@@ -78,7 +78,8 @@ def parse_list(text: bytes) -> tuple[tuple[ListEntry, ...], str | None]:
         return (), None
     if not isinstance(written, list) or len(written) > ENTRIES_MAX:
         raise ValueError(f"expected the key {KEEP_KEY} with a list of at most {ENTRIES_MAX} entries")
-    entries, faults = [], []
+    entries = []
+    faults = []
     for number, one in enumerate(written, 1):
         try:
             entries.append(_entry(one))

@@ -12,8 +12,11 @@ from peerd_gossip import Gossip, MemberState, key_hash
 
 KEYS_PER_FACT = 6
 
-SETTLE_SECONDS, ALONE_SECONDS = 2.0, 15.0
-"""How long after its start a node does not rely on its list of members: if it has found others, and if it has not."""
+SETTLE_SECONDS = 2.0
+"""How long after its start a node does not rely on its list of members."""
+
+ALONE_SECONDS = 15.0
+"""The same, if it has found no other node."""
 
 FILTERS_SECONDS_MAX = 60.0
 """How long it waits for the filters of all members."""
@@ -49,7 +52,8 @@ class Facts:
 
     def publish(self, topic: str, facts: Iterable[str]) -> None:
         """Replace this node's statements about a topic."""
-        before, self._own[topic] = self._own.get(topic, frozenset()), frozenset(facts)
+        before = self._own.get(topic, frozenset())
+        self._own[topic] = frozenset(facts)
         self._listener.gone([key for fact in before - self._own[topic] for key in _keys(fact)])
         self._listener.held([key for fact in self._own[topic] - before for key in _keys(fact)])
 

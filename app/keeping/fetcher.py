@@ -7,12 +7,12 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from app.calls.documents import PullInstruction
 from app.consent.access import Access, Staleness
 from app.content.digest import Digest
-from app.content.location import FileAtUrl
+from app.content.location import FileAtUrl, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference, ModelReference, full_text
 from app.errors import (
@@ -30,15 +30,18 @@ from app.hub.target import parse_target
 from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holding
 from app.keeping.kept_list import POLL_SECONDS
-from app.keeping.rules import Sighting, version_to_keep
+from app.keeping.rules import SeenVersion, version_to_keep
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller, PullJob, Via
 from app.settings import Settings
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
 
-PARALLEL_GOALS, TURN_SECONDS = 2, 20.0
-"""How many downloads begin together, and for how long each holds up the others at most."""
+PARALLEL_GOALS = 2
+"""How many downloads begin together."""
+
+TURN_SECONDS = 20.0
+"""How long a download holds up the others at most."""
 
 PARTS_INTERVALS = 10
 """At each of these many checks, one holder of each platform asks upstream for all parts of an image."""
@@ -47,6 +50,26 @@ _OUTAGES = (UpstreamUnavailable, SourceLied)
 
 UPSTREAM_SECONDS = 5.0
 """How long to wait for upstream while the disk is short."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    """What a request to upstream about a goal has led to.
+
+    Attributes:
+        wanted: the version to keep; None if only the download can tell.
+        failure: why upstream has named no version.
+        is_lost: whether that is because it is down or has deleted the content, and not because it refuses this node.
+    """
+
+    wanted: SeenVersion | None
+    failure: PeerdError | None = None
+    is_lost: bool = False
+
+    @property
+    def via(self) -> Via:
+        """Lost content is copied from other nodes."""
+        return Via.COPY if self.is_lost else Via.ANY
 
 
 class Fetcher:
@@ -77,38 +100,55 @@ class Fetcher:
 
         A refusal is raised even if the content is here, because clients are refused too.
         """
-        goal, holdings = progress.goal, self._holdings
-        holdings.save()
+        goal = progress.goal
+        self._holdings.save()
         self._upgrade(goal)
-        wanted, failure, was_available = None, None, progress.upstream == "available"
-        try:
-            wanted, progress.upstream = await self._current(progress), "available"
-        except PeerdError as error:
-            failure = error
-        # In an outage, the gate names a file's kept version. If it does not, clients cannot get the file either.
-        is_lost = isinstance(failure, _OUTAGES) and not isinstance(goal.reference, FileReference)
-        if failure is not None and isinstance(goal.reference, ImageReference):
-            wanted, is_lost = await self._without_upstream(progress, goal.reference, failure)
-        elif failure is not None:
-            progress.upstream = "unavailable"
-        held = holdings.get(goal.id)
-        if is_held := held is not None and (wanted is None or wanted.version == held.version):
-            holdings.update(goal.id, is_deleted=progress.upstream == "deleted", seen_at=wanted.seen_at if wanted else 0)
+        was_available = progress.upstream == "available"
+        answer = await self._ask_upstream(progress)
+        wanted = answer.wanted
+        held = self._holdings.get(goal.id)
+        is_held = held is not None and (wanted is None or wanted.version == held.version)
+        if is_held:
+            seen_at = wanted.seen_at if wanted else 0.0
+            self._holdings.update(goal.id, is_deleted=progress.upstream == "deleted", seen_at=seen_at)
         if not progress.is_hashed:
-            await holdings.hash(goal.id)
+            await self._holdings.hash(goal.id)
             progress.is_hashed = True
-        via = Via.COPY if is_lost else Via.ANY
-        whole = holdings.whole(goal.id) if is_held else None
-        # A copy that was made without upstream lacks its consent. A refused node cannot check more.
-        is_trusted = (progress.is_checked and was_available) if failure is None else progress.is_checked or not is_lost
-        if whole is None or not (is_trusted or await self._is_complete(goal, whole, via)):
-            progress.is_checked &= not is_held
-            await self._download(progress, wanted, via)
+        if not is_held:
+            await self._download(progress, wanted, answer.via)
+        elif not await self._is_intact(progress, answer, was_available=was_available):
+            progress.is_checked = False
+            await self._download(progress, wanted, answer.via)
         progress.is_checked = True
-        if failure is not None and not is_lost:
-            raise failure
-        if (held := holdings.get(goal.id)) is not None:
+        if answer.failure is not None and not answer.is_lost:
+            raise answer.failure
+        if (held := self._holdings.get(goal.id)) is not None:
             await self._check_usable(progress, held)
+
+    async def _ask_upstream(self, progress: Progress) -> _Answer:
+        """Find the version to keep, and set `progress.upstream`. Raises PeerdError if no node knows an image's."""
+        reference = progress.goal.reference
+        try:
+            wanted = await self._current(progress)
+        except PeerdError as failure:
+            if isinstance(reference, ImageReference):
+                return await self._without_upstream(progress, reference, failure)
+            progress.upstream = "unavailable"
+            # In an outage, the gate names a file's kept version. If it does not, clients cannot get the file either.
+            is_lost = isinstance(failure, _OUTAGES) and not isinstance(reference, FileReference)
+            return _Answer(None, failure, is_lost=is_lost)
+        progress.upstream = "available"
+        return _Answer(wanted)
+
+    async def _is_intact(self, progress: Progress, answer: _Answer, *, was_available: bool) -> bool:
+        """Whether the version that this node holds needs no download."""
+        if (whole := self._holdings.whole(progress.goal.id)) is None:
+            return False
+        if answer.failure is None:
+            needs_check = not (progress.is_checked and was_available)  # A copy made without upstream lacks its consent.
+        else:
+            needs_check = answer.is_lost and not progress.is_checked  # A refused node cannot check more.
+        return not needs_check or await self._is_complete(progress.goal, whole, answer.via)
 
     async def _check_usable(self, progress: Progress, held: Holding) -> None:
         """Raise ContentError if a complete copy would be of no use to a pull, now or after a restart."""
@@ -116,7 +156,8 @@ class Fetcher:
         if not self._holdings.is_saved(goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
         if isinstance(image := goal.reference, ImageReference):
-            parts, is_alone = list(map(Digest.parse, held.parts)), progress.upstream != "available"
+            parts = list(map(Digest.parse, held.parts))
+            is_alone = progress.upstream != "available"
             if is_alone and not self._access.is_readable(image.location, parts):
                 await self._access.inherit_grants(image.location, parts)
             await self._access.renew_grants(image.location, parts, inherits=is_alone)
@@ -130,7 +171,7 @@ class Fetcher:
         if (held := self._holdings.get(goal.id)) is not None and held.subject is None:
             if isinstance(image := goal.reference, ImageReference):
                 self._access.claim_own_download(image.location, map(Digest.parse, held.parts))
-            self._holdings.describe(goal.id, goal.subject, _names(goal, Sighting(held.version, held.seen_at), {}))
+            self._holdings.describe(goal.id, goal.subject, _names(goal, SeenVersion(held.version, held.seen_at), {}))
 
     async def follow_passwords(self, interval_seconds: float) -> None:
         """Note this node's password for each listed repository, also if it is no holder. Runs until cancelled."""
@@ -157,30 +198,33 @@ class Fetcher:
         is_same = not plan.errors and plan.parts == held.parts
         return is_same and self._access.is_readable(image.location, map(Digest.parse, held.parts))
 
-    async def _current(self, progress: Progress) -> Sighting | None:
+    async def _current(self, progress: Progress) -> SeenVersion | None:
         """The version that upstream has; None if only the download can tell."""
-        goal, held, now = progress.goal, self._holdings.get(progress.goal.id), time.time()
+        goal = progress.goal
+        held = self._holdings.get(progress.goal.id)
+        now = time.time()
         match reference := goal.reference:
             case ImageReference(digest=None):
                 found = await self._access.find_manifest(reference.location, Staleness.NEVER)
                 await self._check_parts(progress, reference, str(found.digest))
-                return Sighting(str(found.digest), found.seen_at)
+                return SeenVersion(str(found.digest), found.seen_at)
             case ImageReference():  # It cannot change, so one node is enough to notice its deletion.
                 is_in_doubt = held is None or held.is_deleted or progress.failures or progress.upstream != "available"
                 if self._pull_through and (is_in_doubt or self._versions.list.is_first_holder(goal)):
                     await self._upstream.manifest_stat(reference.location)
                 await self._check_parts(progress, reference, str(reference.digest))
-                return Sighting(str(reference.digest), now)
+                return SeenVersion(str(reference.digest), now)
             case FileReference() if held is not None:
-                return Sighting(await self._puller.file_id(reference), now)
+                return SeenVersion(await self._puller.file_id(reference), now)
             case ModelReference() if held is not None and (tree := parse_target(reference.files)) is not None:
                 token = await self._token(reference) if held.is_private else None
-                return Sighting(await self._hub(reference).commit(tree, token), now)
+                return SeenVersion(await self._hub(reference).commit(tree, token), now)
         return None
 
     async def _check_parts(self, progress: Progress, image: ImageReference, version: str) -> None:
         """Raise ContentUnknown if upstream still names the version that this node has, but lacks a part of it."""
-        goal, kept = progress.goal, self._versions.list
+        goal = progress.goal
+        kept = self._versions.list
         if not self._pull_through or (held := self._holdings.get(goal.id)) is None or held.version != version:
             return
         progress.checks += 1
@@ -188,36 +232,45 @@ class Fetcher:
         if is_due or held.is_deleted or self._versions.is_deleted_somewhere(image, held):
             await self._versions.check_parts(image, version)
 
-    async def _without_upstream(
-        self, progress: Progress, image: ImageReference, failure: PeerdError
-    ) -> tuple[Sighting, bool]:
-        """The version to keep, and whether upstream has lost it or is down, rather than refusing this node.
-
-        Raises `failure` if no node knows a version.
-        """
-        goal, held = progress.goal, self._holdings.get(progress.goal.id)
+    async def _without_upstream(self, progress: Progress, image: ImageReference, failure: PeerdError) -> _Answer:
+        """The version of an image that upstream does not name. Raises `failure` if no node knows one."""
+        goal = progress.goal
+        held = self._holdings.get(goal.id)
         is_missing = isinstance(failure, ContentUnknown) and self._pull_through
-        is_down = isinstance(failure, _OUTAGES)
-        kept = [Sighting(str(image.digest), 0.0)] if image.digest else await self._versions.of_holders(goal)
-        if held is not None and not progress.failures:  # A damaged copy may be repaired from containerd.
-            kept.append(Sighting(held.version, held.seen_at))
-        known = await self._access.last_seen(image.location) if not kept and (is_missing or is_down) else None
-        seen = Sighting(str(known.digest), known.seen_at) if known else None
-        if (wanted := version_to_keep(kept, seen)) is None:
+        may_be_lost = is_missing or isinstance(failure, _OUTAGES)
+        if (wanted := await self._known_version(progress, image, may_be_lost=may_be_lost)) is None:
             progress.upstream = "deleted" if is_missing else "unavailable"
             raise failure
         pinned = replace(image, digest=Digest.parse(wanted.version)).location
-        is_lost = (is_missing or is_down) and await self._access.may_keep(pinned, is_missing=is_missing)
-        if is_lost and is_missing and held is None:  # Upstream may hide it from this node alone.
-            is_lost = not await self._versions.is_at_upstream(pinned)
-        if is_lost and is_missing:
-            await self._access.record_login(pinned)
+        is_lost = may_be_lost and await self._is_lost(pinned, is_missing=is_missing, is_held=held is not None)
         was_deleted = (held is not None and held.is_deleted) or self._holdings.is_deleted(goal.subject, wanted.version)
         is_deleted = is_lost and (is_missing or was_deleted)
         if is_deleted and held is not None and progress.upstream != "deleted":  # This copy may outlast all others.
             await self._access.inherit_grants(pinned, map(Digest.parse, held.parts))
         progress.upstream = "deleted" if is_deleted else "unavailable"
-        return wanted, is_lost
+        return _Answer(wanted, failure, is_lost=is_lost)
+
+    async def _known_version(
+        self, progress: Progress, image: ImageReference, *, may_be_lost: bool
+    ) -> SeenVersion | None:
+        """The newest version that a node keeps. If none does and it `may_be_lost`, the last one that any has seen."""
+        goal = progress.goal
+        held = self._holdings.get(goal.id)
+        kept = [SeenVersion(str(image.digest), 0.0)] if image.digest else await self._versions.of_holders(goal)
+        if held is not None and not progress.failures:  # A damaged copy may be repaired from containerd.
+            kept.append(SeenVersion(held.version, held.seen_at))
+        known = await self._access.last_seen(image.location) if not kept and may_be_lost else None
+        return version_to_keep(kept, SeenVersion(str(known.digest), known.seen_at) if known else None)
+
+    async def _is_lost(self, image: ManifestInRegistry, *, is_missing: bool, is_held: bool) -> bool:
+        """Whether an outage or a 404 means that upstream lacks an image, rather than that it refuses this node."""
+        if not await self._access.may_keep(image, is_missing=is_missing):
+            return False
+        if is_missing:
+            if not is_held and await self._versions.is_at_upstream(image):
+                return False  # Upstream hides it from this node alone.
+            await self._access.record_login(image)
+        return True
 
     async def is_at_upstream(self, goal: Goal) -> bool | None:
         """Whether upstream itself says now that all of a goal could be fetched; None if it gives no answer."""
@@ -232,7 +285,8 @@ class Fetcher:
                     case FileReference():
                         await self._upstream.stat(FileAtUrl(reference.url))
                     case ModelReference() if (tree := parse_target(reference.files)) is not None:
-                        source, token = self._hub(reference).source, await self._token(reference)
+                        source = self._hub(reference).source
+                        token = await self._token(reference)
                         commit = await source.commit(tree, token)
                         with suppress(Unlisted):  # Unlike its files, the commit of a gated model is public.
                             await source.listing(tree.at(commit), token)
@@ -242,8 +296,9 @@ class Fetcher:
             return None
         return True
 
-    async def _download(self, progress: Progress, wanted: Sighting | None, via: Via) -> None:
-        goal, reference = progress.goal, progress.goal.reference
+    async def _download(self, progress: Progress, wanted: SeenVersion | None, via: Via) -> None:
+        goal = progress.goal
+        reference = progress.goal.reference
         if isinstance(reference, ImageReference) and wanted is not None:
             reference = replace(reference, digest=Digest.parse(wanted.version))
         token = await self._token(reference) if isinstance(reference, ModelReference) else None
@@ -260,7 +315,8 @@ class Fetcher:
         async with self._turn():
             planned = await parts()  # They must fit, and must not evict each other.
             with self._holdings.downloading(goal.id, planned, instead_of=await self._to_replace(progress, planned)):
-                progress.state, progress.job = "fetching", PullJob(instruction, token, via=via)
+                progress.state = "fetching"
+                progress.job = PullJob(instruction, token, via=via)
                 await self._puller.pull(job := progress.job)
                 job.check()
                 if not job.has_all_names:
@@ -268,10 +324,11 @@ class Fetcher:
                 is_inherited = progress.upstream != "available" or self._versions.list.is_irreplaceable(goal)
                 if isinstance(reference, ImageReference) and is_inherited:
                     await self._access.inherit_grants(reference.location, map(Digest.parse, job.parts))
-                got = Sighting(job.versions[0], wanted.seen_at if wanted else 0.0)
+                got = SeenVersion(job.versions[0], wanted.seen_at if wanted else 0.0)
                 names = _names(goal, got, {name: self._access.dated(name, one) for name, one in job.names.items()})
                 holding = Holding(got.version, got.seen_at, job.parts, subject=goal.subject, names=names)
-                is_private, is_deleted = bool(job.private_commits), progress.upstream == "deleted"
+                is_private = bool(job.private_commits)
+                is_deleted = progress.upstream == "deleted"
                 self._holdings.put(goal.id, replace(holding, is_private=is_private, is_deleted=is_deleted))
 
     @asynccontextmanager
@@ -301,7 +358,7 @@ class Fetcher:
         return f"Bearer {found[0].password}" if found else None
 
 
-def _names(goal: Goal, kept: Sighting, planned: Mapping[Name, Resolution]) -> dict[str, str]:
+def _names(goal: Goal, kept: SeenVersion, planned: Mapping[Name, Resolution]) -> dict[str, str]:
     """See `Holding.names`. An image is planned by its digest, so its tag is added."""
     if isinstance(image := goal.reference, ImageReference) and image.name is not None:
         # Next to a digest, a tag is not followed. It counts only after upstream has deleted it.

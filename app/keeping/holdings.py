@@ -145,12 +145,14 @@ class Holdings:
     async def hash_regularly(self) -> None:
         """Run until cancelled. The keeper notices what is missing afterwards."""
         clock = asyncio.get_running_loop().time
-        round_at, due = clock() + HASH_SECONDS, set[str]()
+        round_at = clock() + HASH_SECONDS
+        due = set[str]()
         while True:
             # The cache drops an unreadable chunk only if a later check fails too.
             await asyncio.sleep(UNREADABLE_SECONDS if due else round_at - clock())
             if not due or clock() >= round_at:
-                round_at, due = clock() + HASH_SECONDS, set(self._held)
+                round_at = clock() + HASH_SECONDS
+                due = set(self._held)
             for goal_id in sorted(due):
                 with suppress(OSError):
                     await self.hash(goal_id)
@@ -158,7 +160,8 @@ class Holdings:
 
     async def hash(self, goal_id: str) -> None:
         """Hash the chunks of a goal slowly. The cache drops damaged ones. Raises OSError."""
-        held, clock = self._held.get(goal_id), asyncio.get_running_loop().time
+        held = self._held.get(goal_id)
+        clock = asyncio.get_running_loop().time
         for entry in filter(None, [self._cache.get(ContentKey(key)) for key in (held.keys if held else ())]):
             for index in range(entry.meta.chunks):
                 async with self._hashing:
@@ -248,7 +251,8 @@ class Holdings:
 
     def is_saved(self, goal_id: str) -> bool:
         """Whether a restart would find the version of a goal."""
-        held, saved = self._held.get(goal_id), self._saved.get(goal_id)
+        held = self._held.get(goal_id)
+        saved = self._saved.get(goal_id)
         return held is not None and saved is not None and held.keys == saved.keys
 
     def save(self, *, is_changed: bool = False) -> None:
@@ -256,7 +260,8 @@ class Holdings:
         if is_changed or self._is_dirty:
             try:
                 write_whole(self._cache.layout.kept, _STORED.dump_json(self._held).decode())
-                self._saved, self._is_dirty = dict(self._held), False
+                self._saved = dict(self._held)
+                self._is_dirty = False
             except OSError as error:
                 log.log(
                     logging.DEBUG if self._is_dirty else logging.WARNING,
@@ -267,7 +272,8 @@ class Holdings:
 
     def _change(self, goal_id: str, holding: Holding) -> None:
         """A later time alone is not saved, because each check brings one."""
-        old, self._held[goal_id] = self._held.get(goal_id), holding
+        old = self._held.get(goal_id)
+        self._held[goal_id] = holding
         if old is None or old.names != holding.names:
             self._report_names()
         self.save(is_changed=old is None or replace(old, seen_at=holding.seen_at) != holding)

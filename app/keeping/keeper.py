@@ -71,7 +71,8 @@ class Keeper:
         found = [one for identity, one in self._progress.items() if goal_id in (None, identity)]
         for progress in found:
             if progress.state == "ready" and not self._is_reached(progress):
-                progress.state, progress.due_at = "waiting", 0.0
+                progress.state = "waiting"
+                progress.due_at = 0.0
         return found
 
     def wake(self) -> None:
@@ -105,7 +106,9 @@ class Keeper:
         self._progress = {identity: self._progress.get(identity) or Progress(goal) for identity, goal in goals.items()}
 
     def _is_reached(self, progress: Progress) -> bool:
-        goal, image, is_kept = progress.goal, self._to_unpack(progress), progress.goal.reason == "kept"
+        goal = progress.goal
+        image = self._to_unpack(progress)
+        is_kept = progress.goal.reason == "kept"
         return is_ready(
             is_whole=not is_kept or self._holdings.whole(goal.id) is not None,
             is_checked=not is_kept or progress.is_checked,
@@ -113,14 +116,16 @@ class Keeper:
         )
 
     def _to_unpack(self, progress: Progress) -> ImageReference | None:
-        goal, held = progress.goal, self._holdings.get(progress.goal.id)
+        goal = progress.goal
+        held = self._holdings.get(progress.goal.id)
         if not goal.unpack or not isinstance(goal.reference, ImageReference):
             return None
         image = goal.reference if held is None else replace(goal.reference, digest=Digest.parse(held.version))
         return None if progress.unsuitable and progress.unsuitable[0] == image else image
 
     async def _attempt(self, progress: Progress) -> None:
-        goal, said = progress.goal, (progress.state, progress.why)
+        goal = progress.goal
+        said = (progress.state, progress.why)
         try:
             await self._reach(progress)
             progress.failures = 0
@@ -129,7 +134,8 @@ class Keeper:
         except Exception as error:
             if not isinstance(error, PeerdError | OSError):
                 log.exception("%s (%s) failed", goal.reference, goal.reason)
-            progress.state, progress.why = "failed", str(error) or type(error).__name__
+            progress.state = "failed"
+            progress.why = str(error) or type(error).__name__
             pause = RETRY_SECONDS[goal.reason] * 2 ** min(progress.failures, 20)
             if isinstance(error, NotCached):  # While the disk fills, each attempt would download in vain.
                 pause = max(pause, self._interval_seconds)
@@ -137,7 +143,8 @@ class Keeper:
             progress.failures += 1
             if pause < ROUND_SECONDS:
                 asyncio.get_running_loop().call_later(1.2 * pause, self.wake)  # Just after it is due.
-        progress.job, progress.due_at = None, asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
+        progress.job = None
+        progress.due_at = asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
         if (progress.state, progress.why) != said and (progress.failures <= 1 or goal.reason == "prepared"):
             # The web page shows warnings to all clients, and a prepared image may be private.
             level = logging.WARNING if progress.why and goal.reason == "kept" else logging.INFO
@@ -148,11 +155,13 @@ class Keeper:
             self._woken.set()
 
     async def _reach(self, progress: Progress) -> None:
-        goal, is_in_time = progress.goal, False
+        goal = progress.goal
+        is_in_time = False
         if goal.reason == "kept":
             await self._fetch(progress)
         if (image := self._to_unpack(progress)) is not None and not self._unpacker.holds(goal, image):
-            progress.state, progress.unsuitable = "unpacking", None
+            progress.state = "unpacking"
+            progress.unsuitable = None
             try:
                 is_in_time = await self._unpacker.unpack(goal, image)
             except Unsuitable as error:
@@ -168,14 +177,18 @@ class Keeper:
             is_whole = identity in self._progress and self._progress[identity].state == "ready"  # By `current`.
             if (held := (self._holdings.get if is_whole else self._holdings.whole)(identity)) is not None:
                 yield from (Statement.HOLDS.about(identity, *what) for what in ((), (held.version,), (held.content,)))
-        for identity, progress in self._progress.items():
-            if progress.goal.reason == "kept" and progress.failures:
-                yield Statement.FAILS.about(identity)
-            if (held := self._holdings.get(identity)) and (held.is_deleted or progress.upstream != "available"):
-                yield Statement.IRREPLACEABLE.about(identity)
-                if held.is_deleted and isinstance(image := progress.goal.reference, ImageReference):
-                    scope = scope_of(image.location).identity
-                    yield from (Statement.DELETED.about(part, scope) for part in held.parts)
+        for progress in self._progress.values():
+            yield from self._statements_of_trouble(progress)
+
+    def _statements_of_trouble(self, progress: Progress) -> Iterable[str]:
+        goal = progress.goal
+        if goal.reason == "kept" and progress.failures:
+            yield Statement.FAILS.about(goal.id)
+        if (held := self._holdings.get(goal.id)) and (held.is_deleted or progress.upstream != "available"):
+            yield Statement.IRREPLACEABLE.about(goal.id)
+            if held.is_deleted and isinstance(goal.reference, ImageReference):
+                scope = scope_of(goal.reference.location).identity
+                yield from (Statement.DELETED.about(part, scope) for part in held.parts)
 
 
 _NOTES = {

@@ -58,12 +58,15 @@ class KeptList:
         self._grace_seconds = grace_seconds
         self._placements: dict[str, Placement] = {}
         self._goals: dict[str, Goal] = {}
-        self._started_at = self._due_at = asyncio.get_running_loop().time()
+        self._started_at = asyncio.get_running_loop().time()
+        self._due_at = self._started_at
         self._is_settled = False
         self._is_complete = False
         self._by_goal: dict[str, list[ListEntry]] = {}
         self._images: dict[Name, list[tuple[Goal, ImageReference]]] = {}
-        self._list_id, self._older_list_id, self._spread_at = "", "", 0.0
+        self._list_id = ""
+        self._older_list_id = ""
+        self._spread_at = 0.0
         self._lately_changed: set[str] = set()
         self._changed = asyncio.Event()
 
@@ -74,17 +77,24 @@ class KeptList:
             return self._goals.values()
         self._is_settled = self._is_settled or (bool(self.entries) and self.facts.is_settled(now - self._started_at))
         self.facts.publish("entries", self._statements(self.entries, now))
-        self._goals, self.spare, self._due_at = {}, {}, now
+        self._goals = {}
+        self.spare = {}
+        self._due_at = now
         for identity, entries in self._by_goal.items():
             if mine := [entry.goal for entry in entries if self._is_mine(entry, now)]:
                 self._goals[identity] = max(mine, key=lambda goal: goal.unpack)
             elif (held := self.holdings.get(identity)) is not None:
-                goal = self._goals[identity] = replace(entries[0].goal, unpack=False)
-                if len(self.holders(goal, held.version) - {self.facts.me}) >= max(one.copies or 1 for one in entries):
+                goal = replace(entries[0].goal, unpack=False)
+                self._goals[identity] = goal
+                if self._has_enough_other_holders(goal, held.version):
                     self.spare[identity] = goal
         if self._is_complete:
             self.holdings.give_up({one for one in self._unlisted() if not self._heirs(one)})
         return self._goals.values()
+
+    def _has_enough_other_holders(self, goal: Goal, version: str) -> bool:
+        copies = max(one.copies or 1 for one in self.entries_of(goal.id))
+        return len(self.holders(goal, version) - {self.facts.me}) >= copies
 
     def _unlisted(self) -> set[str]:
         return set(self.holdings) - self._by_goal.keys()
@@ -175,7 +185,8 @@ class KeptList:
         return self._is_settled and not (entry.selector and self._labels is None)
 
     def _is_mine(self, entry: ListEntry, now: float) -> bool:
-        goal, facts = entry.goal, self.facts
+        goal = entry.goal
+        facts = self.facts
         is_held = self.holdings.get(goal.id) is not None
         if not self._can_decide(entry):
             return is_held
@@ -196,31 +207,43 @@ class KeptList:
     def set_entries(self, entries: Sequence[ListEntry], *, is_complete: bool = True) -> None:
         """Replace the list. Unless it `is_complete`, an invalid entry may stand for any goal that is missing now."""
         now = asyncio.get_running_loop().time()
-        before, still_new = self._by_goal, self._lately_changed if now < self._spread_at else set()
+        before = self._by_goal
+        still_new = self._lately_changed if now < self._spread_at else set()
         if self.entries is not None:
             self._spread_at = now + SPREAD_SECONDS
         if not is_complete:
             listed = {entry.goal.id for entry in entries}
             entries = [*entries, *(entry for entry in self.entries or () if entry.goal.id not in listed)]
-        self.entries, self._is_complete, self._due_at = entries, is_complete, 0.0
-        self._by_goal, self._images = defaultdict(list), defaultdict(list)
-        for entry in entries:
-            self._by_goal[entry.goal.id].append(entry)
-        for goal in self.listed():
-            if isinstance(image := goal.reference, ImageReference):
-                for name in filter(None, (image.name, scope_of(image.location))):
-                    self._images[name].append((goal, image))
+        self.entries = entries
+        self._is_complete = is_complete
+        self._due_at = 0.0
+        self._index(entries)
         changed = {one for one, same in self._by_goal.items() if one in still_new or same != before.get(one)}
         self._lately_changed = changed if now < self._spread_at else set()
-        self._list_id = hashlib.sha256(repr([self._changes(one) for one in self._by_goal]).encode()).hexdigest()
-        # Release 0.3.0 waits for this one, which lacks the numbers of copies.
-        self._older_list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
+        self._identify(entries)
         self._placements = {
             one.id: self._placements.get(one.id)
             or Placement(self.facts.me, one.goal.id, grace_seconds=self._grace_seconds, now=now)
             for one in entries
         }
         self._changed.set()
+
+    def _index(self, entries: Sequence[ListEntry]) -> None:
+        """Prepare the lookups by goal, by tag and by repository."""
+        self._by_goal = defaultdict(list)
+        for entry in entries:
+            self._by_goal[entry.goal.id].append(entry)
+        self._images = defaultdict(list)
+        for goal in self.listed():
+            if isinstance(image := goal.reference, ImageReference):
+                for name in filter(None, (image.name, scope_of(image.location))):
+                    self._images[name].append((goal, image))
+
+    def _identify(self, entries: Sequence[ListEntry]) -> None:
+        """Compute the IDs by which nodes compare their lists."""
+        self._list_id = hashlib.sha256(repr([self._changes(one) for one in self._by_goal]).encode()).hexdigest()
+        # Release 0.3.0 waits for this one, which lacks the numbers of copies.
+        self._older_list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
 
     async def follow_file(self, path: Path) -> None:
         """Read the list, and again whenever it changes. An unusable file changes nothing."""

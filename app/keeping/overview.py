@@ -19,6 +19,7 @@ from app.content.reference import FileReference, ImageReference, ModelReference,
 from app.keeping.entries import ListEntry
 from app.keeping.facts import Statement
 from app.keeping.goal import Goal, Progress
+from app.keeping.holdings import Holding
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
 from app.keeping.versions import KeptVersions
@@ -38,9 +39,9 @@ class Overview:
     ) -> None:
         self._keeper = keeper
         self._versions = versions
-        self._kept = kept = versions.list
-        self._holdings = kept.holdings
-        self._facts = kept.facts
+        self._kept = versions.list
+        self._holdings = versions.list.holdings
+        self._facts = versions.list.facts
         self._others = others
         self._consent = consent
         self._records = records
@@ -66,11 +67,10 @@ class Overview:
         own = self._keeper.current()
         metrics.set_goals(Counter((one.goal.reason, one.state) for one in own))
         wanted = [entry for entry in self._kept.entries or () if entry.copies]
-        metrics.missing_copies.set(
-            sum(max(0, (entry.copies or 0) - len(self._holders(entry))) for entry in wanted)
-            + sum(map(self._is_lacking, own))
-        )
-        metrics.only_in_cluster.set(sum(map(self._is_deleted, own)))
+        missing = sum(max(0, (entry.copies or 0) - len(self._holders(entry))) for entry in wanted)
+        lacking = [one for one in own if self._is_lacking(one)]
+        metrics.missing_copies.set(missing + len(lacking))
+        metrics.only_in_cluster.set(len([one for one in own if self._is_deleted(one)]))
         metrics.excess_bytes.set(self._holdings.excess_bytes)
         metrics.keep_faults.set(len(self._kept.faults))
 
@@ -80,28 +80,26 @@ class Overview:
     async def of_cluster(self, reference: Reference | None) -> GoalList:
         """The goals of all nodes, or those that a reference names."""
         answers = {self._facts.me: self.own()} | await self._asking.ask(None, self._ask_all)
-        reports: defaultdict[str, dict[str, GoalReport]] = defaultdict(dict)
-        reports.update({entry.goal.id: {} for entry in self._kept.entries or ()})
-        faults: dict[str, str] = {}
-        for node, answer in answers.items():
-            for report in answer.goals if answer else ():
-                reports[report.id][node] = report
-            for fault in answer.faults if answer else ():
-                faults.setdefault(fault, f"{node}: {fault}")
+        answered = {node: answer for node, answer in answers.items() if answer is not None}
         undecided = self._kept.undecided(list(self._others.live()))
-        rows, wanted = [], alias(reference) if reference else None
-        for identity, by_node in reports.items():
+        rows = []
+        wanted = alias(reference) if reference else None
+        for identity, by_node in self._by_goal(answered).items():
             entries = self._kept.entries_of(identity)
-            aliases = [
-                *(alias(one.goal.reference) for one in entries),
-                *(a for r in by_node.values() for a in r.aliases),
-            ]
-            if wanted is None or wanted in aliases:
+            if wanted is None or wanted in _aliases(entries, by_node):
                 row = _row(identity, self._name(entries, by_node), entries, by_node, undecided, self._kept)
                 is_unknown = row.reason == "kept" and self._kept.is_outdated(identity)
                 rows.append(_waiting_for(self._facts.me, row) if is_unknown else row)
-        silent = sorted(node for node, answer in answers.items() if answer is None)
-        return GoalList(goals=rows, unanswered=silent, faults=list(faults.values())[:MISSING_NAMES_MAX])
+        silent = sorted(answers.keys() - answered.keys())
+        return GoalList(goals=rows, unanswered=silent, faults=_faults(answered)[:MISSING_NAMES_MAX])
+
+    def _by_goal(self, answers: Mapping[str, GoalReports]) -> dict[str, dict[str, GoalReport]]:
+        """The reports by goal and node, in the order of the list. Entries without any are included."""
+        reports: dict[str, dict[str, GoalReport]] = {entry.goal.id: {} for entry in self._kept.entries or ()}
+        for node, answer in answers.items():
+            for report in answer.goals:
+                reports.setdefault(report.id, {})[node] = report
+        return reports
 
     async def _ask_all(self) -> dict[str, GoalReports | None]:
         """The reports of the nodes that have goals. A large cluster is asked less often, however many clients watch."""
@@ -115,22 +113,21 @@ class Overview:
         return self._answers
 
     def _report(self, progress: Progress) -> GoalReport:
-        goal, held, job = progress.goal, self._holdings.get(progress.goal.id), progress.job
-        reference, version = goal.reference, held.version if held else None
-        size = job.total if job else sum(held.parts.values()) if held else None
-        names = [reference]
-        if isinstance(reference, ImageReference):
-            digest = Digest.parse(version) if version else reference.digest
-            version = str(digest) if digest else None
-            names += [replace(reference, digest=digest), *([replace(reference, digest=None)] if reference.tag else [])]
-        has_name, why = self._is_shown(goal), progress.why
+        goal = progress.goal
+        held = self._holdings.get(progress.goal.id)
+        job = progress.job
+        reference = goal.reference
+        version = _version_of(reference, held)
+        size = _size_of(progress, held)
+        has_name = self._is_shown(goal)
+        why = progress.why
         return GoalReport(
             id=goal.id,
             reason=goal.reason,
             state=progress.state,
             why=why if why is None or has_name else why.replace(_secret_part(reference), "…"),
             name=str(reference) if has_name and goal.reason == "prepared" else None,
-            aliases=list(map(alias, names)),
+            aliases=list(map(alias, _spellings(reference, version))),
             is_required=goal.reason == "prepared" or self._kept.is_required(goal),
             is_deleted=self._is_deleted(progress),
             is_private=held is not None and held.is_private,
@@ -139,10 +136,17 @@ class Overview:
             seen_at=held.seen_at if held else 0.0,
             size=size,
             done=job.progress.done if job else size or 0,
-            stays=progress.is_checked
+            stays=self._stays(progress),
+        )
+
+    def _stays(self, progress: Progress) -> bool:
+        """Whether other nodes can count on this node's copy."""
+        goal = progress.goal
+        return (
+            progress.is_checked
             and self._holdings.is_saved(goal.id)
             and self._versions.stays(goal)
-            and self._holdings.whole(goal.id) is not None,
+            and self._holdings.whole(goal.id) is not None
         )
 
     def _is_lacking(self, progress: Progress) -> bool:
@@ -155,7 +159,8 @@ class Overview:
 
     def _is_shown(self, goal: Goal) -> bool:
         """Whether clients may see a name, as for the lists of content."""
-        reference, held = goal.reference, self._holdings.get(goal.id)
+        reference = goal.reference
+        held = self._holdings.get(goal.id)
         is_anonymous = not (isinstance(reference, FileReference) and "?" in reference.url)
         if goal.reason == "prepared" and isinstance(reference, ImageReference):
             is_anonymous = PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
@@ -175,6 +180,44 @@ def alias(reference: Reference) -> str:
     if isinstance(reference, ImageReference) and reference.digest is not None:
         reference = replace(reference, tag=None)
     return hashlib.sha256(str(reference).removesuffix("?…").encode()).hexdigest()[:32]
+
+
+def _aliases(entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport]) -> set[str]:
+    listed = {alias(entry.goal.reference) for entry in entries}
+    return listed.union(*(report.aliases for report in by_node.values()))
+
+
+def _spellings(reference: Reference, version: str | None) -> list[Reference]:
+    """The references under which a client may ask for a goal."""
+    if not isinstance(reference, ImageReference):
+        return [reference]
+    by_digest = replace(reference, digest=Digest.parse(version) if version else None)
+    if not reference.tag:
+        return [reference, by_digest]
+    return [reference, by_digest, replace(reference, digest=None)]
+
+
+def _version_of(reference: Reference, held: Holding | None) -> str | None:
+    if held is not None:
+        return held.version
+    if isinstance(reference, ImageReference) and reference.digest is not None:
+        return str(reference.digest)
+    return None
+
+
+def _size_of(progress: Progress, held: Holding | None) -> int | None:
+    if progress.job is not None:
+        return progress.job.total
+    return None if held is None else sum(held.parts.values())
+
+
+def _faults(answers: Mapping[str, GoalReports]) -> list[str]:
+    """Each fault once, with the first node that has it."""
+    faults: dict[str, str] = {}
+    for node, answer in answers.items():
+        for fault in answer.faults:
+            faults.setdefault(fault, f"{node}: {fault}")
+    return list(faults.values())
 
 
 def _secret_part(reference: Reference) -> str:
@@ -198,19 +241,8 @@ def _row(
     ready = {node for node, report in by_node.items() if report.state == "ready" and report.version == version}
     required = {node for node, report in by_node.items() if report.is_required and report.state != "skipped"}
     undecided = undecided - ready - required if any(entry.copies is None for entry in entries) else frozenset()
-    wanted = max([len(required | undecided), *(entry.copies or 0 for entry in entries)])
-    if not entries:  # Of another node's list, so the number of copies is unknown.
-        wanted = sum(report.state != "skipped" for report in by_node.values())
-    ready_count = min(len(ready), wanted - len((required | undecided) - ready))
-    lacking = (entry.copies - len(kept.holders_for(entry, frozenset(ready))) for entry in entries if entry.copies)
-    wanted = max(wanted, ready_count + max(lacking, default=0))
+    ready_count, wanted = _counts(entries, by_node, ready, required | undecided, kept)
     size = max(filter(None, (report.size for report in by_node.values())), default=None)
-    groups: defaultdict[tuple[GoalState, str | None], list[str]] = defaultdict(list)
-    for node, state, why in _remarks(by_node, ready, undecided):
-        groups[state, why].append(node)
-    if len(undecided.union(by_node)) < max(1, wanted):
-        groups["waiting", "too few live nodes have the entry and match its selector, or a holder is restarting"] = []
-    partial = sum(report.done for report in by_node.values() if report.state in ("fetching", "unpacking"))
     return GoalStatus(
         id=identity,
         name=name,
@@ -219,13 +251,43 @@ def _row(
         size_bytes=size,
         wanted_nodes=wanted,
         ready_nodes=ready_count,
-        done_bytes=min(ready_count * (size or 0) + partial, wanted * (size or 0)),
+        done_bytes=_done_bytes(by_node, size or 0, ready_count, wanted),
         only_in_cluster=any(report.is_deleted for report in by_node.values()),
-        remarks=[
-            GoalRemark(state=state, why=why, count=len(nodes), names=sorted(nodes)[:MISSING_NAMES_MAX])
-            for (state, why), nodes in sorted(groups.items(), key=lambda group: -len(group[1]))[:MISSING_NAMES_MAX]
-        ],
+        remarks=_grouped_remarks(by_node, ready, undecided, wanted),
     )
+
+
+def _counts(
+    entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport], ready: set[str], required: set[str], kept: KeptList
+) -> tuple[int, int]:
+    """How many nodes count as ready, and how many are wanted. No other node can stand in for a `required` one."""
+    if entries:
+        wanted = max(len(required), *(entry.copies or 0 for entry in entries))
+    else:  # Of another node's list, so the number of copies is unknown.
+        wanted = len([report for report in by_node.values() if report.state != "skipped"])
+    ready_count = min(len(ready), wanted - len(required - ready))
+    lacking = (entry.copies - len(kept.holders_for(entry, frozenset(ready))) for entry in entries if entry.copies)
+    return ready_count, max(wanted, ready_count + max(lacking, default=0))
+
+
+def _done_bytes(by_node: Mapping[str, GoalReport], size: int, ready_count: int, wanted: int) -> int:
+    partial = sum(report.done for report in by_node.values() if report.state in ("fetching", "unpacking"))
+    return min(ready_count * size + partial, wanted * size)
+
+
+def _grouped_remarks(
+    by_node: Mapping[str, GoalReport], ready: set[str], undecided: frozenset[str], wanted: int
+) -> list[GoalRemark]:
+    """One for each state and reason, the most frequent first."""
+    groups: defaultdict[tuple[GoalState, str | None], list[str]] = defaultdict(list)
+    for node, state, why in _remarks(by_node, ready, undecided):
+        groups[state, why].append(node)
+    if len(undecided.union(by_node)) < max(1, wanted):
+        groups["waiting", "too few live nodes have the entry and match its selector, or a holder is restarting"] = []
+    return [
+        GoalRemark(state=state, why=why, count=len(nodes), names=sorted(nodes)[:MISSING_NAMES_MAX])
+        for (state, why), nodes in sorted(groups.items(), key=lambda group: -len(group[1]))[:MISSING_NAMES_MAX]
+    ]
 
 
 def _waiting_for(node: str, row: GoalStatus) -> GoalStatus:

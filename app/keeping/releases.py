@@ -42,7 +42,8 @@ class Releases:
         rng: random.Random,
     ) -> None:
         self._versions = versions
-        self._kept, self._holdings = versions.list, versions.list.holdings
+        self._kept = versions.list
+        self._holdings = versions.list.holdings
         self._is_at_upstream = is_at_upstream
         self._interval_seconds = interval_seconds
         self._rng = rng
@@ -77,7 +78,8 @@ class Releases:
             is_at_upstream = await self._is_at_upstream(goal) if self._holdings.excess_bytes else None
 
         def is_allowed(*, has_successor: bool) -> bool:
-            is_spare, is_short = goal.id in self._kept.spare, self._holdings.excess_bytes > 0
+            is_spare = goal.id in self._kept.spare
+            is_short = self._holdings.excess_bytes > 0
             return may_give_up(
                 is_spare=is_spare, is_short=is_short, is_at_upstream=is_at_upstream, has_successor=has_successor
             )

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Sighting:
+class SeenVersion:
     """A version of a goal, and when upstream last named it: in seconds since the epoch, or 0 if that is unknown."""
 
     version: str
     seen_at: float
 
 
-def version_to_keep(kept: Iterable[Sighting], seen: Sighting | None) -> Sighting | None:
+def version_to_keep(kept: Iterable[SeenVersion], seen: SeenVersion | None) -> SeenVersion | None:
     """The version of an entry that upstream does not name, whether it was listed before or after that began.
 
     Args:

@@ -37,7 +37,8 @@ from app.settings import Settings
 
 log = logging.getLogger(__name__)
 
-LEASE_SECONDS, RENEW_SECONDS = 900.0, 300.0
+LEASE_SECONDS = 900.0
+RENEW_SECONDS = 300.0
 
 WORK_SECONDS = 3600.0
 """The lease of the layers in progress, which cannot be renewed."""
@@ -172,7 +173,8 @@ class Unpacker:
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
         if (plan := self._plans.get(goal)) is None or plan.image != image:
-            plan = self._plans[goal] = await self._plan(image)
+            plan = await self._plan(image)
+            self._plans[goal] = plan
         is_being_deleted = self._stopped is not None and self._stopped.plan is plan
         await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
         if is_being_deleted:
@@ -196,7 +198,8 @@ class Unpacker:
             if isinstance(error, _DiskShort) or (await self._room()).spare < 0:
                 self._stop(holding)
             raise
-        holding.is_complete, plan.needs_bytes = True, 0
+        holding.is_complete = True
+        plan.needs_bytes = 0
         self._give_up(lambda one: one.goal == goal and one is not holding)
 
     async def _download(self, containerd: Snapshots, goal: Goal, plan: _Plan) -> None:
@@ -278,7 +281,8 @@ class Unpacker:
     async def _missing(self, containerd: Snapshots, plan: _Plan, needs_bytes: int = 0) -> list[Layer]:
         """The layers without a snapshot. Raises Unobtainable unless the disk can spare them, and `needs_bytes`."""
         found = plan.layers[await containerd.unpacked(plan.layers) :]
-        needed, room = max(needed_bytes(found), needs_bytes if found else 0), await self._room()
+        needed = max(needed_bytes(found), needs_bytes if found else 0)
+        room = await self._room()
         if needed > room.spare:
             raise Unobtainable(
                 f"unpacking needs about {needed >> 20} MiB, but containerd's disk can spare "
@@ -308,22 +312,32 @@ class Unpacker:
     async def _tend(self, containerd: Snapshots) -> None:
         self._give_up(lambda one: one.is_complete and self._is_taken_over(one.goal, one.plan.image))
         room = await self._room()
-        now, is_short = time.monotonic(), room.spare < 0
+        now = time.monotonic()
+        is_short = room.spare < 0
         due = [lease for lease, at in self._obsolete.items() if is_short or at <= now]
         if not due and (stopped := self._stopped) is not None:
-            stopped.plan.needs_bytes, self._stopped = stopped.least_need(room), None
-        # An image that still grows stops by itself. Then go prepared images before kept ones, and the latest first.
-        if is_short and self._holdings and not due and all(one.is_complete for one in self._holdings):
-            self._stop(max(reversed(self._holdings), key=lambda one: one.goal.reason == "prepared"))
+            stopped.plan.needs_bytes = stopped.least_need(room)
+            self._stopped = None
+        if is_short and not due and (dispensable := self._most_dispensable()) is not None:
+            self._stop(dispensable)
             return
         # A pull waits while containerd deletes snapshots.
         if due and (is_short or not await containerd.is_pulling()):
             await containerd.release(due[0])
             del self._obsolete[due[0]]
-        elif holding := next((one for one in self._holdings if one.renew_at <= now), None):
+        elif holding := self._next_to_renew(now):
             await self._renew(containerd, holding)
         else:
             await asyncio.sleep(room.watch_seconds if room.disk.capacity else WATCH_SECONDS_MAX)
+
+    def _most_dispensable(self) -> _Holding | None:
+        """Prepared images before kept ones, and the latest first. None while one still grows: that stops by itself."""
+        if not all(one.is_complete for one in self._holdings):
+            return None
+        return max(reversed(self._holdings), key=lambda one: one.goal.reason == "prepared", default=None)
+
+    def _next_to_renew(self, now: float) -> _Holding | None:
+        return next((one for one in self._holdings if one.renew_at <= now), None)
 
     async def _renew(self, containerd: Snapshots, holding: _Holding) -> None:
         """Replace a lease, because containerd cannot change one."""
@@ -331,7 +345,9 @@ class Unpacker:
         if holding not in self._holdings:
             self._discard(lease)
             return
-        old, holding.lease, holding.renew_at = holding.lease, lease, time.monotonic() + RENEW_SECONDS
+        old = holding.lease
+        holding.lease = lease
+        holding.renew_at = time.monotonic() + RENEW_SECONDS
         await containerd.release(old, collects=False)  # It frees nothing. If this fails, it expires.
         if holding.is_complete and await containerd.unpacked(holding.plan.layers) < len(holding.plan.layers):
             self._give_up(lambda one: one is holding)  # The lease had expired, or was deleted.

@@ -28,14 +28,20 @@ from app.keeping.holdings import Holding
 from app.keeping.kept_list import KeptList
 from app.keeping.parts import check_parts
 from app.keeping.placement import ranked
-from app.keeping.rules import Sighting, version_to_keep
+from app.keeping.rules import SeenVersion, version_to_keep
 from app.reading.manifests import Manifests
 from app.upstream import UpstreamSource
 
 log = logging.getLogger(__name__)
 
-ASKED_MAX, ASK_SECONDS = 3, 1.0
-"""How many holders are asked, and for how long each. A client may be waiting."""
+ASKED_MAX = 3
+"""How many holders are asked. A client may be waiting."""
+
+ASK_SECONDS = 1.0
+"""How long to wait for each holder."""
+
+ASK_AND_CHECK_SECONDS = 2.0
+"""The same, if the holder must ask upstream first."""
 
 CHECK_SECONDS = 1.5
 """How long a holder waits for upstream while another node waits for it."""
@@ -82,10 +88,12 @@ class KeptVersions:
         """Whether another holder has found the version of a holding deleted."""
         return self.is_deleted(ContentKey(held.version), scope_of(image.location))
 
-    async def of_holders(self, goal: Goal) -> list[Sighting]:
+    async def of_holders(self, goal: Goal) -> list[SeenVersion]:
         """The versions of an image that nodes have completely, or else this node's own."""
-        facts, whole, held = self.list.facts, self.list.holdings.whole(goal.id), self.list.holdings.get(goal.id)
-        found = [Sighting(whole.version, whole.seen_at)] if whole else []
+        facts = self.list.facts
+        whole = self.list.holdings.whole(goal.id)
+        held = self.list.holdings.get(goal.id)
+        found = [SeenVersion(whole.version, whole.seen_at)] if whole else []
         left = self.list.holders(goal) - {facts.me}
         for _ in range(ASKED_MAX):
             for one in found:  # Only nodes that say that they have another version are worth asking.
@@ -96,8 +104,8 @@ class KeptVersions:
             for report in (await self._ask(name, GoalQuestion(goal=goal.id))).goals:
                 with suppress(BadRequest):
                     if report.id == goal.id:  # Nodes before 0.4.0 report all their goals.
-                        found.append(Sighting(str(Digest.parse(report.version or "")), report.seen_at))
-        return found or ([Sighting(held.version, held.seen_at)] if held else [])
+                        found.append(SeenVersion(str(Digest.parse(report.version or "")), report.seen_at))
+        return found or ([SeenVersion(held.version, held.seen_at)] if held else [])
 
     # Handing a copy over
 
@@ -130,7 +138,8 @@ class KeptVersions:
 
     async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
         """See `Kept`."""
-        me, scope = self.list.facts.me, scope_of(location)
+        me = self.list.facts.me
+        scope = scope_of(location)
         for name, question in sorted(self._questions(location), key=lambda one: one[0] != me)[:ASKED_MAX]:
             answer = await (self.check(question) if name == me else self._ask(name, question))
             self._deleted.update({Statement.DELETED.about(part, scope.identity): None for part in answer.deleted})
@@ -159,7 +168,8 @@ class KeptVersions:
 
     async def check(self, question: GoalQuestion) -> GoalReports:
         """Ask upstream about an image that this node holds. Without a credential, it cannot tell."""
-        entries, held = self.list.entries_of(question.goal or ""), self.list.holdings.get(question.goal or "")
+        entries = self.list.entries_of(question.goal or "")
+        held = self.list.holdings.get(question.goal or "")
         image = entries[0].goal.reference if entries else None
         if not self._manifests.pull_through or held is None or not isinstance(image, ImageReference):
             return GoalReports()
@@ -181,8 +191,9 @@ class KeptVersions:
         return GoalReports()
 
     async def _ask(self, name: str, question: GoalQuestion) -> GoalReports:
+        seconds = ASK_AND_CHECK_SECONDS if question.checks else ASK_SECONDS
         try:
-            return await asyncio.wait_for(self._others.ask(name, GOALS, question), ASK_SECONDS + question.checks)
+            return await asyncio.wait_for(self._others.ask(name, GOALS, question), seconds)
         except (SourceError, TimeoutError) as error:
             log.debug("%s did not answer about what it keeps: %s", name, error)
             return GoalReports()

@@ -162,7 +162,8 @@ class Resolver:
         Nodes may only have heard of a version. So if one is kept, another counts first only if it `is_here` completely.
         """
         own = self._table.get(name)
-        heard, kept = await self.known(name), await self.known(Name.of_kept(name))
+        heard = await self.known(name)
+        kept = await self.known(Name.of_kept(name))
         complete = [one for one in heard if is_here(one) or any(map(one.agrees_with, kept))] if kept else []
         for found in (*sorted([*complete, *kept], key=lambda one: one.seen_at, reverse=True), *heard):
             if await usable(found):

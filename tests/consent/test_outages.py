@@ -1,4 +1,4 @@
-"""How long a request waits for upstream if it has a substitute."""
+"""How long a request waits for upstream if it has a fallback."""
 
 import asyncio
 import gc
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from app.concurrency.tasks import Tasks
-from app.consent.outages import BACKGROUND_MAX, REUSE_SECONDS, SILENT_SECONDS, NoAnswer, Outages, Substitute
+from app.consent.outages import BACKGROUND_MAX, REUSE_SECONDS, SILENT_SECONDS, Fallback, NoAnswer, Outages
 from app.content.location import FileAtUrl
 from app.errors import PeerdError, UpstreamDown, UpstreamRefused, UpstreamUnavailable
 from tests.support.virtual_time import in_virtual_time
@@ -52,12 +52,12 @@ class Upstream:
         async def serve(_reason: PeerdError) -> str:
             return "old"
 
-        async def substitute() -> Substitute[str]:
-            return Substitute(serve, needs_outage, is_reusable=is_reusable)
+        async def fallback() -> Fallback[str]:
+            return Fallback(serve, needs_outage, is_reusable=is_reusable)
 
         began = self.clock()
         try:
-            result = await self._outages.answer(request, LOCATION, self._ask, substitute)
+            result = await self._outages.answer(request, LOCATION, self._ask, fallback)
         except PeerdError as error:
             result = type(error).__name__
         return result, round(self.clock() - began, 3)
@@ -104,7 +104,7 @@ async def test_server_that_hangs_is_down_after_one_time_out() -> None:
 
 
 @in_virtual_time
-async def test_request_continues_after_its_substitute_and_its_answer_ends_the_reuse() -> None:
+async def test_request_continues_after_its_fallback_and_its_answer_ends_the_reuse() -> None:
     upstream = Upstream(SILENT_SECONDS + REUSE_SECONDS / 2, REFUSED)
     assert (await upstream.get(needs_outage=False, is_reusable=True))[0] == "old"
     assert (await upstream.get(needs_outage=False, is_reusable=True), upstream.ended) == (("old", 0), 0)
@@ -124,20 +124,20 @@ async def test_requests_without_a_client_are_limited_and_end_with_the_node() -> 
 
 
 @in_virtual_time
-async def test_expired_substitute_leaves_the_memory_without_another_request() -> None:
-    def substitutes() -> int:
+async def test_expired_fallback_leaves_the_memory_without_another_request() -> None:
+    def fallbacks() -> int:
         gc.collect()
-        return sum(type(one) is Substitute for one in gc.get_objects())
+        return sum(type(one) is Fallback for one in gc.get_objects())
 
-    upstream, before = Upstream(error=UpstreamDown("refused")), substitutes()
+    upstream, before = Upstream(error=UpstreamDown("refused")), fallbacks()
     await upstream.get(needs_outage=True, is_reusable=True)
-    assert substitutes() == before + 1
+    assert fallbacks() == before + 1
     await asyncio.sleep(REUSE_SECONDS + 1)
-    assert substitutes() == before
+    assert fallbacks() == before
 
 
 @in_virtual_time
-async def test_a_late_answer_does_not_wait_for_the_search_for_a_substitute() -> None:
+async def test_a_late_answer_does_not_wait_for_the_search_for_a_fallback() -> None:
     clock, location = asyncio.get_running_loop().time, FileAtUrl("http://store.test/file")
     async with Tasks() as tasks:
         outages, began = Outages(lambda *_: asyncio.sleep(0, False), tasks=tasks, ttl_seconds=60, clock=clock), clock()

@@ -2,17 +2,17 @@
 
 import pytest
 
-from app.keeping.rules import Sighting, may_give_up, version_to_keep
+from app.keeping.rules import SeenVersion, may_give_up, version_to_keep
 
 
 def test_version_that_was_seen_last_wins_in_any_order() -> None:
-    old, new, tied = Sighting("b", 1.0), Sighting("a", 2.0), Sighting("c", 2.0)
+    old, new, tied = SeenVersion("b", 1.0), SeenVersion("a", 2.0), SeenVersion("c", 2.0)
     assert version_to_keep([old, new], None) == version_to_keep([new, old], None) == new
     assert version_to_keep([new, tied], None) == version_to_keep([tied, new], None)
 
 
 def test_version_that_no_node_keeps_counts_only_without_a_holder() -> None:
-    kept, seen = Sighting("a", 1.0), Sighting("b", 2.0)
+    kept, seen = SeenVersion("a", 1.0), SeenVersion("b", 2.0)
     assert (version_to_keep([kept], seen), version_to_keep([], seen), version_to_keep([], None)) == (kept, seen, None)
 
 

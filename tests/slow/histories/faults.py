@@ -40,12 +40,12 @@ FAULTS = {
     "gossip-is-enough-to-give-up": _fault(
         3, {"list", "delete", "y"},
         ("keeping/rules.py", "return has_successor and (is_spare or ", "return is_spare or (has_successor and "),
-        ("keeping/kept_list.py", "len(self.holders(goal, held.version)", "len(self.holders(goal)"),
+        ("keeping/kept_list.py", "len(self.holders(goal, version)", "len(self.holders(goal)"),
     ),
     "typo-voids-the-list": _fault(3, {"list", "delete", "typo"}, ("keeping/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),")),
     "kept-bytes-are-not-hashed": _fault(
         4, {"list", "bytes"},
-        ("keeping/fetcher.py", "await holdings.hash(goal.id)", "pass"),
+        ("keeping/fetcher.py", "await self._holdings.hash(goal.id)", "pass"),
         ("keeping/holdings.py", "await self.hash(goal_id)", "pass"),
     ),
     "wait-trusts-an-old-list": _fault(4, {"list", "wait"}, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")),
