@@ -83,6 +83,7 @@ class Access:
         # They give no consent.
         self.last_seen = manifests.last_seen
         self.dated = library.resolver.dated
+        self.digest_names = library.keys.digest_names
         self._hash = KeyedHash()
         self._sources = Lookups(gate, library, manifests, upstream)
 

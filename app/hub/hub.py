@@ -150,6 +150,17 @@ class Hub:
             await self._open(tree, authorization)
             raise
 
+    async def is_closed(self, tree: Target, *, asks_nodes: bool) -> bool:
+        """Whether the hub has refused the last anonymous request for a repository, so that it is closed in an outage.
+
+        `asks_nodes`: whether the records of the nodes that have its public listing count too, as they do for clients.
+        """
+        ledger = self._gate.ledger
+        version = await RepositoryAuthority(self.memory, tree).last_known(ANONYMOUS) if asks_nodes else None
+        if version is None or version.key is None:
+            return ledger.record(self._scope(tree)).is_refused
+        return await ledger.is_closed(version.key, self._scope(tree), self.source.host)
+
     async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
         """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
         version = await self._last_private(tree, commit)

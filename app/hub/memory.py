@@ -328,6 +328,10 @@ class HubMemory:
         name = partial(self._name, is_private=is_private)
         return name("listing", tree) in stored or all(name("response", file) in stored for file in files)
 
+    def public_listing_name(self, tree: Target) -> Name:
+        """The name of the listing of a commit that the hub gives to all clients."""
+        return self._name("listing", tree, is_private=False)
+
     def _name(self, kind: str, subject: Target | str, *, is_private: bool) -> Name:
         return Name.of_hub(self._source.url, f"{kind} {subject}", is_private=is_private)
 

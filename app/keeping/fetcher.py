@@ -144,6 +144,8 @@ class Fetcher:
         """Whether the version that this node holds needs no download."""
         if (whole := self._holdings.whole(progress.goal.id)) is None:
             return False
+        if answer.failure is None and await self._is_closed_model(progress, whole):
+            return False  # A download finds out whether it is public again, or uses this node's token.
         if answer.failure is None:
             needs_check = not (progress.is_checked and was_available)  # A copy made without upstream lacks its consent.
         else:
@@ -155,6 +157,8 @@ class Fetcher:
         goal = progress.goal
         if not self._holdings.is_saved(goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
+        if await self._is_closed_model(progress, held):
+            raise ContentError("it is kept, but closed: the hub has refused an anonymous request for it")
         if isinstance(image := goal.reference, ImageReference):
             parts = list(map(Digest.parse, held.parts))
             is_alone = progress.upstream != "available"
@@ -165,6 +169,17 @@ class Fetcher:
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
             if is_alone and await self._access.is_node_refused(image.location, Digest.parse(held.version)):
                 raise ContentError("it is kept, but closed: upstream has refused this node's credential")
+
+    async def _is_closed_model(self, progress: Progress, held: Holding) -> bool:
+        """Whether a holding is the public copy of a model that has been gated or made private since."""
+        model = progress.goal.reference
+        if not isinstance(model, ModelReference) or (tree := parse_target(model.files)) is None:
+            return False
+        hub = self._hub(model)
+        was_public = (
+            not held.is_private and hub.memory.public_listing_name(tree.at(held.version)).identity in held.names
+        )
+        return was_public and await hub.is_closed(tree, asks_nodes=progress.upstream != "available")
 
     def _upgrade(self, goal: Goal) -> None:
         """Releases up to 0.4.0 stored no subject or names, and knew the node's access only by its password."""

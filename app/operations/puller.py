@@ -260,7 +260,9 @@ class Puller:
         job.versions.append(_content_id(found.content))
         job.parts[job.versions[-1]] = found.content.size
         if found.content.stat.validator is not None:
-            job.names[Name.of_url(file.url)] = _resolution_of(found.content)
+            version = _resolution_of(found.content)
+            job.names[Name.of_url(file.url)] = version
+            job.names |= await self._access.digest_names(location, version)
         return _Download(location, found.content.size)
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_Download]:

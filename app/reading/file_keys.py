@@ -100,15 +100,23 @@ class FileKeys:
 
     async def digest_of(self, key: ContentKey) -> Digest | None:
         """The digest of the file under a key. Other nodes are asked only until this one begins to read it."""
-        name = Name.of_copy(key.text)
-        known = self._resolver.remembered(name)
+        known = self._stored_digest(key)
         if known is None and not self.is_here(key):
-            known = await self._resolver.last_known(name)
+            known = await self._resolver.last_known(Name.of_copy(key.text))
         return None if known is None else known.digest
 
     def has_digest(self, key: ContentKey) -> bool:
         """Whether this node has stored a digest for a key."""
-        return self._resolver.remembered(Name.of_copy(key.text)) is not None
+        return self._stored_digest(key) is not None
+
+    def _stored_digest(self, key: ContentKey) -> Resolution | None:
+        name = Name.of_copy(key.text)
+        return self._resolver.remembered(name) or self._resolver.remembered(Name.of_kept(name))
+
+    async def digest_names(self, location: FileAtUrl, version: Resolution) -> dict[Name, Resolution]:
+        """The stored digests that lead from a version of a URL to its bytes: past damaged copies, or to a blob."""
+        found = {key: self._stored_digest(key) for key in await self._copies(location, version)}
+        return {Name.of_copy(key.text): known for key, known in found.items() if known is not None}
 
     async def note_digest(self, key: ContentKey, digest: Digest, size: int | None) -> None:
         """Store the digest of the file under a key, and offer it to other nodes."""

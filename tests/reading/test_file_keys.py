@@ -123,6 +123,18 @@ async def test_redirect_does_not_revive_a_damaged_copy(keys: FileKeys) -> None:
     assert await keys.key_of(FileAtUrl(PLACE), VERSION) != damaged
 
 
+async def test_kept_digests_outlast_their_table(tmp_path: Path) -> None:
+    async with running_core(tmp_path, []) as core:
+        resolver = Resolver(NameTable(core.cache.layout, limit=1), [], ttl_seconds=1)
+        keys = FileKeys(core.cache, resolver, [], Fingerprints())
+        damaged = await keys.key_of(FileAtUrl(PLACE), VERSION)
+        await keys.note_digest(damaged, Digest.of(b"wrong"), 5)
+        resolver.set_kept(await keys.digest_names(FileAtUrl(PLACE), VERSION))
+        await resolver.note(Name.of_url("https://store.example/other"), VERSION)
+        assert keys.has_digest(damaged)
+        assert await keys.key_in_outage(FileAtUrl(PLACE), VERSION) == damaged.next_copy
+
+
 async def test_doubtful_copy_is_used_only_in_an_outage(keys: FileKeys, others: OtherNodes) -> None:
     doubtful = await keys.key_of(FileAtUrl(PLACE), VERSION)
     others.keys.add(doubtful)

@@ -112,6 +112,13 @@ EXAMPLES = {
         _step("revoke", "alice", then=2),
         _step("read", "c", "alice", MODEL, then=3),
     ),
+    "model-is-closed-before-an-outage": _history(
+        _listed(MODEL, None, None),
+        _step("make_private", repository_of(MODEL), then=2),
+        _step("pull", "c", None, MODEL, then=2),
+        _step("outage", "502", then=18),
+        with_credential="",
+    ),
     "file-is-closed-on-a-full-disk": _history(
         _step("pull", "c", None, FILE, then=2),
         _step("pull", "a", None, FILE, then=2),

@@ -22,50 +22,98 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
 
 FAULTS = {
     "cached-counts-as-open": _fault(
-        1, {"damage", "consent", "outage"}, ("consent/rule.py", "(self.is_in_scope or is_marked)", "(self.is_in_scope or is_marked or self.is_from_host)")
+        1,
+        {"damage", "consent", "outage"},
+        ("consent/rule.py", "(self.is_in_scope or is_marked)", "(self.is_in_scope or is_marked or self.is_from_host)"),
     ),
     "refused-tag-is-ignored": _fault(
-        2, {"revoke", "pull"}, ("consent/access.py", "await self.gate.refuse(_request(tag, identity), identity)", "pass")
+        2,
+        {"revoke", "pull"},
+        ("consent/access.py", "await self.gate.refuse(_request(tag, identity), identity)", "pass"),
     ),
     "refusal-covers-one-digest": _fault(
-        2, {"revoke"},
+        2,
+        {"revoke"},
         ("consent/rule.py", "answer.status in (401, 403, 404)", "False"),
         ("consent/access.py", "resolve(watched,", "resolve(tag,"),
     ),
     "kept-content-yields-to-the-disk": _fault(
-        3, {"list", "delete", "fill"},
+        3,
+        {"list", "delete", "fill"},
         ("keeping/rules.py", "if is_short and is_at_upstream:", "if is_short:"),
         ("keeping/releases.py", " and not held.is_deleted", ""),
     ),
     "gossip-is-enough-to-give-up": _fault(
-        3, {"list", "delete", "y"},
+        3,
+        {"list", "delete", "y"},
         ("keeping/rules.py", "return has_successor and (is_spare or ", "return is_spare or (has_successor and "),
         ("keeping/kept_list.py", "len(self.holders(goal, version)", "len(self.holders(goal)"),
     ),
-    "typo-voids-the-list": _fault(3, {"list", "delete", "typo"}, ("keeping/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),")),
+    "typo-voids-the-list": _fault(
+        3,
+        {"list", "delete", "typo"},
+        ("keeping/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),"),
+    ),
     "kept-bytes-are-not-hashed": _fault(
-        4, {"list", "bytes"},
+        4,
+        {"list", "bytes"},
         ("keeping/fetcher.py", "await self._holdings.hash(goal.id)", "pass"),
         ("keeping/holdings.py", "await self.hash(goal_id)", "pass"),
     ),
-    "wait-trusts-an-old-list": _fault(4, {"list", "wait"}, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")),
-    "access-belongs-to-a-password": _fault(4, {"list", "renew_password"}, ("consent/rule.py", "return self.is_node and not self.is_borrowed", "return False")),
-    "passing-401-is-for-ever": _fault(3, {"list", "delete", "401"}, ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:")),
-    "newest-name-wins": _fault(4, {"list", "push_and_fail"}, ("reading/resolver.py", "is_here(one) or any(", "True or any(")),
+    "wait-trusts-an-old-list": _fault(
+        4, {"list", "wait"}, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")
+    ),
+    "access-belongs-to-a-password": _fault(
+        4,
+        {"list", "renew_password"},
+        ("consent/rule.py", "return self.is_node and not self.is_borrowed", "return False"),
+    ),
+    "passing-401-is-for-ever": _fault(
+        3,
+        {"list", "delete", "401"},
+        ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:"),
+    ),
+    "newest-name-wins": _fault(
+        4, {"list", "push_and_fail"}, ("reading/resolver.py", "is_here(one) or any(", "True or any(")
+    ),
     "old-version-does-not-return": _fault(
-        3, {"list", "20KiB", "push_and_fail"},
+        3,
+        {"list", "20KiB", "push_and_fail"},
         ("keeping/fetcher.py", " and await self.is_at_upstream(progress.goal)", ""),
         ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
     ),
-    "first-manifest-stands-for-all": _fault(2, {"list", "lose"}, ("keeping/parts.py", "for part in parts:", "for part in ():")),
-    "any-platform-is-a-copy": _fault(3, {"two platforms", "each", "delete"}, ("keeping/versions.py", "one.content in (None, held.content)", "True")),
-    "kept-names-are-trimmed": _fault(4, {"list", "small tables", "read_others"}, ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass")),
-    "edit-is-a-removal": _fault(3, {"list", "delete", "pin"}, ("keeping/kept_list.py", " if not self._heirs(one)}", "}")),
-    "empty-file-is-a-list": _fault(3, {"list", "delete", "empty_list"}, ("keeping/kept_list.py", "if not text.strip() and", "if False and")),
-    "refusal-covers-one-url": _fault(2, {"org/model", "revoke", "read"}, ("consent/ledger.py", "(within := subject.within) is None or", "True or")),
-    "closing-needs-a-record": _fault(2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")),
-    "manifest-needs-the-disk": _fault(4, {"list", "full"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")),
-    "only-holders-name-a-tag": _fault(5, {"list", "delete", "pull"}, ("keeping/rules.py", "default=seen", "default=None")),
+    "first-manifest-stands-for-all": _fault(
+        2, {"list", "lose"}, ("keeping/parts.py", "for part in parts:", "for part in ():")
+    ),
+    "any-platform-is-a-copy": _fault(
+        3, {"two platforms", "each", "delete"}, ("keeping/versions.py", "one.content in (None, held.content)", "True")
+    ),
+    "kept-names-are-trimmed": _fault(
+        4,
+        {"list", "small tables", "read_others"},
+        ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass"),
+    ),
+    "edit-is-a-removal": _fault(
+        3, {"list", "delete", "pin"}, ("keeping/kept_list.py", " if not self._heirs(one)}", "}")
+    ),
+    "empty-file-is-a-list": _fault(
+        3, {"list", "delete", "empty_list"}, ("keeping/kept_list.py", "if not text.strip() and", "if False and")
+    ),
+    "refusal-covers-one-url": _fault(
+        2, {"org/model", "revoke", "read"}, ("consent/ledger.py", "(within := subject.within) is None or", "True or")
+    ),
+    "closing-needs-a-record": _fault(
+        2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")
+    ),
+    "manifest-needs-the-disk": _fault(
+        4, {"list", "full"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
+    ),
+    "closed-model-is-ready": _fault(
+        4, {"list", "org/model", "502"}, ("keeping/fetcher.py", "return was_public and", "return False and")
+    ),
+    "only-holders-name-a-tag": _fault(
+        5, {"list", "delete", "pull"}, ("keeping/rules.py", "default=seen", "default=None")
+    ),
 }
 
 

@@ -49,7 +49,7 @@ _APPLICATIONS: dict[str, Any] = {}
 
 
 class Containerd:
-    """Stands in for `ContainerdApi` and `Snapshots`. The blobs of its images are files, as in containerd's content folder."""
+    """Stands in for `ContainerdApi` and `Snapshots`. The blobs of its images are files, as in a content folder."""
 
     def __init__(self, folder: Path, architecture: str) -> None:
         self._architecture = architecture

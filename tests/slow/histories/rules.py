@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from tests.slow.histories.machine import EACH_POOL, TTL_SECONDS, Machine
+from tests.slow.histories.machine import EACH_POOL, INTERVAL_SECONDS, TTL_SECONDS, Machine
 from tests.slow.histories.upstream import LOGINS_FAIL, ROBOT, Answered, Reply
-from tests.slow.histories.versions import ARCHITECTURES, PRIVATE, Version, is_image, repository_of
+from tests.slow.histories.versions import ARCHITECTURES, MODEL, PRIVATE, Version, is_image, repository_of
 
 LIST_SECONDS = 3.5
 """Until a node has read its list twice, and has acted on it."""
@@ -476,10 +476,19 @@ class Keeping:
             return False  # After a 404 for a model or URL, clients are refused.
         if repository not in consent.once_private:
             return self._was_seen(image)
-        if not (is_image(image.tag) and self._may_keep(machine, image) and image in self._kept_by_robot):
+        if not is_image(image.tag):
+            return self._is_public_copy_ready(machine, image)
+        if not (self._may_keep(machine, image) and image in self._kept_by_robot):
             return False
         ends = (200, 404) if image in self._ready(machine) else (200,)
         return not consent.has_failed_login(machine.name, ROBOT, repository, until=ends)
+
+    def _is_public_copy_ready(self, machine: Machine, version: Version) -> bool:
+        """Whether a holder without a token calls a file or model ready, and has checked that since an outage began."""
+        has_checked = time.monotonic() > self._world.consent.outage_at + 2 * INTERVAL_SECONDS
+        is_down = self._upstream.outage in ("refuses connections", "502")
+        has_token = machine.has_credential and version.tag == MODEL
+        return is_down and has_checked and not has_token and version in self._ready(machine)
 
     def _is_missing(self, machine: Machine, version: Version) -> bool:
         """Whether upstream answers 404 now, or has done so in its last answer to a node."""

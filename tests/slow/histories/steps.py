@@ -54,7 +54,11 @@ class History:
 
     @property
     def variations(self) -> list[str]:
-        has = {"two platforms": self.has_two_platforms, "small tables": self.has_small_tables, "tokens": self.has_tokens}
+        has = {
+            "two platforms": self.has_two_platforms,
+            "small tables": self.has_small_tables,
+            "tokens": self.has_tokens,
+        }
         return [name for name in has if has[name]]
 
     def __str__(self) -> str:
@@ -146,6 +150,7 @@ class _Choices:
             (1, 3, [Step("read_others", (ALL,))]),
             (1, 1, [Step("pull_with_many_tokens", (node, user, tag))]),
             (1, 0, [Step("revoke", (user,), 3), self.client(), Step("guess_tokens", (node, tag))]),
+            (0, 1, self._closing_before_an_outage()),
             (0, 1, self._move_to_another_pool()),
             (0, 2, self._edit_after_deletion()),
             (2, 0, self._refusal_of_a_token()),
@@ -161,7 +166,23 @@ class _Choices:
     def _move_to_another_pool(self) -> list[Step]:
         tag = self.rng.choice(INDEXES)
         pool = self.rng.choice("xy")
-        return [Step("list", (ALL, tag, EACH_POOL, 1), 9), Step("delete", (tag,), 5), Step("list", (ALL, tag, pool, 1), 9)]
+        return [
+            Step("list", (ALL, tag, EACH_POOL, 1), 9),
+            Step("delete", (tag,), 5),
+            Step("list", (ALL, tag, pool, 1), 9),
+        ]
+
+    def _closing_before_an_outage(self) -> list[Step]:
+        tag = self.rng.choice((FILE, MODEL, MODEL))
+        closed = Step("make_private", (repository_of(tag),), 2)
+        pull = Step("pull", (self.client_node(), None, tag), 0.5)
+        return [
+            Step("list", (ALL, tag, None, None), 6),
+            closed,
+            pull,
+            Step("outage", ("502",), 18),
+            Step("outage", (None,)),
+        ]
 
     def _refusal_of_a_token(self) -> list[Step]:
         client = self.client_node(), self.user(), MODEL

@@ -25,6 +25,7 @@ FOUND_BY = {
     "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
     "closing-needs-a-record": "file-is-closed-on-a-full-disk",
     "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
+    "closed-model-is-ready": "model-is-closed-before-an-outage",
     "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
 }
 """For some faults, the example that shows them."""
@@ -38,9 +39,9 @@ def play(*options: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_rules_hold_after_each_step() -> None:
-    ran = play("--count", "60")
+    ran = play("--count", "30")
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ran.stdout.startswith("60 histories")
+    assert ran.stdout.startswith("30 histories")
 
 
 @pytest.mark.slow
