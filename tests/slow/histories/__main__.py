@@ -23,7 +23,7 @@ def parsed_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.slow.histories", description="Plays generated histories.")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="of the first one; default: new")
     parser.add_argument("--count", type=int, default=1)
-    parser.add_argument("--example", action="append", help="play this history of examples.py instead; may be repeated")
+    parser.add_argument("--example", action="append", help="play this seed or name of examples.py; may be repeated")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--violations", type=int, default=1, help="stop after this many")
     parser.add_argument("--fault", choices=FAULTS, help="put this fault of an earlier release back")
@@ -39,7 +39,8 @@ def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tupl
     from tests.slow.histories.steps import generated, shrunk
     from tests.slow.histories.world import played
 
-    history, tried = EXAMPLES[seed] if isinstance(seed, str) else generated(seed), Counter[str]()
+    history = generated(int(seed)) if str(seed).isdigit() else EXAMPLES[seed]
+    tried = Counter[str]()
     play = partial(played, folder=folder / str(os.getpid()), tried=Counter())
     if (found := play(history, tried=tried)) is None:
         return None, tried
@@ -66,21 +67,27 @@ def print_logs() -> None:
     logging.basicConfig(level=logging.INFO, handlers=[handler], format="%(at)8.2f %(node)s %(message)s", force=True)
 
 
-def is_found(name: str) -> bool:
-    """Whether a history violates a rule if a fault is put back, and only then."""
+def are_all_faults_found() -> bool:
+    """Whether for each fault a history violates a rule if that is put back, and only then."""
     command = [word for word in sys.orig_argv if word != "--each-fault"] + ["--no-shrinking"]
-    report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
-    print(f"{name}, against rule {FAULTS[name].rule}:\n{report}", flush=True)
-    seed = re.search(r"^  seed (\d+):", report, re.MULTILINE)
-    return bool(seed) and subprocess.run([*command, "--seed", seed[1], "--count", "1"], check=False).returncode == 0
+    seeds: dict[str, str] = {}
+    for name, fault in FAULTS.items():
+        report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
+        summary = [line for line in report.splitlines() if not line.startswith("  ")]
+        print(f"{name}, against rule {fault.rule}:", *summary, sep="\n  ", flush=True)
+        if seed := re.search(r"^  seed (\d+):", report, re.MULTILINE):
+            seeds[name] = seed[1]
+    missed = [name for name in FAULTS if name not in seeds]
+    print(f"faults that no history finds: {', '.join(missed) or 'none'}")
+    print(f"without the faults, the seeds {', '.join(seeds.values())}:", flush=True)
+    examples = [f"--example={seed}" for seed in dict.fromkeys(seeds.values())]
+    return bool(examples) and subprocess.run([*command, *examples], check=False).returncode == 0 and not missed
 
 
 def main() -> int:
     arguments = parsed_arguments()
     if arguments.each_fault:
-        missed = [name for name in FAULTS if not is_found(name)]
-        print(f"faults that no history finds: {', '.join(missed) or 'none'}")
-        return int(bool(missed))
+        return 0 if are_all_faults_found() else 1
     if os.environ.get("PYTHONHASHSEED") != "0":  # The order of sets must be the same in each run of a seed.
         seeded = [*sys.orig_argv, "--seed", str(arguments.seed)]
         os.execve(sys.executable, seeded, os.environ | {"PYTHONHASHSEED": "0"})
