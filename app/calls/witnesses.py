@@ -41,7 +41,10 @@ class NodeWitnesses:
 
     async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
         """Return the report of one node that has the content, or if `thorough`, those of several and of its homes."""
-        query, keys = urlencode({"scope": scope.identity, "host": host}), [key]
+        if not thorough and self.client.delays.is_overloaded():
+            return []  # No report would arrive in time, and each request may cost both nodes a handshake.
+        query = urlencode({"scope": scope.identity, "host": host})
+        keys = [key]
         path = f"{table.CONSENT_PATH}/{quote(key.text, safe=':@')}?{query}"
         if key.names_digest:
             digest = Digest.parse(key.text)
