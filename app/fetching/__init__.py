@@ -52,7 +52,7 @@ If a client leaves
 
 Its cursor is closed, which unpins its chunks. Other clients notice nothing. If it was the last one, the runs in flight
 continue, because it may come back and peers may wait for their chunks. They are ended after IDLE_SECONDS in which no
-client reads the blob and no peer asks for their chunks. A run that is paused for the client ends at its next check.
+client reads the blob and no peer asks for their chunks. One that is paused for lack of room ends sooner.
 With `--prefetch`, new runs are still started for a minute; without it, none are. Complete chunks stay in the cache.
 
 The modules
