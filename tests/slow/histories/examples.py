@@ -66,13 +66,7 @@ EXAMPLES = {
     "tag-moves-before-an-outage": _moves_and_fails(OPEN_INDEX),
     "file-changes-before-an-outage": _moves_and_fails(FILE),
     "branch-moves-before-an-outage": _moves_and_fails(MODEL),
-    "only-one-version-fits": _history(
-        _step("stop", ALL),
-        _step("start", ALL, "20KiB", then=3),
-        _listed(FILE),
-        _step("push_and_fail", FILE),
-        TRY,
-    ),
+    "only-one-version-fits": _history(_listed(FILE), _step("push_and_fail", FILE), TRY, has_small_caches=True),
     "cleanup-leaves-the-index": _history(
         _listed(CLOSED_INDEX),
         _step("read", "a", "alice", CLOSED_INDEX, then=2),

@@ -78,7 +78,7 @@ FAULTS = {
     ),
     "old-version-does-not-return": _fault(
         3,
-        {"list", "20KiB", "push_and_fail"},
+        {"list", "small caches", "push_and_fail"},
         ("keeping/fetcher.py", " and await self.is_at_upstream(progress.goal)", ""),
         ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
     ),
@@ -106,10 +106,10 @@ FAULTS = {
         2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")
     ),
     "manifest-needs-the-disk": _fault(
-        4, {"list", "full"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
+        4, {"list", "full", "org/model:main"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
     ),
     "closed-model-is-ready": _fault(
-        4, {"list", "org/model", "502"}, ("keeping/fetcher.py", "return was_public and", "return False and")
+        4, {"list", "org/model", "502", "pull"}, ("keeping/fetcher.py", "return was_public and", "return False and")
     ),
     "only-holders-name-a-tag": _fault(
         5, {"list", "delete", "pull"}, ("keeping/rules.py", "default=seen", "default=None")

@@ -288,6 +288,10 @@ class Keeping:
             if is_rot:
                 self._rotten[node, one] = self._world.machines[node].process
 
+    def has_unnoticed_rot(self, machine: Machine) -> bool:
+        """Whether bytes have rotted since a node has started. It must notice that at its next start."""
+        return any(process is machine.process for (node, _), process in self._rotten.items() if node == machine.name)
+
     def is_ever_listed(self, repository: str) -> bool:
         return repository in self._ever_listed
 

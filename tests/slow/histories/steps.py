@@ -32,7 +32,7 @@ class Step:
 class History:
     """`pools` has the label of each node, and `with_credential` the nodes that have one.
 
-    With two platforms, the pool y has arm64.
+    With two platforms, the pool y has arm64. Small caches, with which nodes first start, can keep one version.
     """
 
     seed: int
@@ -43,6 +43,7 @@ class History:
     has_two_platforms: bool = False
     has_small_tables: bool = False
     has_tokens: bool = False
+    has_small_caches: bool = False
 
     def architecture(self, node: str) -> str:
         return "arm64" if self.has_two_platforms and self.pools[node] == "y" else "amd64"
@@ -58,6 +59,7 @@ class History:
             "two platforms": self.has_two_platforms,
             "small tables": self.has_small_tables,
             "tokens": self.has_tokens,
+            "small caches": self.has_small_caches,
         }
         return [name for name in has if has[name]]
 
@@ -157,6 +159,12 @@ class _Choices:
             (2, 0, self._closing_of_the_file()),
         ]
 
+    def failing_update(self) -> list[Step]:
+        """For small caches, in which the old version must make room first."""
+        tag = self.rng.choice((FILE, MODEL, *INDEXES))
+        entry = Step("list", (ALL, tag, None, self.rng.choice((None, 1))), 9)
+        return [entry, Step("push_and_fail", (tag,)), Step("outage", (None,), 5)]
+
     def _edit_after_deletion(self) -> list[Step]:
         tag = self.rng.choice(INDEXES)
         edit = self.rng.choice((Step("pin", (tag,), 8), Step("list", (ALL, tag, "y", 1), 9)))
@@ -219,10 +227,25 @@ def generated(seed: int) -> History:
     ]
     pools = {name: rng.choice("xy") for name in nodes}
     with_credential = rng.choice(("a", "ab", nodes) if is_about_keeping else ("", "a", "ab"))
-    has_two_platforms, has_small_tables = rng.random() < 0.4, rng.random() < 0.4
+    has_two_platforms = rng.random() < 0.4
+    has_small_tables = rng.random() < 0.4
     steps = [step for step in timed if not (has_two_platforms and step.kind == "relabel")]
-    refusal, has_tokens = rng.choice((401, 404)), rng.random() < 0.3
-    return History(seed, refusal, pools, with_credential, tuple(steps), has_two_platforms, has_small_tables, has_tokens)
+    refusal = rng.choice((401, 404))
+    has_tokens = rng.random() < 0.3
+    has_small_caches = is_about_keeping and rng.random() < 0.1
+    if has_small_caches and rng.random() < 0.5:
+        steps = choices.failing_update() + steps
+    return History(
+        seed,
+        refusal,
+        pools,
+        with_credential,
+        tuple(steps),
+        has_two_platforms=has_two_platforms,
+        has_small_tables=has_small_tables,
+        has_tokens=has_tokens,
+        has_small_caches=has_small_caches,
+    )
 
 
 def seeds_with(words: set[str], seeds: Iterable[int]) -> Iterator[int]:

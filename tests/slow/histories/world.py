@@ -82,7 +82,7 @@ class World:
             for tag in TAGS:
                 self.upstream.push(tag)
             for name in self.machines:
-                await self.start(name)
+                await self.start(name, "20KiB" if self._history.has_small_caches else "1MiB")
             await asyncio.sleep(START_SECONDS)
             for step in self._history.steps:
                 self.steps_begun += 1
@@ -133,7 +133,8 @@ class World:
             await self.free(name)
             await self.restore_list(name)
             await self.reconnect(name)
-            if machine.process is not None and machine.process.node.cache.quota < 1 << 20:
+            is_cramped = machine.process is not None and machine.process.node.cache.quota < 1 << 20
+            if is_cramped or self.keeping.has_unnoticed_rot(machine):
                 await self.stop(name)
             await self.start(name)
         for _ in range(SETTLE_SECONDS_MAX):
