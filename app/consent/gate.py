@@ -86,12 +86,13 @@ class Gate:
             PeerdError: the errors of `Authority.true_size`.
         """
         # Before looking for this node's credentials, which may run a credential helper.
-        if (version := await self._from_memory(subject, authority, [ANONYMOUS])) is not None:
+        presented = dict.fromkeys((ANONYMOUS, *subject.identities))
+        if (version := await self._from_memory(subject, authority, presented)) is not None:
             return version
         if (node := await authority.node_identity()) is not None:
             subject = replace(subject, identities=[*subject.identities, node])
-        if (version := await self._from_memory(subject, authority, set(subject.identities) - {ANONYMOUS})) is not None:
-            return version
+            if (version := await self._from_memory(subject, authority, [node])) is not None:
+                return version
         return await self._outages.answer(
             self._memory.request(subject, subject.client),
             subject.location,
@@ -135,7 +136,7 @@ class Gate:
 
     def _recently_granted(self, subject: Subject[T], identity: Identity) -> Version[T] | None:
         granted = subject.fixed and self._memory.get(subject, identity, self.ttl_seconds)
-        return replace(subject.fixed, size=granted.size) if subject.fixed and isinstance(granted, Granted) else None
+        return subject.fixed.with_size(granted.size) if subject.fixed and isinstance(granted, Granted) else None
 
     def _is_anonymous_last(self, subject: Subject[Any]) -> bool:
         return self.ledger.record(subject.scope).is_refused
@@ -145,8 +146,9 @@ class Gate:
     ) -> Version[T] | None:
         for identity in identities:
             if (version := self._remembered(subject, identity)) is not None:
+                revision = self.ledger.revision
                 with suppress(WrongSize):
-                    if identity == ANONYMOUS:
+                    if identity == ANONYMOUS or self._memory.is_recorded(subject, identity, version.size, revision):
                         await _check_size(subject, authority, version)
                     else:  # The request that got this answer may have failed before it was recorded.
                         await self._accept(subject, authority, identity, version)
@@ -187,7 +189,7 @@ class Gate:
         version = await _within(deadline, self._ask_upstream(subject, authority, identity))
         if identity == ANONYMOUS and subject.fixed is not None and len(subject.identities) > 1:
             # The response may be a login page. Its size must not become that of content to which a credential leads.
-            version = replace(subject.fixed, size=version.size)
+            version = subject.fixed.with_size(version.size)
         try:
             await self._accept(subject, authority, identity, version)
         except WrongSize as error:
@@ -212,7 +214,7 @@ class Gate:
         if (size := await self._asking_nodes.ask((self._memory.request(subject, ANONYMOUS), delegate), ask)) is None:
             return None
         self._metrics.consent("given", "peer")
-        return replace(fixed, size=size)
+        return fixed.with_size(size)
 
     def _recent_refusal(self, subject: Subject[T], identity: Identity) -> PeerdError | None:
         """A refusal that is repeated without a request."""
@@ -262,11 +264,13 @@ class Gate:
         self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
     ) -> Version[T]:
         """Record upstream's consent, unless it has refused the credential since. Raises WrongSize."""
+        revision = self.ledger.revision
         if identity != ANONYMOUS:
             self.ledger.record_private(subject.scope)
         await _check_size(subject, authority, version)
         if identity == ANONYMOUS or isinstance(self._memory.get(subject, identity), Granted):
             await self._record_grant(subject, identity, version)
+            self._memory.note_recorded(subject, identity, version.size, revision)
         return version
 
     async def _record_grant(self, subject: Subject[T], identity: Identity, version: Version[T]) -> None:
@@ -390,7 +394,7 @@ class Gate:
         verdict: Verdict,
         reason: PeerdError,
     ) -> Version[T]:
-        version = replace(version, size=verdict.size)
+        version = version.with_size(verdict.size)
         await _check_size(subject, authority, version)
         if verdict.needs_outage and subject.fixed is not None and version.key is not None:
             self.ledger.record_opened(version.key, subject.scope)
@@ -429,7 +433,7 @@ async def _check_size(subject: Subject[T], authority: Authority[T], version: Ver
 def _public(subject: Subject[T], fixed: Version[T], record: Record) -> Version[T] | None:
     """Content with a digest, if the record has consent for anonymous requests in the subject's scope."""
     grantee = next((one for one in (PUBLIC, grantee_in(subject.scope)) if one in record.grants), None)
-    return None if grantee is None else replace(fixed, size=record.grants[grantee])
+    return None if grantee is None else fixed.with_size(record.grants[grantee])
 
 
 def _error_as_fallback(

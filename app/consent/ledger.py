@@ -55,6 +55,11 @@ class Ledger:
 
     # Reading
 
+    @property
+    def revision(self) -> int:
+        """See `Records.revision`."""
+        return self._records.revision
+
     async def report(self, key: ContentKey, scope: Name, host: str, *, thorough: bool = True) -> Report:
         """What this node and those that have the content know about it."""
         others = await self._witnesses.reports(key, scope, host, thorough=thorough) if self._witnesses else ()

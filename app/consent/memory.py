@@ -8,7 +8,7 @@ from typing import Any
 from cachetools import FIFOCache
 
 from app.consent.rule import Identity
-from app.consent.subject import Subject
+from app.consent.subject import Subject, Within
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
 from app.content.location import FileAtUrl
@@ -37,6 +37,7 @@ class ConsentMemory:
         self._clock = clock
         self._hash = KeyedHash()
         self._decisions: FIFOCache[bytes, tuple[float, Decision | None]] = FIFOCache(limit)
+        self._recorded: FIFOCache[bytes, tuple[int, int | None, Within | None]] = FIFOCache(limit)
 
     def request(self, subject: Subject[Any], identity: Identity) -> bytes:
         """Identifies what is requested, and with which identity."""
@@ -47,18 +48,27 @@ class ConsentMemory:
     def get(self, subject: Subject[Any], identity: Identity, seconds: float = math.inf) -> Decision | None:
         """Upstream's last answer, if it was requested less than `seconds` ago and is no consent that has ended."""
         requested_at, decision = self._decisions.get(self.request(subject, identity), (0.0, None))
-        ended_at = max(self._decisions.get(self._key(one, identity), (-math.inf, None))[0] for one in subject.scopes)
-        if isinstance(decision, Granted) and requested_at <= ended_at:
-            return None
+        for scope in subject.scopes if isinstance(decision, Granted) else ():
+            ended_at, _ = self._decisions.get(self._key(scope.identity, identity), (-math.inf, None))
+            if requested_at <= ended_at:
+                return None
         return decision if self._clock() - requested_at < seconds else None
 
     def put(self, subject: Subject[Any], identity: Identity, decision: Decision, *, requested_at: float) -> None:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
         self._decisions[self.request(subject, identity)] = requested_at, decision
 
+    def note_recorded(self, subject: Subject[Any], identity: Identity, size: int | None, revision: int) -> None:
+        """Consent for content of this size was added to the records, which had this `revision` before."""
+        self._recorded[self.request(subject, identity)] = revision, size, subject.within
+
+    def is_recorded(self, subject: Subject[Any], identity: Identity, size: int | None, revision: int) -> bool:
+        """Whether recording this consent again would change nothing, because it did not at the same `revision`."""
+        return self._recorded.get(self.request(subject, identity)) == (revision, size, subject.within)
+
     def end_consent(self, scope: Name, identity: Identity) -> None:
         """End all consent that an identity has got in a scope so far."""
-        self._decisions[self._key(scope, identity)] = self._clock(), None
+        self._decisions[self._key(scope.identity, identity)] = self._clock(), None
 
     def _key(self, what: object, identity: Identity) -> bytes:
         return self._hash.of(repr((what, identity.secret, identity.signature, identity.is_node)))

@@ -56,7 +56,13 @@ class Records:
         self._latest: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
         self._unsaved: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
         self.refusals = Refusals(cache.layout.refusals)
+        self._changes = 0
         self._mark_older_files()
+
+    @property
+    def revision(self) -> int:
+        """A number that grows whenever a record or a refusal changes, or a record is found waiting for the disk."""
+        return self._changes + self.refusals.changes
 
     def _mark_older_files(self) -> None:
         """Migrate a cache from before 0.2.0. Its images stay unknown, because a digest is no secret."""
@@ -89,6 +95,8 @@ class Records:
         if is_new := record != old or list(record.grants) != list(old.grants):
             self._latest[_identity(subject)] = record
             self._unsaved[_identity(subject)] = record
+        if self._unsaved:
+            self._changes += 1
         try:
             while (identity := next(iter(self._unsaved), None)) is not None:
                 self._table.write(identity, self._unsaved[identity].model_dump_json(exclude_defaults=True))
@@ -97,6 +105,7 @@ class Records:
             log.log(logging.WARNING if is_new else logging.DEBUG, "could not save upstream's consent: %s", error)
         if len(self._table) > self._next_trim:
             self._table.trim(self._limit - self._limit // 10, keep=self._of_held_content())
+            self._changes += 1
             self._next_trim = max(self._limit, len(self._table) + self._limit // 10)
 
     def report(self, key: ContentKey, scope: Name, host: str) -> Report:
@@ -152,6 +161,7 @@ class Refusals:
     """
 
     def __init__(self, folder: Path, limit: int = REFUSALS_MAX) -> None:
+        self.changes = 0
         self._limit = limit
         self._others = folder / "others"
         self._accepted = folder / "accepted"
@@ -168,6 +178,7 @@ class Refusals:
         """Add a mark. If the disk refuses it, it lasts until the next start."""
         marks = self._oldest_first[place := self._accepted if was_accepted else self._others]
         marks[mark] = marks.pop(mark, None)
+        self.changes += 1
         try:
             place.mkdir(parents=True, exist_ok=True)
             (place / mark).touch()
@@ -184,6 +195,7 @@ class Refusals:
 
     def _remove(self, place: Path, mark: str) -> None:
         del self._oldest_first[place][mark]
+        self.changes += 1
         with suppress(OSError):
             (place / mark).unlink()
 

@@ -38,6 +38,10 @@ class Version(Generic[T]):
     age_seconds: float = 0.0
     standing: Standing = Standing.UNKNOWN
 
+    def with_size(self, size: int | None) -> "Version[T]":
+        """This version with another size. Each request needs one, and `dataclasses.replace` is slow."""
+        return Version(self.key, self.details, size, self.age_seconds, self.standing)
+
 
 @dataclass(frozen=True, slots=True)
 class Within:

@@ -5,8 +5,9 @@ from unittest.mock import patch
 import pytest
 
 from app.consent.gate import REFUSED_SECONDS
-from app.consent.rule import ANONYMOUS, GRANTS_MAX, Identity, Mode
+from app.consent.rule import ANONYMOUS, GRANTS_MAX, Identity, Mode, Record
 from app.consent.strict import PUBLIC_SECONDS
+from app.content.key import ContentKey
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
 
@@ -109,6 +110,21 @@ async def test_consent_from_memory_is_recorded_if_the_first_request_failed(gates
     assert await node.admits(LAYER, ALICE)
     gates.begin_outage()
     assert await node.admits(LAYER, ALICE)
+
+
+async def test_consent_from_memory_is_not_recorded_again_until_a_record_changes(gates: Gates) -> None:
+    node = await gates.node()
+    gates.registry.sizes = {ALICE: SIZE}
+    key = ContentKey.of_digest(LAYER)
+    for _ in range(2):
+        assert await node.admits(LAYER, ALICE)
+    recorded = node.records.get(key)
+    with patch.object(node.records, "put") as put:
+        assert await node.admits(LAYER, ALICE)
+    put.assert_not_called()
+    node.records.put(key, Record(is_private=True))
+    assert await node.admits(LAYER, ALICE)
+    assert node.records.get(key) == recorded
 
 
 async def test_refused_grant_is_not_reported_to_other_nodes(gates: Gates) -> None:

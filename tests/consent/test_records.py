@@ -55,6 +55,21 @@ async def test_record_that_the_disk_refused_is_saved_later(cache: ChunkCache) ->
     assert Records(cache, dict).get(key) == PRIVATE
 
 
+async def test_revision_grows_until_a_refused_record_is_saved(cache: ChunkCache) -> None:
+    records = Records(cache, dict)
+
+    def grows_by_put() -> bool:
+        before = records.revision
+        records.put(SCOPE, PRIVATE)
+        return records.revision > before
+
+    cache.layout.records.rmdir()
+    cache.layout.records.touch()
+    assert [grows_by_put(), grows_by_put()] == [True, True]
+    cache.layout.records.unlink()
+    assert [grows_by_put(), grows_by_put()] == [True, False]
+
+
 async def test_copy_without_a_record_is_reported_as_private(cache: ChunkCache) -> None:
     """Release 0.3.0 would take it for open."""
     assert Records(cache, dict).report(cached(cache, b"data"), SCOPE, "reg.test").content.is_private
