@@ -16,6 +16,7 @@ BLOCKS = {
     f"{page.path.relative_to(ROOT)} {number}": yaml_texts.parse(block)
     for page in pages()
     for number, block in enumerate(page.blocks("yaml"), 1)
+    if not block.startswith("apiVersion:")  # Objects for kubectl.
 }
 # Two files for `--config`, and a container's environment.
 NOT_VALUES = {"docs/configuration.md 1", "docs/platforms.md 1", "docs/models.md 2"}
