@@ -16,6 +16,8 @@ They store and advertise that like the resolution of a tag, and use it in two wa
 
 from collections.abc import Sequence
 
+from cachetools import LRUCache
+
 from app.cache.chunk_cache import ChunkCache
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -30,6 +32,9 @@ from app.reading.resolver import Resolver
 COPIES_MAX = 4
 """How many copies of one version are fetched at most, if each has another wrong digest."""
 
+UNSAVED_MAX = 1024
+"""How many digests that the disk has refused stay in memory. Without its digest, a damaged copy stays in use."""
+
 
 class FileKeys:
     """The keys of files, and their digests as far as they are known. `catalogues` are containerd and other nodes."""
@@ -41,6 +46,7 @@ class FileKeys:
         self._resolver = resolver
         self._catalogues = catalogues
         self._fingerprints = fingerprints
+        self._unsaved: LRUCache[Name, Resolution] = LRUCache(UNSAVED_MAX)
 
     async def key_of(self, location: FileAtUrl, version: Resolution) -> ContentKey | None:
         """The key of a version of a URL for this client; None if it cannot be cached."""
@@ -111,7 +117,8 @@ class FileKeys:
 
     def _stored_digest(self, key: ContentKey) -> Resolution | None:
         name = Name.of_copy(key.text)
-        return self._resolver.remembered(name) or self._resolver.remembered(Name.of_kept(name))
+        remembered = self._resolver.remembered
+        return self._unsaved.get(name) or remembered(name) or remembered(Name.of_kept(name))
 
     async def digest_names(self, location: FileAtUrl, version: Resolution) -> dict[Name, Resolution]:
         """The stored digests that lead from a version of a URL to its bytes: past damaged copies, or to a blob."""
@@ -120,7 +127,11 @@ class FileKeys:
 
     async def note_digest(self, key: ContentKey, digest: Digest, size: int | None) -> None:
         """Store the digest of the file under a key, and offer it to other nodes."""
-        await self._resolver.note(Name.of_copy(key.text), Resolution(size, digest))
+        name, found = Name.of_copy(key.text), Resolution(size, digest)
+        self._unsaved[name] = found
+        await self._resolver.note(name, found)
+        if (saved := self._resolver.remembered(name)) is not None and saved.digest == digest:
+            self._unsaved.pop(name, None)
 
     async def note_redirect(self, digest: Digest, url: str, stat: Stat) -> None:
         """A listed registry has redirected a request for a blob to `url`, which responded with `stat`."""

@@ -1,5 +1,6 @@
 """The keys of files whose paths name a digest, also of those that releases up to 0.4.0 have cached."""
 
+import errno
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -121,6 +122,16 @@ async def test_redirect_does_not_revive_a_damaged_copy(keys: FileKeys) -> None:
     await keys.note_digest(damaged, Digest.of(b"wrong"), 5)
     await keys.note_redirect(DIGEST, PLACE, Stat(5, HASH))
     assert await keys.key_of(FileAtUrl(PLACE), VERSION) != damaged
+
+
+async def test_damaged_copy_is_replaced_on_a_full_disk(keys: FileKeys, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_path: Path, _text: str) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("app.cache.table.write_whole", refuse)
+    damaged = await keys.key_of(FileAtUrl(PLACE), VERSION)
+    await keys.note_digest(damaged, Digest.of(b"wrong"), 5)
+    assert await keys.key_of(FileAtUrl(PLACE), VERSION) == damaged.next_copy
 
 
 async def test_kept_digests_outlast_their_table(tmp_path: Path) -> None:
