@@ -28,12 +28,12 @@ FAULTS = {
     ),
     "refused-tag-is-ignored": _fault(
         2,
-        {"revoke", "pull"},
+        {"revoke", "pull", "team/app:1"},
         ("consent/access.py", "await self.gate.refuse(_request(tag, identity), identity)", "pass"),
     ),
     "refusal-covers-one-digest": _fault(
         2,
-        {"revoke"},
+        {"revoke", "org/model"},
         ("consent/rule.py", "answer.status in (401, 403, 404)", "False"),
         ("consent/access.py", "resolve(watched,", "resolve(tag,"),
     ),
@@ -83,14 +83,14 @@ FAULTS = {
         ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
     ),
     "first-manifest-stands-for-all": _fault(
-        2, {"list", "lose"}, ("keeping/parts.py", "for part in parts:", "for part in ():")
+        2, {"list", "lose", "open/app:all"}, ("keeping/parts.py", "for part in parts:", "for part in ():")
     ),
     "any-platform-is-a-copy": _fault(
         3, {"two platforms", "each", "delete"}, ("keeping/versions.py", "one.content in (None, held.content)", "True")
     ),
     "kept-names-are-trimmed": _fault(
         4,
-        {"list", "small tables", "read_others"},
+        {"list", "small tables", "read_others", "outage"},
         ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass"),
     ),
     "edit-is-a-removal": _fault(
@@ -106,13 +106,13 @@ FAULTS = {
         2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")
     ),
     "manifest-needs-the-disk": _fault(
-        4, {"list", "full", "org/model:main"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
+        4, {"list", "full", "open/app:all"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
     ),
     "closed-model-is-ready": _fault(
         4, {"list", "org/model", "502", "pull"}, ("keeping/fetcher.py", "return was_public and", "return False and")
     ),
     "only-holders-name-a-tag": _fault(
-        5, {"list", "delete", "pull"}, ("keeping/rules.py", "default=seen", "default=None")
+        5, {"list", "delete", "pull", "open/app:1"}, ("keeping/rules.py", "default=seen", "default=None")
     ),
 }
 
