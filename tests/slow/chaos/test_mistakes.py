@@ -6,7 +6,7 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 
@@ -29,12 +29,12 @@ CLIENTS_OF_A_NODE = 3
 CORRECT_MIN = 20
 MISTAKES_MIN = 10
 SLOW_SECONDS = 60
-"""How much longer the test takes on a busy machine, until there were enough exceptions."""
+"""How much longer the test takes on a busy machine, until there were enough exceptions and correct responses."""
 
 
-def read_parts(node: Node, blob_store: BlobStore, seed: int, is_enough: Callable[[], bool]) -> Counter[str]:
-    """Read random ranges and count the results. Wrong data raises AssertionError."""
-    rng, results = random.Random(seed), Counter[str]()
+def read_parts(node: Node, blob_store: BlobStore, seed: int, results: list[str], is_enough: Callable[[], bool]) -> None:
+    """Read random ranges, and add each outcome to `results`. Wrong data raises AssertionError."""
+    rng = random.Random(seed)
     while not is_enough():
         number = rng.randrange(FILES)
         start = rng.choice([0, rng.randrange(FILE_BYTES)])
@@ -42,16 +42,23 @@ def read_parts(node: Node, blob_store: BlobStore, seed: int, is_enough: Callable
         try:
             reply = node.ask(f"/blobs/{blob_store.url}/{number}", headers={"Range": f"bytes={start}-{stop - 1}"})
         except (OSError, EOFError, AssertionError) as error:  # AssertionError: the response is not HTTP.
-            results[type(error).__name__] += 1
-            time.sleep(0.1)  # A node exits if one of its essential tasks fails. The other one continues.
+            results.append(type(error).__name__)
+            time.sleep(0.1)
             continue
         assert reply.status != 200, "the request was for a range"
-        results["correct" if reply.correct else str(reply.status)] += 1
+        results.append("correct" if reply.correct else str(reply.status))
         if reply.status == 206:
             data = content(f"mistakes {number}", FILE_BYTES)[start:stop]
             assert reply.body == data[: len(reply.body)], f"{node.name}: wrong bytes of {number} from {start} to {stop}"
             assert len(reply.body) == len(data) or not reply.correct
-    return results
+
+
+def restart_ended(nodes: Sequence[Node]) -> None:
+    """A node exits if one of its essential tasks fails. The kubelet would start it again."""
+    for node in nodes:
+        if not node.program.runs:
+            node.program.start_again()
+            node.program.send(signal.SIGUSR1)
 
 
 def mistakes_of(nodes: Sequence[Node]) -> int:
@@ -78,22 +85,29 @@ def test_all_data_is_correct(
             node.program.wait_until(partial(node.sees_alive, 2), "seeing the other node")
             node.program.send(signal.SIGUSR1)
         began = time.monotonic()
+        results: list[str] = []
 
         def is_enough() -> bool:
             seconds = time.monotonic() - began - SECONDS
-            return seconds > 0 and (mistakes_of(nodes) >= MISTAKES_MIN or seconds > SLOW_SECONDS)
+            if seconds < 0:
+                return False
+            has_seen_enough = mistakes_of(nodes) >= MISTAKES_MIN and results.count("correct") >= CORRECT_MIN
+            return has_seen_enough or seconds > SLOW_SECONDS
 
         with ThreadPoolExecutor() as threads:
             readers = [
-                threads.submit(read_parts, node, blob_store, 10 * client + number, is_enough)
+                threads.submit(read_parts, node, blob_store, 10 * client + number, results, is_enough)
                 for number, node in enumerate(nodes)
                 for client in range(CLIENTS_OF_A_NODE)
             ]
-        results = sum((reader.result() for reader in readers), Counter())
+            while wait(readers, timeout=0.5).not_done:
+                restart_ended(nodes)
+        for reader in readers:
+            reader.result()
     finally:
         for node in nodes:
             node.program.end(signal.SIGKILL)
     mistakes = mistakes_of(nodes)
-    figures("mistakes", {"seconds": SECONDS, "mistakes": mistakes, **results})
+    figures("mistakes", {"seconds": SECONDS, "mistakes": mistakes, **Counter(results)})
     assert mistakes >= MISTAKES_MIN
-    assert results["correct"] >= CORRECT_MIN
+    assert results.count("correct") >= CORRECT_MIN
