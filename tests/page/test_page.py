@@ -88,7 +88,7 @@ def test_unmirrored_registry(browser: Browser, tmp_path: Path) -> None:
         browser.open(f"http://{node.netloc}/")
         browser.wait_for("#findings-panel:not([hidden])", "other.test (1.00 GiB)")
         assert browser.text("#remedy pre") == "--hosts 'mirrored.test other.test'"
-        assert browser.run("document.getElementById('tile-health').dataset.state") in ("warning", "failed")
+        browser.wait_for("#tile-health:is([data-state=warning], [data-state=failed])", "finding")
         browser.open("about:blank")
 
 
