@@ -146,10 +146,15 @@ class Reader:
         return response
 
     def locate(self) -> tuple[str, dict[str, str]]:
-        """The URL of the layer's bytes, and the headers that it needs."""
-        first_byte, credential = {"Range": "bytes=0-0"}, self.log_in()
-        response = self.connections.get(self.url, credential | first_byte)
-        return (response.headers["Location"], {}) if response.status == 307 else (self.url, credential)
+        """The URL of the layer's bytes, and the headers that it needs. A token may expire before its first use."""
+        for _ in range(_REPEATS):
+            credential = self.log_in()
+            response = self.connections.get(self.url, credential | {"Range": "bytes=0-0"})
+            if response.status == 307:
+                return response.headers["Location"], {}
+            if response.status == 206:
+                return self.url, credential
+        raise AssertionError(f"{self.url} still answers {response.status}")
 
     def log_in(self) -> dict[str, str]:
         """The header that the registry asks for, if any."""
