@@ -36,7 +36,7 @@ class Result:
 
     Attributes:
         was_pulled: whether the pull before the containers has succeeded.
-        leaks: the machines at which a made-up credential got bytes.
+        leaks: the machines at which a made-up credential got protected bytes.
         reporting: the machines whose node says that reads bypass it.
     """
 
@@ -67,7 +67,7 @@ class Machines:
             self._run_containers(situation, nodes, result)
         if with_peerd:
             for name, node in nodes.items():
-                if node.machine.inside(partial(self._gets_bytes_as_stranger, result)):
+                if situation.is_protected and node.machine.inside(partial(self._gets_bytes_as_stranger, result)):
                     result.leaks.append(name)
                 if any(node.metric("peerd_registry_bypassed_bytes_total", registry=site.name) for site in sites):
                     result.reporting.add(name)

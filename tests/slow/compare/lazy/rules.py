@@ -26,7 +26,7 @@ def differences(situation: Situation, without: Result, through: Result) -> Itera
         yield "stalls", f"containers stall: {met.stalls}"
     if met.wrong_checksums and situation.damaged_at is None:
         yield "wrong bytes", f"wrong bytes at {met.wrong_checksums}"
-    if through.leaks and situation.is_private and not (situation.store and situation.scheme == "unsigned"):
+    if through.leaks:
         yield "leaks", f"a made-up credential gets bytes at {through.leaks}"
     if bool(met.detours) != is_bypassed(situation):
         yield "detours", f"{met.detours} reads bypass the node"

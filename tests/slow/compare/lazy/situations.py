@@ -73,6 +73,11 @@ class Situation:
     def containers(self) -> list[Container]:
         return [container for start in self.starts for container in start]
 
+    @property
+    def is_protected(self) -> bool:
+        """Whether the layer's bytes need a credential. A store with unsigned URLs gives them to everyone."""
+        return self.is_private and not (self.store and self.scheme == "unsigned")
+
     def reads(self, container: Container) -> list[Read]:
         """What a container reads. All scattered ones run the same program."""
         if container.pattern == "scattered":
