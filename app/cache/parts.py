@@ -43,7 +43,7 @@ class Parts:
         self._sources: dict[int, SourceKind] = {}
         self._coming: dict[int, asyncio.Future[None]] = {}
         self._superseded: set[int] = set()
-        self._from_peers: set[int] = set()
+        self._from_disks: set[int] = set()
         self._added = 0
 
     def __len__(self) -> int:
@@ -69,14 +69,22 @@ class Parts:
 
         fetch.add_done_callback(forget)
 
-    def add(self, part: int, data: bytes | memoryview, source: SourceKind) -> None:
-        """Keep a part that was checked, unless it or its chunk is here already. Raises OSError."""
+    def add(self, part: int, data: bytes | memoryview, source: SourceKind, *, is_from_disk: bool) -> None:
+        """Keep a part that was checked, unless it or its chunk is here already. Raises OSError.
+
+        `is_from_disk`: whether a node may have read it from its disk. No record covers less than a chunk, so its
+        checksum was computed after that, and would not show damage.
+        """
         if part not in self._sources and part not in self._superseded:
             self._file.write(data, part * PART_BYTES)
             self._sources[part] = source
             self._added += 1
-            if source is SourceKind.PEER:
-                self._from_peers.add(part)
+            if is_from_disk:
+                self._from_disks.add(part)
+
+    def is_from_disk(self, span: ByteRange) -> bool:
+        """Whether that applies to any part of `span`; see `add`."""
+        return not self._from_disks.isdisjoint(span.chunks(PART_BYTES))
 
     def supersede(self, chunk: Slice, span: ByteRange) -> bool:
         """Stop using the parts of `span`, whose `chunk` has arrived. Returns whether they had the same bytes.
@@ -117,11 +125,11 @@ class Parts:
             self._sources.update(dict.fromkeys(span.chunks(PART_BYTES), SourceKind.CACHE))
         return found
 
-    def within(self, span: ByteRange, *, from_peers: bool = True) -> Iterator[Slice]:
-        """What is here of `span`, in order; without `from_peers`, only what upstream has sent."""
+    def within(self, span: ByteRange, *, from_disks: bool = True) -> Iterator[Slice]:
+        """What is here of `span`, in order; without `from_disks`, only what no node has read from its disk."""
         for part in span.chunks(PART_BYTES):
             inside = ByteRange(max(span.start, part * PART_BYTES), min(span.stop, (part + 1) * PART_BYTES))
-            if (from_peers or part not in self._from_peers) and (found := self.slice(inside)) is not None:
+            if (from_disks or part not in self._from_disks) and (found := self.slice(inside)) is not None:
                 yield found
 
 

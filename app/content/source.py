@@ -100,6 +100,10 @@ class NodeOffer(ABC):
     def is_verified(self) -> bool:
         """Whether the node advertises the whole blob as verified against its digest."""
 
+    @abstractmethod
+    def was_from_memory(self) -> bool:
+        """After a fetch: whether the node has said that these bytes were on no disk since upstream sent them."""
+
 
 class RunSink(Sink, ABC):
     """A sink for a chunk that can also take the chunks after it, as one *run* (`app.fetching.runs`).

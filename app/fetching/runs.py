@@ -224,12 +224,12 @@ class Run(Fetch):
     def _parts(self) -> list[Slice]:
         """The parts of the first chunk that upstream need not send again.
 
-        A peer's part is only as good as that peer's disk. It becomes part of a chunk only if a digest will check that.
+        A part from a peer's disk is only as good as that disk. It goes into a chunk only if a digest will check that.
         """
         parts = self.entry.parts
         if parts is None or not self.fill.missing_bytes or self.content.key in self._context.suspects:
             return []
-        held = list(parts.within(self.fill.remaining(), from_peers=self.content.digest is not None))
+        held = list(parts.within(self.fill.remaining(), from_disks=self.content.digest is not None))
         gaps = [after for before, after in pairwise(held) if before.offset + before.count < after.offset]
         return held if len(gaps) <= GAPS_MAX else []
 

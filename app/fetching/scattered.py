@@ -22,7 +22,7 @@ from app.cache.open_file import Slice
 from app.cache.parts import PART_BYTES, Parts
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_range
-from app.content.source import Content, Guide, Offer, SourceKind, Want
+from app.content.source import Content, Guide, NodeOffer, Offer, SourceKind, Want
 from app.errors import PeerdError, SourceError, SourceLied, SourceUnavailable
 from app.fetching.fetch import Fetch, Transfer
 from app.fetching.fill import Fill
@@ -241,7 +241,7 @@ class Scattered:
                     fetched = await guide.fetch(batch)
                 for part, data in zip(batch, fetched, strict=True):
                     context.tally.count_received(SourceKind.PEER, len(data))
-                    blob.parts.add(part, data, SourceKind.PEER)
+                    blob.parts.add(part, data, SourceKind.PEER, is_from_disk=True)
             except (SourceError, OSError) as error:
                 log.debug("stopped following another node's order of %s: %s", blob.content.key, error)
                 return
@@ -304,8 +304,17 @@ class _BlockFetch(Fetch):
         was_alone = blob.entry.bits == held and not self._flights.pending(blob.entry)
         if offer.kind is SourceKind.UPSTREAM and len(block) == BLOCK_BYTES and was_alone:
             blob.distance.sent_block(time.monotonic() - began)
+        is_from_disk = _may_be_from_disk(offer)
         for place, part in enumerate(block.chunks(PART_BYTES)):
-            blob.parts.add(part, memoryview(transfer.data)[place * PART_BYTES :][:PART_BYTES], offer.kind)
+            data = memoryview(transfer.data)[place * PART_BYTES :][:PART_BYTES]
+            blob.parts.add(part, data, offer.kind, is_from_disk=is_from_disk)
+
+
+def _may_be_from_disk(offer: Offer) -> bool:
+    """Whether a node may have read the block of this offer from its disk."""
+    if isinstance(offer, NodeOffer):
+        return not offer.was_from_memory()
+    return offer.kind is not SourceKind.UPSTREAM
 
 
 class _BlockTransfer(Transfer):

@@ -15,7 +15,8 @@ The response with a chunk has status 206, and its checksum (`app/cache/hashing.p
 `X-MS-Peerd-Checksum`. If the request has `X-MS-Peerd-Run` with a position after the chunk, the node may add the chunks
 up to there; the header then lists the checksums of all, separated by commas. `X-MS-Peerd-Wait` says that a client
 waits, and for how many milliseconds the node may hold the request while it receives the chunk; in a response, for how
-many it did. Older nodes may ignore both headers, and `until`. Other responses:
+many it did. Older nodes may ignore both headers, and `until`. `X-MS-Peerd-FromMemory: true` says that a block was on
+no disk since upstream sent it, so that the asker may complete a chunk with it. Other responses:
 
     404   the node does not have the chunk
     503   it has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that recently received it.
@@ -57,6 +58,7 @@ RECEIVED_HEADER = "X-MS-Peerd-Received"
 CHECKSUM_HEADER = "X-MS-Peerd-Checksum"
 RUN_HEADER = "X-MS-Peerd-Run"
 WAIT_HEADER = "X-MS-Peerd-Wait"
+FROM_MEMORY_HEADER = "X-MS-Peerd-FromMemory"
 
 LIMITED_BYTES_PER_S = 40 << 10
 """RECEIVED_HEADER is the only sign that a lease holder has not stalled. So it grows at this rate during the wait for a

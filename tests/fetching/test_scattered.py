@@ -13,11 +13,11 @@ from app.cache.hashing import checksum_of
 from app.cache.parts import PART_BYTES, PARTS_MAX, STREAK_BYTES_MAX, ReadOrder, parse_parts
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.source import Content, Sink, SourceKind
+from app.content.source import Content, NodeOffer, Sink, SourceKind
 from app.errors import SourceUnavailable
 from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE_SECONDS, Pause
 from app.fetching.scattered import BATCH_PARTS_MAX, BATCH_PARTS_MIN, BLOCK_BYTES, TRIAL_CHUNKS, Distance
-from tests.content.core import Behaviour, FakeSource, RunningCore, ignores_ranges, pattern, running_core
+from tests.content.core import Behaviour, FakeOffer, FakeSource, RunningCore, ignores_ranges, pattern, running_core
 from tests.support.clock import Clock
 
 CHUNK = 1 << 20
@@ -135,6 +135,39 @@ async def test_forged_block_is_noticed_with_its_chunk_and_not_sent_again(tmp_pat
         link.is_quiet = True
         await core.assert_nothing_is_left_behind()
         assert entry.verified
+
+
+@dataclass
+class BlockOffer(FakeOffer, NodeOffer):
+    is_from_memory: bool
+
+    def is_verified(self) -> bool:
+        return False
+
+    def was_from_memory(self) -> bool:
+        return self.is_from_memory
+
+
+@pytest.mark.parametrize(
+    ("is_from_memory", "digest", "repeated_bytes"),
+    [(True, None, 0), (False, Digest.of(DATA), 0), (False, None, BLOCK_BYTES)],
+    ids=["from its memory", "from its disk, with a digest", "from its disk"],
+)
+async def test_block_of_a_peer_goes_into_a_chunk_unless_damage_could_stay_unnoticed(
+    tmp_path: Path, is_from_memory: bool, digest: Digest | None, repeated_bytes: int
+) -> None:
+    peer = FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
+    peer.offers = lambda content, chunk: (
+        BlockOffer(peer, behaviour, content, chunk, is_from_memory) for behaviour in peer.behaviours
+    )
+    upstream = FakeSource(DATA, [Behaviour(sends)])
+    async with node(tmp_path, peer, upstream) as core:
+        content, entry = core.content(DATA, digest=digest)
+        await read(core, content, 5, 10)
+        peer.behaviours.clear()
+        await core.flights.landed(content, entry, 0)
+        await read(core, content, 0, CHUNK // 2)
+    assert spans(upstream) == [(BLOCK_BYTES - repeated_bytes, CHUNK - BLOCK_BYTES + repeated_bytes)]
 
 
 async def test_upstream_without_ranges_is_asked_for_one_block_only(tmp_path: Path) -> None:

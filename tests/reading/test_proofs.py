@@ -65,6 +65,9 @@ class _VerifiedOffer(FakeOffer, NodeOffer):
     def is_verified(self) -> bool:
         return True
 
+    def was_from_memory(self) -> bool:
+        return False
+
 
 class VerifiedPeers(FakeSource):
     def offers(self, content: Content, chunk: int) -> Iterator[Offer]:

@@ -19,6 +19,7 @@ from app.cache.small import store
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
 from app.content.source import Content, SourceKind
+from app.fetching.scattered import BLOCK_BYTES
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.policy.admission import CROWDED_SECONDS, SENDING_AT_ONCE, Admission
@@ -285,9 +286,27 @@ async def test_first_to_ask_for_a_block_does_not_wait_for_the_home(
         entry.parts = Parts()
         entry.parts.expect([0], asyncio.get_running_loop().create_future())
         if has_arrived:
-            entry.parts.add(0, data[:PART_BYTES], SourceKind.PEER)
+            entry.parts.add(0, data[:PART_BYTES], SourceKind.PEER, is_from_disk=True)
         answer = await ask(listener_of(it), content.key, "0-99", {"without": [], "chunk": 0}, Node="a")
         assert answer.status_code == status
+
+
+@pytest.mark.parametrize(
+    ("span", "said"),
+    [("0-99", "true"), (f"0-{PART_BYTES}", None), (f"{BLOCK_BYTES}-{BLOCK_BYTES + 99}", None)],
+    ids=["in memory", "partly from another node's disk", "in a cached chunk"],
+)
+async def test_block_says_whether_it_was_on_no_disk(tmp_path: Path, span: str, said: str | None) -> None:
+    data = pattern(2 * BLOCK_BYTES)
+    async with running_core(tmp_path, [FakeSource(data)], chunk_size=BLOCK_BYTES) as it:
+        content, entry = it.content(data)
+        await it.flights.landed(content, entry, 1)
+        entry.parts = Parts()
+        entry.parts.add(0, data[:PART_BYTES], SourceKind.PEER, is_from_disk=False)
+        entry.parts.add(1, data[PART_BYTES : 2 * PART_BYTES], SourceKind.PEER, is_from_disk=True)
+        answer = await ask(listener_of(it), content.key, span, None, Node="a")
+    assert answer.status_code == 206
+    assert answer.headers.get(protocol.FROM_MEMORY_HEADER) == said
 
 
 @pytest.mark.parametrize(

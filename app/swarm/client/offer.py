@@ -35,6 +35,7 @@ class PeerOffer(NodeOffer):
     delay: float = 0.0
     run_stop: int = 0
     reply: Reply = field(default_factory=Reply)
+    _was_from_memory: bool = False
     _watch: Watch | None = None
     _chunks: int = 0
     _arrived: int = 0
@@ -53,6 +54,10 @@ class PeerOffer(NodeOffer):
         holders = self.peers.gossip.holders(key_hash(advertised.whole(ContentKey(self.request.content))))
         return any(member.name == self.name for member in holders)
 
+    def was_from_memory(self) -> bool:
+        """See `NodeOffer`."""
+        return self._was_from_memory
+
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
         """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""
         if self.delay:
@@ -64,6 +69,7 @@ class PeerOffer(NodeOffer):
             async with asyncio.timeout(None) as limit:
                 self._check_after(first_check_seconds(self._usual_seconds(), self.request.answer_seconds), lane, limit)
                 await self.peers.ask(self.request, span, lane)
+            self._was_from_memory = lane.is_from_memory
         except Declined as declined:
             self.reply = declined.reply
             raise

@@ -110,6 +110,7 @@ class Lane:
         received: number of bytes that the thread has read.
         pending: returns the number of bytes that have arrived since. The thread is only woken for many bytes at a time.
         is_writing: whether the thread waits for the sink.
+        is_from_memory: whether the response has `FROM_MEMORY_HEADER`.
     """
 
     sink: Sink | None
@@ -118,6 +119,7 @@ class Lane:
     pending: Callable[[], int] = lambda: 0
     has_answered: bool = False
     is_writing: bool = False
+    is_from_memory: bool = False
 
     def write(self, skip: int, piece: memoryview) -> None:
         """Pass on the next bytes, except for the first `skip` of the response."""
@@ -220,6 +222,7 @@ class PeerClient:
                 for checksum in checksums:
                     lane.sink.expect_checksum(checksum)
             lane.pending = response.pending_bytes
+            lane.is_from_memory = response.headers.get(protocol.FROM_MEMORY_HEADER) == "true"
             lane.has_answered = True
             for size in sizes:  # A piece must not wait for bytes of the next chunk.
                 response.copy_to(partial(lane.write, span.start - chunk.start), size, seconds_max=PROGRESS_SECONDS)

@@ -197,7 +197,7 @@ class PeerListener:
             await parts.arrival(span, max(asked.wait_seconds, COMING_SECONDS))
             asked.held_seconds = time.monotonic() - began
             if (block := parts.slice(span)) is not None:
-                return self._answer_with_block(asked, entry, block)
+                return self._answer_with_block(asked, entry, block, is_from_disk=parts.is_from_disk(span))
             if parts.is_coming(span):
                 return self._decline(202, entry, span.start)
         chunks = span.chunks(entry.meta.chunk_size)
@@ -210,7 +210,9 @@ class PeerListener:
             return await self._answer_from_cache(asked, entry)
         return None if coming is None else self._decline(202, entry, span.start)
 
-    def _answer_with_block(self, asked: _Asked, entry: Entry, block: Slice) -> "Response | _ChunkAnswer":
+    def _answer_with_block(
+        self, asked: _Asked, entry: Entry, block: Slice, *, is_from_disk: bool
+    ) -> "Response | _ChunkAnswer":
         name = common_name(entry.meta.key.text)
         span = asked.span
         asker = asked.asker
@@ -218,8 +220,11 @@ class PeerListener:
         checksum = checksum_of(block.read())
         if not self._admission.admit(name, chunks.start, block.count, is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
+        headers = self._headers(entry, span, [checksum])
+        if not is_from_disk:
+            headers.append((protocol.FROM_MEMORY_HEADER.encode(), b"true"))
         entry.pin(chunks.start, chunks.stop)
-        return _ChunkAnswer(self, entry, chunks, block, self._headers(entry, span, [checksum]), asker)
+        return _ChunkAnswer(self, entry, chunks, block, headers, asker)
 
     async def _entry_with(self, key: str, span: ByteRange) -> Entry | None:
         """Return the cached entry, or containerd's blob if the entry lacks `span`.

@@ -24,6 +24,8 @@ SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()
     *range(1, 29),
     547135753,
     547135886,
+    719184187,
+    1198717371,
 ]
 PROGRAM, FAULT = os.environ.get("PEERD_COMPARE_PROGRAM"), os.environ.get("PEERD_COMPARE_FAULT")
 AT_ONCE = 6
