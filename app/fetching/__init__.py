@@ -17,9 +17,10 @@ There are five things:
 and four rules:
 
 1. A missing chunk has at most one fill. A client that needs it *joins* that fill, and starts a run only if none will
-   bring the chunk soon.
+   bring the chunk within a few seconds.
 2. A run belongs to the node, not to the client that started it.
-3. A run succeeds with its first chunk. It gives back the later ones that its source did not send.
+3. A run has succeeded once its first chunk is complete. If the source ends before the later ones, they are left to
+   new runs.
 4. Bytes that a client has got never change. Those from upstream are released to clients at once, so the next source
    resumes at the same byte. Those from a peer are released only when the whole chunk has the right checksum.
 
@@ -27,21 +28,24 @@ A run is in one of these states (`state.FetchState`):
 
     state                 event                                                  next state
     -------------------   ----------------------------------------------------   ------------------------------
-    STARTING              it is background work, and clients need the link       GIVING_WAY
-                          the download limit allows its bytes                    by the first offer
-    GIVING_WAY            the link is free, or it is this run's turn anyway      STARTING
-    AT_NODE               the peer or containerd declines, fails or stalls       by the next offer
+    STARTING              it is background work, and clients need the network    GIVING_WAY
+                          the download limit allows its bytes                    that of the first offer
+    GIVING_WAY            clients are done, or it is the one run that may go     STARTING
+                          on after they have used the network for 30 s
+    AT_NODE               the peer or containerd declines, fails or stalls       that of the next offer
     QUEUED_FOR_UPSTREAM   the cluster's limit and the host allow a connection    AT_UPSTREAM
     AT_UPSTREAM           the host refuses a further connection                  QUEUED_FOR_UPSTREAM
-                          the request fails                                      by the next offer
+                          the request fails                                      that of the next offer
     AT_NODE, AT_UPSTREAM  a chunk is complete, and the response has more         PAUSED
     PAUSED                the next chunk may be fetched, usually at once         AT_NODE or AT_UPSTREAM again
+                          it may not, and upstream is sending                    still PAUSED
                           it may not, and a peer is sending                      ENDED
-    any                   nobody has read the blob for IDLE_SECONDS, the         ENDED
-                          connection is slow, or a client needs the link
+    any                   it is idle (see below), the connection is slow, or     ENDED
+                          it is background work and a client needs the network
 
-An offer of upstream leads to QUEUED_FOR_UPSTREAM, any other to AT_NODE. A run is removed when its response is complete,
-when no offer is left, or when it was ended. Each of its fills ends in one of three ways:
+The state of an offer is QUEUED_FOR_UPSTREAM for upstream, and AT_NODE for any other. A run is removed when an offer has
+brought its first chunk and that response is over, when no offer is left, or when it was ended. Each of its fills ends
+in one of three ways:
 
     done       the chunk has *landed*: it is in the cache, or briefly in memory if the disk refused it.
     deferred   no run will bring it any more (`FetchDeferred`). Clients that still need it start a new run.
@@ -50,10 +54,13 @@ when no offer is left, or when it was ended. Each of its fills ends in one of th
 If a client leaves
 ------------------
 
-Its cursor is closed, which unpins its chunks. Other clients notice nothing. If it was the last one, the runs in flight
-continue, because it may come back and peers may wait for their chunks. They are ended after IDLE_SECONDS in which no
-client reads the blob and no peer asks for their chunks. One that is paused for lack of room ends sooner.
-With `--prefetch`, new runs are still started for a minute; without it, none are. Complete chunks stay in the cache.
+Its cursor is closed, which removes its pins. Other clients notice nothing. If it was the last one, the runs in flight
+continue, because it may come back and peers may wait for their chunks. A run is *idle*, and is ended, after 15 s in
+which no client reads the blob and no peer asks for one of the run's chunks. A run that is PAUSED because the cache has
+no room may be ended before that. A peer's request never starts a run.
+
+With `--prefetch`, new runs are still started for a minute after the last read; without it, none are. Complete chunks
+stay in the cache, and incomplete ones are dropped.
 
 The modules
 -----------
