@@ -112,7 +112,7 @@ class ChunkCache:
             self._listener.held(self.advertised())
             async with self._tasks:
                 self._tasks.create_task(self._wait_for_former_owner(), name="former owner of the cache")
-                self._tasks.create_task(self.watch.run(), name="free space of the cache's disk")
+                self._tasks.keep_running(self.watch.run, name="free space of the cache's disk")
                 yield self
             for entry in self:
                 entry.close()

@@ -1,17 +1,20 @@
 """Runs background tasks, which end with their owner.
 
 Unlike with asyncio's TaskGroup, a failing task does not end the others. If a bug breaks one fetch, it is logged, and
-the node continues to serve.
+the node continues to serve. If it breaks a loop that the node needs all the time, that loop starts again.
 """
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Self, TypeVar
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+
+RESTART_SECONDS = 10.0
+"""The pause after a loop has failed, so that a lasting defect floods neither the log nor the CPU."""
 
 
 class Tasks:
@@ -30,6 +33,10 @@ class Tasks:
         task.add_done_callback(self._ended)
         return task
 
+    def keep_running(self, loop: Callable[[], Awaitable[None]], *, name: str) -> None:
+        """Start `loop`, and start it again after each error. It must not depend on being called only once."""
+        self.create_task(_restarting(loop, name), name=name)
+
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
@@ -43,3 +50,16 @@ class Tasks:
             for task in self._tasks:
                 task.cancel()
             await asyncio.wait(self._tasks)
+
+
+async def _restarting(loop: Callable[[], Awaitable[None]], name: str) -> None:
+    while True:
+        try:
+            await loop()
+        except Exception:
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                raise  # The error has replaced the cancellation, and the owner waits for the end.
+            log.exception("%s failed, and starts again in %.0f s", name, RESTART_SECONDS)
+            await asyncio.sleep(RESTART_SECONDS)
+        else:
+            return

@@ -68,4 +68,4 @@ class Consent:
         if mode is Mode.AUTO and settings.pull_through:
             pulled = PulledImages(self.records, store.images, self.access.learn)
             store.follow(lambda _change: pulled.changed())
-            tasks.create_task(pulled.run(), name="finding public images")
+            tasks.keep_running(pulled.run, name="finding public images")

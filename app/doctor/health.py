@@ -75,11 +75,11 @@ class Health:
         """Watch within this block, in which containerd can use the node. Pulls that began earlier do not count."""
         async with Tasks() as tasks:
             if self._settings.hosts:
-                tasks.create_task(self.mirroring.run(), name="checking containerd")
+                tasks.keep_running(self.mirroring.run, name="checking containerd")
             if not self._settings.alone:
-                tasks.create_task(self._watch_neighbours(), name="checking neighbours")
-            tasks.create_task(self._watch_certificate(), name="checking the certificate")
-            tasks.create_task(self._watch_dns(), name="checking DNS")
+                tasks.keep_running(self._watch_neighbours, name="checking neighbours")
+            tasks.keep_running(self._watch_certificate, name="checking the certificate")
+            tasks.keep_running(self._watch_dns, name="checking DNS")
             with self._store.following_pulls(self._pulled):
                 yield
 

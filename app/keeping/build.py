@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from functools import partial
 
 from starlette.routing import Route
 
@@ -80,12 +81,13 @@ class Keeping:
             sources.append(kept)
             if read_labels is not None:
                 tasks.create_task(kept.follow_labels(read_labels), name="labels of the node")
-            tasks.create_task(kept.follow_file(settings.keep_file), name="list of kept content")
-            tasks.create_task(kept.holdings.hash_regularly(), name="hashing kept content")
+            tasks.keep_running(partial(kept.follow_file, settings.keep_file), name="list of kept content")
+            tasks.keep_running(kept.holdings.hash_regularly, name="hashing kept content")
             if settings.registry_auth is not None:
-                tasks.create_task(fetcher.follow_passwords(settings.keep_interval), name="passwords of the node")
+                follow_passwords = partial(fetcher.follow_passwords, settings.keep_interval)
+                tasks.keep_running(follow_passwords, name="passwords of the node")
             releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
-            tasks.create_task(releases.run(), name="releases of kept content")
+            tasks.keep_running(releases.run, name="releases of kept content")
         unpacker = Unpacker(
             settings,
             cache,

@@ -85,7 +85,7 @@ class Reports:
         """Report the state of a serving node within this block, and remove its startup taint when that is due."""
         async with Tasks() as tasks:
             if self._server is not None:
-                tasks.create_task(self._watch(node), name="kubernetes events")
+                tasks.keep_running(partial(self._watch, node), name="kubernetes events")
                 if key := node.settings.startup_taint:
                     tasks.create_task(_admit_pods(self._server, key, node), name="startup taint")
             yield

@@ -19,7 +19,7 @@ class History:
     def __init__(self, metrics: Metrics, tasks: Tasks) -> None:
         self._metrics = metrics
         self._samples: deque[tuple[float, BytesBySource]] = deque(maxlen=SAMPLES_MAX)
-        tasks.create_task(self._record(), name="history of served bytes")
+        tasks.keep_running(self._record, name="history of served bytes")
 
     def __iter__(self) -> Iterator[Sample]:
         now = time.monotonic()

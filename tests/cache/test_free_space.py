@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from app.cache.disk_watch import DiskWatch
 from app.cache.evictor import IDLE_SECONDS
 from app.cache.layout import Layout, Meta
-from app.cache.room import CHUNKS_MIN, WRITE_RATE, Disk, room_on, surplus_entries
+from app.cache.room import CHUNKS_MIN, WRITE_RATE, Disk, Room, room_on, surplus_entries
 from app.cache.small import store
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -17,6 +18,7 @@ from app.content.key import ContentKey
 from app.settings.options import CacheOptions
 from app.settings.values import Reserve
 from tests.content.core import CHUNK, FakeSource, RunningCore, pattern, running_core
+from tests.server.serving import until
 
 pytestmark = pytest.mark.usefixtures("small_folios")
 
@@ -107,6 +109,27 @@ async def test_cache_gives_way_to_each_step_of_a_pull(tmp_path: Path, disk: Shar
             await disk.core.cache.watch.restore_reserve()
             assert disk.measure().free >= 160 * CHUNK
         assert disk.core.cache.used_bytes >= CHUNKS_MIN * CHUNK
+
+
+async def test_disk_is_watched_again_after_an_unexpected_error(
+    tmp_path: Path, disk: SharedDisk, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("app.concurrency.tasks.RESTART_SECONDS", 0.0)
+    monkeypatch.setattr("app.cache.disk_watch.WATCH_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(Room, "watch_seconds", 0.01)
+    errors = [RuntimeError("a defect")]
+
+    def fail_once(_watch: DiskWatch) -> None:
+        if errors:
+            raise errors.pop()
+
+    monkeypatch.setattr(DiskWatch, "close_unused_files", fail_once)
+    data = pattern(80 * CHUNK)
+    async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=DEFAULT) as disk.core:
+        await disk.core.cached(data, digest=Digest.of(data))
+        await until(lambda: "a defect" in caplog.text)
+        disk.others = 800 * CHUNK
+        await until(lambda: disk.measure().free >= 160 * CHUNK)
 
 
 async def test_full_disk_has_room_only_for_transfers(

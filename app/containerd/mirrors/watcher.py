@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -46,7 +47,7 @@ async def kept_mirrors(settings: Settings, disk: _Disk) -> AsyncIterator[None]:
             log.info("the mirror file of %s: %s", result.name, result.outcome)
     try:
         async with Tasks() as tasks:
-            tasks.create_task(_check(keeper, disk), name="keeping mirror files")
+            tasks.keep_running(partial(_check, keeper, disk), name="keeping mirror files")
             yield
     finally:
         await disk(keeper.close)
