@@ -6,11 +6,15 @@ false positives that is wrong once in 10^12 lookups, and at the highest rate onc
 
 from collections.abc import Iterable
 from enum import StrEnum
+from functools import lru_cache
 
 from app.cache.advertised import HeldListener
 from peerd_gossip import Gossip, MemberState, key_hash
 
 KEYS_PER_FACT = 6
+
+HASHED_FACTS_MAX = 4096
+"""The same statements are looked up every second."""
 
 SETTLE_SECONDS = 2.0
 """How long after its start a node does not rely on its list of members."""
@@ -54,6 +58,8 @@ class Facts:
         """Replace this node's statements about a topic."""
         before = self._own.get(topic, frozenset())
         self._own[topic] = frozenset(facts)
+        if self._own[topic] == before:
+            return
         self._listener.gone([key for fact in before - self._own[topic] for key in _keys(fact)])
         self._listener.held([key for fact in self._own[topic] - before for key in _keys(fact)])
 
@@ -62,7 +68,7 @@ class Facts:
         own = frozenset([self.me] if any(fact in facts for facts in self._own.values()) else [])
         if (gossip := self._gossip) is None:
             return own
-        holders = ({member.name for member in gossip.holders(key_hash(key))} for key in _keys(fact))
+        holders = ({member.name for member in gossip.holders(one)} for one in _hashes(fact))
         first = next(holders)
         return own.union(first and first.intersection(*holders))
 
@@ -77,3 +83,8 @@ class Facts:
 
 def _keys(fact: str) -> list[str]:
     return [f"fact:{number}:{fact}" for number in range(KEYS_PER_FACT)]
+
+
+@lru_cache(HASHED_FACTS_MAX)
+def _hashes(fact: str) -> tuple[int, ...]:
+    return tuple(map(key_hash, _keys(fact)))

@@ -19,7 +19,7 @@ def replace_clocks() -> None:
     """Let the module `time` follow a running loop. Call it before importing code that stores its functions."""
 
     def following(real: Callable[[], float], start: float) -> Callable[[], float]:
-        return lambda: real() if Loop.running is None else start + Loop.running.time()
+        return lambda: real() if Loop.running is None else start + Loop.running._jumping.now
 
     time.time = following(time.time, 4e9)
     time.monotonic = following(time.monotonic, 1000.0)
@@ -103,5 +103,10 @@ class Loop(VirtualLoop):
         self.call_soon(call)
         return outcome
 
-    def call_soon_threadsafe(self, callback, *args, context=None) -> asyncio.Handle:
-        return self.call_soon(callback, *args, context=context)
+    def call_soon(self, callback, *args, context=None) -> asyncio.Handle:
+        """Without the checks for threads and for debugging."""
+        handle = asyncio.Handle(callback, args, self, context)
+        self._ready.append(handle)
+        return handle
+
+    call_soon_threadsafe = call_soon

@@ -6,11 +6,12 @@ All else is the product's own code, from the routes for clients to the protocol 
 import asyncio
 import errno
 import os
+import pkgutil
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -277,6 +278,16 @@ def small_tables() -> Iterator[None]:
         yield
 
 
+_PURE_FUNCTIONS = (
+    "app.cache.layout.Layout.consent",
+    "app.cache.layout.Layout.name",
+    "app.content.signatures._without",
+    "app.keeping.kept_list.parse_list",
+    "app.upstream.auth.credentials._parsed",
+)
+"""All histories call these with the same few arguments, so their results are remembered."""
+
+
 @contextmanager
 def replaced_surroundings() -> Iterator[None]:
     socket = SimpleNamespace(getsockname=lambda: ("127.0.0.1", 5001))
@@ -298,10 +309,12 @@ def replaced_surroundings() -> Iterator[None]:
         "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
         "pathlib.Path.write_text": _unless_full(Path.write_text),
         "os.pwrite": _unless_full(os.pwrite),
-        # These two only take time.
+        # These only take time.
+        "app.assembly.History": lambda *_: (),
         "app.reading.fingerprints.ITERATIONS": 1,
         "app.cache.disk_watch.gc": SimpleNamespace(collect=bool),
     }
+    replacements |= {name: lru_cache(4096)(pkgutil.resolve_name(name)) for name in _PURE_FUNCTIONS}
     with ExitStack() as stack:
         for target, replacement in replacements.items():
             stack.enter_context(patch(target, replacement))
