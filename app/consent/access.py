@@ -239,11 +239,15 @@ class Access:
                 if not await ledger.record_use(own, own.client, key):
                     return
 
-    async def is_node_refused(self, image: ManifestInRegistry, digest: Digest) -> bool:
+    async def has_own_credential(self, image: ManifestInRegistry) -> bool:
+        """Whether this node has a credential for the registry of an image."""
+        return await self._as_node(image) is not None
+
+    def is_node_refused(self, image: ManifestInRegistry, digest: str) -> bool:
         """Whether an image is private, and upstream has refused this node's credential for its repository."""
-        if self.gate.mode is Mode.CLUSTER or await self._as_node(image) is None:
-            return False
-        return self.gate.ledger.is_node_refused(ContentKey.of_digest(digest), scope_of(image))
+        return self.gate.mode is not Mode.CLUSTER and self.gate.ledger.is_node_refused(
+            ContentKey(digest), scope_of(image)
+        )
 
     def claim_own_download(self, image: ManifestInRegistry, digests: Iterable[Digest]) -> None:
         """See `Ledger.claim_own_download`."""

@@ -107,7 +107,7 @@ class Ledger:
 
     def is_node_refused(self, key: ContentKey, scope: Name) -> bool:
         """Whether content is not public, and this node's credential is refused in the scope."""
-        return PUBLIC not in self.record(key).grants and node_in(scope) in self._records.refusals
+        return node_in(scope) in self._records.refusals and PUBLIC not in self.record(key).grants
 
     def is_in_containerd(self, key: ContentKey, scope: Name, host: str) -> bool:
         """Whether this node's containerd has content in an image of the scope."""

@@ -104,6 +104,7 @@ class Keeping:
             kept.holdings,
             unpacker,
             kept.facts,
+            is_refused=fetcher.is_refused,
             interval_seconds=settings.keep_interval,
             rng=rng,
         )

@@ -147,7 +147,8 @@ class Fetcher:
         if answer.failure is None and await self._is_closed_model(progress, whole):
             return False  # A download finds out whether it is public again, or uses this node's token.
         if answer.failure is None:
-            needs_check = not (progress.is_checked and was_available)  # A copy made without upstream lacks its consent.
+            # A copy made without upstream lacks its consent. And only new consent ends a refusal.
+            needs_check = not (progress.is_checked and was_available) or self.is_refused(progress.goal)
         else:
             needs_check = answer.is_lost and not progress.is_checked  # A refused node cannot check more.
         return not needs_check or await self._is_complete(progress.goal, whole, answer.via)
@@ -167,8 +168,14 @@ class Fetcher:
             await self._access.renew_grants(image.location, parts, inherits=is_alone)
             if is_alone and not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
-            if is_alone and await self._access.is_node_refused(image.location, Digest.parse(held.version)):
+            if is_alone and self.is_refused(goal) and await self._access.has_own_credential(image.location):
                 raise ContentError("it is kept, but closed: upstream has refused this node's credential")
+
+    def is_refused(self, goal: Goal) -> bool:
+        """Whether this node holds a private image, and upstream has refused its credential for the repository."""
+        if not isinstance(image := goal.reference, ImageReference) or (held := self._holdings.get(goal.id)) is None:
+            return False
+        return self._access.is_node_refused(image.location, held.version)
 
     async def _is_closed_model(self, progress: Progress, held: Holding) -> bool:
         """Whether a holding is the public copy of a model that has been gated or made private since."""

@@ -40,6 +40,7 @@ class Keeper:
         holdings: what `fetch` has completed.
         unpacker: for goals that ask for it.
         facts: tells other nodes how far the goals are.
+        is_refused: whether upstream's last answer to this node's credential closes a goal.
         interval_seconds: between two checks of a kept goal at upstream.
         rng: spreads the checks of all nodes over time.
     """
@@ -52,6 +53,7 @@ class Keeper:
         unpacker: Unpacker,
         facts: Facts,
         *,
+        is_refused: Callable[[Goal], bool],
         interval_seconds: float,
         rng: random.Random,
     ) -> None:
@@ -61,13 +63,14 @@ class Keeper:
         self._holdings = holdings
         self._unpacker = unpacker
         self._facts = facts
+        self._is_refused = is_refused
         self._interval_seconds = interval_seconds
         self._rng = rng
         self._attempts: dict[str, asyncio.Task[None]] = {}
         self._woken = asyncio.Event()
 
     def current(self, goal_id: str | None = None) -> Collection[Progress]:
-        """All goals, or the one with an ID. One that has lost content since it was ready is due again."""
+        """All goals, or the one with an ID. One that has lost content or access since it was ready is due again."""
         found = [one for identity, one in self._progress.items() if goal_id in (None, identity)]
         for progress in found:
             if progress.state == "ready" and not self._is_reached(progress):
@@ -111,9 +114,13 @@ class Keeper:
         is_kept = progress.goal.reason == "kept"
         return is_ready(
             is_whole=not is_kept or self._holdings.whole(goal.id) is not None,
-            is_checked=not is_kept or progress.is_checked,
+            is_checked=not is_kept or (progress.is_checked and not self._is_newly_refused(progress)),
             is_unpacked=image is None or self._unpacker.holds(goal, image),
         )
+
+    def _is_newly_refused(self, progress: Progress) -> bool:
+        """A client's request can bring a refusal between two checks."""
+        return not progress.was_refused and self._is_refused(progress.goal)
 
     def _to_unpack(self, progress: Progress) -> ImageReference | None:
         goal = progress.goal
@@ -158,7 +165,9 @@ class Keeper:
         goal = progress.goal
         is_in_time = False
         if goal.reason == "kept":
+            was_refused = self._is_refused(goal)
             await self._fetch(progress)
+            progress.was_refused = was_refused and self._is_refused(goal)
         if (image := self._to_unpack(progress)) is not None and not self._unpacker.holds(goal, image):
             progress.state = "unpacking"
             progress.unsuitable = None

@@ -22,7 +22,16 @@ async def test_download_that_found_no_room_is_not_repeated_at_once(error: type[E
 
     (entry,), _ = parse_list(b"keep: [{url: 'https://files.test/a'}]")
     source, unused, clock = MagicMock(goals=lambda: [entry.goal]), MagicMock(), asyncio.get_running_loop().time
-    keeper = Keeper([source], fetch, unused, unused, unused, interval_seconds=60, rng=random.Random(1))
+    keeper = Keeper(
+        [source],
+        fetch,
+        unused,
+        unused,
+        unused,
+        is_refused=lambda _goal: False,
+        interval_seconds=60,
+        rng=random.Random(1),
+    )
     began, running = clock(), asyncio.create_task(keeper.run())
     assert began + 0.9 * seconds <= (await failed).due_at <= clock() + 1.1 * seconds
     running.cancel()

@@ -120,7 +120,16 @@ class Cluster:
         kept = KeptList(node, node, {"seed": str(name[-1] in "01")}, grace_seconds=GRACE_SECONDS)
         kept.set_entries(self.entries)
         self.lists.append(kept)
-        keeper = Keeper([kept], node.fetch, node, node, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
+        keeper = Keeper(
+            [kept],
+            node.fetch,
+            node,
+            node,
+            node,
+            is_refused=lambda _goal: False,
+            interval_seconds=INTERVAL_SECONDS,
+            rng=self.rng,
+        )
         node.versions = KeptVersions(kept, node, node, node)
         releases = Releases(node.versions, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
 

@@ -63,6 +63,12 @@ EXAMPLES = {
     "logins-fail-after-a-deletion": _history(
         _listed(CLOSED), _step("delete", CLOSED, then=5), _step("outage", LOGINS_FAIL, then=18), NO_OUTAGE
     ),
+    "holder-is-refused-between-two-checks": _history(
+        _listed(CLOSED, "x", None),
+        _step("outage", LOGINS_FAIL),
+        _step("pull", "a", None, OTHER, then=0.3),
+        pools="xyy",
+    ),
     "tag-moves-before-an-outage": _moves_and_fails(OPEN_INDEX),
     "file-changes-before-an-outage": _moves_and_fails(FILE),
     "branch-moves-before-an-outage": _moves_and_fails(MODEL),

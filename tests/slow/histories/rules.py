@@ -23,6 +23,9 @@ from tests.slow.histories.versions import ARCHITECTURES, MODEL, PRIVATE, Version
 LIST_SECONDS = 3.5
 """Until a node has read its list twice, and has acted on it."""
 
+ANSWER_SECONDS = 0.1
+"""Until an answer of upstream has reached a node."""
+
 Read = tuple[Machine, str | None, Version]
 
 
@@ -484,8 +487,19 @@ class Keeping:
             return self._is_public_copy_ready(machine, image)
         if not (self._may_keep(machine, image) and image in self._kept_by_robot):
             return False
+        if self._is_refusal_in_flight(image):
+            return False
         ends = (200, 404) if image in self._ready(machine) else (200,)
         return not consent.has_failed_login(machine.name, ROBOT, repository, until=ends)
+
+    def _is_refusal_in_flight(self, image: Version) -> bool:
+        """Whether upstream has just refused a holder's credential. The holder cannot know that yet."""
+        refusals = {(holder.name, ROBOT, image.repository, 401) for holder in self._copies(image.tag)}
+        since = time.monotonic() - ANSWER_SECONDS
+        return any(
+            one.at > since and (one.node, one.user, one.repository, one.status) in refusals
+            for one in self._upstream.answers
+        )
 
     def _is_public_copy_ready(self, machine: Machine, version: Version) -> bool:
         """Whether a holder without a token calls a file or model ready, and has checked that since an outage began."""
