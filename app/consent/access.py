@@ -323,8 +323,10 @@ class Access:
             key = None if found.digest is None else ContentKey.of_digest(found.digest)
             return key is not None and self.gate.ledger.is_in_containerd(key, scope_of(location), location.host)
 
-        found = await asyncio.gather(self._manifests.last_known(location, is_here), self.gate.kept.resolution(tag))
-        return max(filter(None, found), key=lambda one: one.seen_at, default=None)
+        seen, kept = await asyncio.gather(self._manifests.last_known(location, is_here), self.gate.kept.resolution(tag))
+        if seen and kept and kept.seen_at and seen.digest != kept.digest and not is_here(seen):
+            return kept  # A newer version may be complete only for another platform.
+        return max(filter(None, (seen, kept)), key=lambda one: one.seen_at, default=None)
 
     # Subjects
 

@@ -31,6 +31,7 @@ class Statement(StrEnum):
 
     GOALS = "has goals"
     VERSIONS = "names the versions that it holds"
+    PLATFORM = "names its platform"
     UNDECIDED = "does not know yet which entries are for it"
     APPLIED = "has applied the list"
     CHANGED = "has lately got other entries for the goal"

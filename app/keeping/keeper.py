@@ -10,6 +10,7 @@ from dataclasses import replace
 from app.concurrency.tasks import Tasks
 from app.consent.access import scope_of
 from app.content.digest import Digest
+from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from app.errors import NotCached, PeerdError
 from app.keeping.facts import Facts, Statement
@@ -182,6 +183,7 @@ class Keeper:
     def _statements(self) -> Iterable[str]:
         if self._progress:
             yield from (Statement.GOALS, Statement.VERSIONS)
+            yield from (Statement.PLATFORM, Statement.PLATFORM.about(str(Platform.here())))
         for identity in self._holdings:
             is_whole = identity in self._progress and self._progress[identity].state == "ready"  # By `current`.
             if (held := (self._holdings.get if is_whole else self._holdings.whole)(identity)) is not None:

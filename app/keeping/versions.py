@@ -19,6 +19,7 @@ from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.manifest_document import Platform
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
 from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError
@@ -89,12 +90,18 @@ class KeptVersions:
         return self.is_deleted(ContentKey(held.version), scope_of(image.location))
 
     async def of_holders(self, goal: Goal) -> list[SeenVersion]:
-        """The versions of an image that nodes have completely, or else this node's own."""
+        """The versions of an image that nodes have completely, or else this node's own.
+
+        A holder of another platform lacks this node's parts, so it counts only if there is no other.
+        """
         facts = self.list.facts
         whole = self.list.holdings.whole(goal.id)
         held = self.list.holdings.get(goal.id)
         found = [SeenVersion(whole.version, whole.seen_at)] if whole else []
-        left = self.list.holders(goal) - {facts.me}
+        others = self.list.holders(goal) - {facts.me}
+        left = others - self._of_other_platforms()
+        if not (found or left):
+            left = others
         for _ in range(ASKED_MAX):
             for one in found:  # Only nodes that say that they have another version are worth asking.
                 left = (left & facts.nodes(Statement.VERSIONS)) - self.list.holders(goal, one.version)
@@ -106,6 +113,11 @@ class KeptVersions:
                     if report.id == goal.id:  # Nodes before 0.4.0 report all their goals.
                         found.append(SeenVersion(str(Digest.parse(report.version or "")), report.seen_at))
         return found or ([SeenVersion(held.version, held.seen_at)] if held else [])
+
+    def _of_other_platforms(self) -> frozenset[str]:
+        """Nodes up to 0.4.0 name none, so they may have this one."""
+        nodes = self.list.facts.nodes
+        return nodes(Statement.PLATFORM) - nodes(Statement.PLATFORM.about(str(Platform.here())))
 
     # Handing a copy over
 

@@ -221,6 +221,12 @@ class Consent:
         counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
         return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]
 
+    def is_vouched_for(self, given: Answered) -> bool:
+        """Whether the node that got an answer has not seen its user refused since. Only its own 401 ends with a 404."""
+        ends = (200, 404) if given.user == ROBOT else (200,)
+        is_refused = given.user and self.has_failed_login(given.node, given.user, given.repository, until=ends)
+        return given.user not in self.revoked_at and not is_refused
+
     def worth_repeating(self) -> Iterator[Read]:
         """The last clients that asked for private images, and a stranger at one of their nodes."""
         visits = list(self._visits)[-3:]
@@ -447,7 +453,7 @@ class Keeping:
         given = [one for one in self._upstream.answers if one.status == 200]
         if image.repository not in self._world.consent.once_private:
             return any((one.user, one.reference) == (None, image.id) for one in given)
-        accepted = {one.reference for one in given if one.user not in self._world.consent.revoked_at}
+        accepted = {one.reference for one in given if self._world.consent.is_vouched_for(one)}
         return any(parts.keys() <= accepted for parts in image.by_platform.values())
 
     def _states(self) -> dict[str, list[tuple[str, str | None]]]:
