@@ -203,7 +203,16 @@ class Fetcher:
                 if isinstance(goal.reference, ImageReference):
                     with suppress(PeerdError):
                         await self._access.note_password(goal.reference.location)
+            for goal in self._versions.list.listed():
+                await self._renew_if_deleted(goal)
             await asyncio.sleep(interval_seconds)
+
+    async def _renew_if_deleted(self, goal: Goal) -> None:
+        """Checks of a deleted image are rare, but other nodes can pull it only with a password that a holder knows."""
+        held = self._holdings.get(goal.id)
+        if held is not None and held.is_deleted and isinstance(image := goal.reference, ImageReference):
+            with suppress(PeerdError):
+                await self._access.renew_grants(image.location, map(Digest.parse, held.parts), inherits=False)
 
     async def _is_complete(self, goal: Goal, held: Holding, via: Via) -> bool:
         """The records of an image's parts may have been lost, and earlier releases kept less."""

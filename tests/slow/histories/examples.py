@@ -60,6 +60,9 @@ EXAMPLES = {
         _step("pull", "c", None, OPEN, then=2), _step("delete", OPEN, then=2), _listed(OPEN)
     ),
     "password-is-renewed": _history(_listed(CLOSED), RENEW, TRY, _step("delete", CLOSED, then=5), RENEW, TRY, RENEW),
+    "password-is-renewed-twice-after-a-deletion": _history(
+        _listed(CLOSED, "x"), _step("delete", CLOSED, then=4), RENEW, RENEW, pools="xyy"
+    ),
     "logins-fail-after-a-deletion": _history(
         _listed(CLOSED), _step("delete", CLOSED, then=5), _step("outage", LOGINS_FAIL, then=18), NO_OUTAGE
     ),
